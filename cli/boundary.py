@@ -4,6 +4,7 @@ the command, as in CI, and everything that is read can end up in a task."""
 from __future__ import annotations
 
 import contextlib
+import copy
 import os
 import shlex
 import tomllib
@@ -33,6 +34,12 @@ class Boundary:
 
     def set_project(self, folder: str) -> None:
         self._project, self._private = _real(folder), None
+
+    def quiet(self) -> Boundary:
+        """Returns the same boundary with a list of crossings of its own."""
+        other = copy.copy(self)
+        other.crossings = []
+        return other
 
     def check(self, path: str | Path, key: str, *, filtered: bool = False) -> None:
         """Call this before a file or a whole folder is read. `key`: what names it, for messages. `filtered`: an ignore

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import sys
-
 from cli.failure import EXIT_OTHER_PROJECT, CommandFailed
 from cli.printing import words
+from cli.questions import agrees, has_terminal
 from proto import control_pb2
 
 Change = control_pb2.ServiceChange
@@ -31,9 +30,7 @@ def from_elsewhere(name: str, plan: control_pb2.PlanAppReply) -> str:
 def confirm_take_over(name: str, plan: control_pb2.PlanAppReply) -> None:
     """Returns where a person at the terminal agrees. Raises CommandFailed with EXIT_OTHER_PROJECT otherwise."""
     what = from_elsewhere(name, plan)
-    if sys.stdin.isatty() and sys.stderr.isatty():
-        print(f"{what[0].upper()}{what[1:]}.\nReplace it? [y/N] ", end="", file=sys.stderr, flush=True)
-        if sys.stdin.readline().strip().lower() in ("y", "yes"):
-            return
+    if has_terminal() and agrees(f"{what[0].upper()}{what[1:]}.\nReplace it?"):
+        return
     remedy = "deploy it under a name of its own (--name NAME, or name: in the file), or replace it with --take-over"
     raise CommandFailed(f"deploy {name}", f"nothing was changed: {what}; {remedy}", EXIT_OTHER_PROJECT)

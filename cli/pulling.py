@@ -18,10 +18,10 @@ PULL_SECONDS_MAX = 4 * 3600.0
 DIGEST_LENGTH = 12
 
 
-def pull(cluster: Cluster, image: str, refresh: bool, stream: TextIO) -> control_pb2.PullImageReply:
+def pull(cluster: Cluster, image: str, refresh: bool, stream: TextIO, app: str = "") -> control_pb2.PullImageReply:
     """Returns when the leader has the image; CommandFailed where it cannot be had."""
     operation = f"pull {image}"
-    request = control_pb2.PullImageRequest(image=image, refresh=refresh)
+    request = control_pb2.PullImageRequest(image=image, refresh=refresh, app=app)
     live, last = Live(stream), control_pb2.PullImageReply()
     for reply in cluster.stream(operation, lambda control: control.PullImage(request, timeout=PULL_SECONDS_MAX)):
         last = reply
@@ -41,6 +41,7 @@ def pull_for(
     leave_missing: bool = False,
     required: bool = False,
     built: Collection[str] = (),
+    app: str = "",
 ) -> None:
     """What a deploy pulls before: each image once. One that is only missing and does not come is a warning: the
     service's tasks wait, and the leader tries again. `policy` is in place of those of the services; `leave_missing`
@@ -60,7 +61,7 @@ def pull_for(
         if leave_missing and not refresh:
             continue
         try:
-            reply = pull(cluster, name, refresh, stream)
+            reply = pull(cluster, name, refresh, stream, app)
         except CommandFailed as failure:
             if refresh or (required and not is_unimplemented(failure.__cause__)):
                 raise

@@ -49,3 +49,10 @@ def one_service(cluster: Cluster, operation: str, name: str) -> control_pb2.Serv
         names = ", ".join(sorted(map(full_name, found)))
         raise CommandFailed(operation, f"several services have this name; choose one of {names}")
     return found[0]
+
+
+def release_number(option: str, text: str) -> int:
+    """Raises CommandFailed."""
+    if not (text.isascii() and text.isdigit() and len(text) < 19 and int(text)):
+        raise CommandFailed(option, f"{text!r} is not the number of a release", EXIT_USAGE)
+    return int(text)

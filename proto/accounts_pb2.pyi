@@ -55,7 +55,7 @@ class Grant(_message.Message):
     tenant: _builtins.str
     """empty: the whole cluster"""
     app: _builtins.str
-    """of the tenant; empty: all of its apps"""
+    """of the tenant; empty: all of its apps; ends in *: all that begin so (level 10)"""
     rule_id: _builtins.str
     """the OidcRule that gives it; empty: an admin did"""
     @_builtins.property

@@ -26,7 +26,7 @@ from proto import backup_policy_pb2 as proto_dot_backup__policy__pb2
 from proto import storage_pb2 as proto_dot_storage__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16proto/containers.proto\x12\nfairway.v1\x1a\x19proto/backup_policy.proto\x1a\x13proto/storage.proto\"\x1c\n\nStringList\x12\x0e\n\x06values\x18\x01 \x03(\t\"2\n\x06Ulimit\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04soft\x18\x02 \x01(\x03\x12\x0c\n\x04hard\x18\x03 \x01(\x03\"D\n\rDeviceMapping\x12\x0e\n\x06source\x18\x01 \x01(\t\x12\x0e\n\x06target\x18\x02 \x01(\t\x12\x13\n\x0bpermissions\x18\x03 \x01(\t\",\n\x0bHostAddress\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\x94\x03\n\x07Logging\x12*\n\x06\x64river\x18\x01 \x01(\x0e\x32\x1a.fairway.v1.Logging.Driver\x12\x16\n\x0esize_bytes_max\x18\x02 \x01(\x03\x12\x11\n\tfiles_max\x18\x03 \x01(\r\x12\x10\n\x08\x63ompress\x18\x04 \x01(\x08\x12\x11\n\tage_s_max\x18\x05 \x01(\r\x12\x17\n\x0flines_per_s_max\x18\x06 \x01(\r\x12\x17\n\x0f\x62ytes_per_s_max\x18\x07 \x01(\x04\x12\x31\n\x07options\x18\x08 \x03(\x0b\x32 .fairway.v1.Logging.OptionsEntry\x1a.\n\x0cOptionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"x\n\x06\x44river\x12\x10\n\x0c\x44RIVER_FILES\x10\x00\x12\x0f\n\x0b\x44RIVER_NONE\x10\x01\x12\x13\n\x0f\x44RIVER_JOURNALD\x10\x02\x12\x11\n\rDRIVER_SYSLOG\x10\x03\x12\x12\n\x0e\x44RIVER_FLUENTD\x10\x04\x12\x0f\n\x0b\x44RIVER_OTLP\x10\x05\"\xa6\x01\n\x04Hook\x12\x0f\n\x07\x63ommand\x18\x01 \x03(\t\x12\x36\n\x0b\x65nvironment\x18\x02 \x03(\x0b\x32!.fairway.v1.Hook.EnvironmentEntry\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x13\n\x0bworking_dir\x18\x04 \x01(\t\x1a\x32\n\x10\x45nvironmentEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x97\x02\n\x08InitTask\x12\r\n\x05image\x18\x01 \x01(\t\x12*\n\nentrypoint\x18\x02 \x01(\x0b\x32\x16.fairway.v1.StringList\x12\'\n\x07\x63ommand\x18\x03 \x01(\x0b\x32\x16.fairway.v1.StringList\x12:\n\x0b\x65nvironment\x18\x04 \x03(\x0b\x32%.fairway.v1.InitTask.EnvironmentEntry\x12\x0c\n\x04user\x18\x05 \x01(\t\x12\x13\n\x0bworking_dir\x18\x06 \x01(\t\x12\x14\n\x0cimage_digest\x18\x07 \x01(\t\x1a\x32\n\x10\x45nvironmentEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"[\n\x0cKernelShares\x12\x0c\n\x04\x63pus\x18\x01 \x01(\t\x12\x12\n\ncpu_shares\x18\x02 \x01(\r\x12\x15\n\rcpu_period_us\x18\x03 \x01(\r\x12\x12\n\nswap_bytes\x18\x04 \x01(\x03\"4\n\tIsolation\x12\x0f\n\x07runtime\x18\x01 \x01(\t\x12\x16\n\x0euser_namespace\x18\x02 \x01(\x08\")\n\x07Sharing\x12\x11\n\tprocesses\x18\x01 \x01(\t\x12\x0b\n\x03ipc\x18\x02 \x01(\t\"\xeb\x01\n\x0bNetworkSpec\x12\x10\n\x08internal\x18\x01 \x01(\x08\x12\x33\n\x06labels\x18\x02 \x03(\x0b\x32#.fairway.v1.NetworkSpec.LabelsEntry\x12\x0e\n\x06\x63losed\x18\x03 \x01(\x08\x12\x15\n\ripv6_disabled\x18\x04 \x01(\x08\x12\x18\n\x10ipv6_wanted_line\x18\x05 \x01(\r\x12\x13\n\x0bshared_name\x18\x14 \x01(\t\x12\x10\n\x08\x65xternal\x18\x15 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xf0\x02\n\nVolumeSpec\x12\x32\n\x06labels\x18\x01 \x03(\x0b\x32\".fairway.v1.VolumeSpec.LabelsEntry\x12\x41\n\x0e\x64river_options\x18\x02 \x03(\x0b\x32).fairway.v1.VolumeSpec.DriverOptionsEntry\x12\x13\n\x0bshared_name\x18\x14 \x01(\t\x12\x10\n\x08\x65xternal\x18\x15 \x01(\x08\x12\x0e\n\x06seeded\x18\x1e \x01(\x08\x12$\n\x07storage\x18( \x01(\x0b\x32\x13.fairway.v1.Storage\x12)\n\x06\x62\x61\x63kup\x18\xdc\x01 \x01(\x0b\x32\x18.fairway.v1.BackupPolicy\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x34\n\x12\x44riverOptionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16proto/containers.proto\x12\nfairway.v1\x1a\x19proto/backup_policy.proto\x1a\x13proto/storage.proto\"\x1c\n\nStringList\x12\x0e\n\x06values\x18\x01 \x03(\t\"2\n\x06Ulimit\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04soft\x18\x02 \x01(\x03\x12\x0c\n\x04hard\x18\x03 \x01(\x03\"D\n\rDeviceMapping\x12\x0e\n\x06source\x18\x01 \x01(\t\x12\x0e\n\x06target\x18\x02 \x01(\t\x12\x13\n\x0bpermissions\x18\x03 \x01(\t\",\n\x0bHostAddress\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\x94\x03\n\x07Logging\x12*\n\x06\x64river\x18\x01 \x01(\x0e\x32\x1a.fairway.v1.Logging.Driver\x12\x16\n\x0esize_bytes_max\x18\x02 \x01(\x03\x12\x11\n\tfiles_max\x18\x03 \x01(\r\x12\x10\n\x08\x63ompress\x18\x04 \x01(\x08\x12\x11\n\tage_s_max\x18\x05 \x01(\r\x12\x17\n\x0flines_per_s_max\x18\x06 \x01(\r\x12\x17\n\x0f\x62ytes_per_s_max\x18\x07 \x01(\x04\x12\x31\n\x07options\x18\x08 \x03(\x0b\x32 .fairway.v1.Logging.OptionsEntry\x1a.\n\x0cOptionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"x\n\x06\x44river\x12\x10\n\x0c\x44RIVER_FILES\x10\x00\x12\x0f\n\x0b\x44RIVER_NONE\x10\x01\x12\x13\n\x0f\x44RIVER_JOURNALD\x10\x02\x12\x11\n\rDRIVER_SYSLOG\x10\x03\x12\x12\n\x0e\x44RIVER_FLUENTD\x10\x04\x12\x0f\n\x0b\x44RIVER_OTLP\x10\x05\"\xc3\x01\n\x04Hook\x12\x0f\n\x07\x63ommand\x18\x01 \x03(\t\x12\x36\n\x0b\x65nvironment\x18\x02 \x03(\x0b\x32!.fairway.v1.Hook.EnvironmentEntry\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x13\n\x0bworking_dir\x18\x04 \x01(\t\x12\x1b\n\x12sealed_environment\x18\xd8\x04 \x01(\x0c\x1a\x32\n\x10\x45nvironmentEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xb4\x02\n\x08InitTask\x12\r\n\x05image\x18\x01 \x01(\t\x12*\n\nentrypoint\x18\x02 \x01(\x0b\x32\x16.fairway.v1.StringList\x12\'\n\x07\x63ommand\x18\x03 \x01(\x0b\x32\x16.fairway.v1.StringList\x12:\n\x0b\x65nvironment\x18\x04 \x03(\x0b\x32%.fairway.v1.InitTask.EnvironmentEntry\x12\x0c\n\x04user\x18\x05 \x01(\t\x12\x13\n\x0bworking_dir\x18\x06 \x01(\t\x12\x14\n\x0cimage_digest\x18\x07 \x01(\t\x12\x1b\n\x12sealed_environment\x18\xd8\x04 \x01(\x0c\x1a\x32\n\x10\x45nvironmentEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"[\n\x0cKernelShares\x12\x0c\n\x04\x63pus\x18\x01 \x01(\t\x12\x12\n\ncpu_shares\x18\x02 \x01(\r\x12\x15\n\rcpu_period_us\x18\x03 \x01(\r\x12\x12\n\nswap_bytes\x18\x04 \x01(\x03\"4\n\tIsolation\x12\x0f\n\x07runtime\x18\x01 \x01(\t\x12\x16\n\x0euser_namespace\x18\x02 \x01(\x08\")\n\x07Sharing\x12\x11\n\tprocesses\x18\x01 \x01(\t\x12\x0b\n\x03ipc\x18\x02 \x01(\t\"\xeb\x01\n\x0bNetworkSpec\x12\x10\n\x08internal\x18\x01 \x01(\x08\x12\x33\n\x06labels\x18\x02 \x03(\x0b\x32#.fairway.v1.NetworkSpec.LabelsEntry\x12\x0e\n\x06\x63losed\x18\x03 \x01(\x08\x12\x15\n\ripv6_disabled\x18\x04 \x01(\x08\x12\x18\n\x10ipv6_wanted_line\x18\x05 \x01(\r\x12\x13\n\x0bshared_name\x18\x14 \x01(\t\x12\x10\n\x08\x65xternal\x18\x15 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xf0\x02\n\nVolumeSpec\x12\x32\n\x06labels\x18\x01 \x03(\x0b\x32\".fairway.v1.VolumeSpec.LabelsEntry\x12\x41\n\x0e\x64river_options\x18\x02 \x03(\x0b\x32).fairway.v1.VolumeSpec.DriverOptionsEntry\x12\x13\n\x0bshared_name\x18\x14 \x01(\t\x12\x10\n\x08\x65xternal\x18\x15 \x01(\x08\x12\x0e\n\x06seeded\x18\x1e \x01(\x08\x12$\n\x07storage\x18( \x01(\x0b\x32\x13.fairway.v1.Storage\x12)\n\x06\x62\x61\x63kup\x18\xdc\x01 \x01(\x0b\x32\x18.fairway.v1.BackupPolicy\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x34\n\x12\x44riverOptionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -60,27 +60,27 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LOGGING_DRIVER']._serialized_start=569
   _globals['_LOGGING_DRIVER']._serialized_end=689
   _globals['_HOOK']._serialized_start=692
-  _globals['_HOOK']._serialized_end=858
-  _globals['_HOOK_ENVIRONMENTENTRY']._serialized_start=808
-  _globals['_HOOK_ENVIRONMENTENTRY']._serialized_end=858
-  _globals['_INITTASK']._serialized_start=861
-  _globals['_INITTASK']._serialized_end=1140
-  _globals['_INITTASK_ENVIRONMENTENTRY']._serialized_start=808
-  _globals['_INITTASK_ENVIRONMENTENTRY']._serialized_end=858
-  _globals['_KERNELSHARES']._serialized_start=1142
-  _globals['_KERNELSHARES']._serialized_end=1233
-  _globals['_ISOLATION']._serialized_start=1235
-  _globals['_ISOLATION']._serialized_end=1287
-  _globals['_SHARING']._serialized_start=1289
-  _globals['_SHARING']._serialized_end=1330
-  _globals['_NETWORKSPEC']._serialized_start=1333
-  _globals['_NETWORKSPEC']._serialized_end=1568
-  _globals['_NETWORKSPEC_LABELSENTRY']._serialized_start=1523
-  _globals['_NETWORKSPEC_LABELSENTRY']._serialized_end=1568
-  _globals['_VOLUMESPEC']._serialized_start=1571
-  _globals['_VOLUMESPEC']._serialized_end=1939
-  _globals['_VOLUMESPEC_LABELSENTRY']._serialized_start=1523
-  _globals['_VOLUMESPEC_LABELSENTRY']._serialized_end=1568
-  _globals['_VOLUMESPEC_DRIVEROPTIONSENTRY']._serialized_start=1887
-  _globals['_VOLUMESPEC_DRIVEROPTIONSENTRY']._serialized_end=1939
+  _globals['_HOOK']._serialized_end=887
+  _globals['_HOOK_ENVIRONMENTENTRY']._serialized_start=837
+  _globals['_HOOK_ENVIRONMENTENTRY']._serialized_end=887
+  _globals['_INITTASK']._serialized_start=890
+  _globals['_INITTASK']._serialized_end=1198
+  _globals['_INITTASK_ENVIRONMENTENTRY']._serialized_start=837
+  _globals['_INITTASK_ENVIRONMENTENTRY']._serialized_end=887
+  _globals['_KERNELSHARES']._serialized_start=1200
+  _globals['_KERNELSHARES']._serialized_end=1291
+  _globals['_ISOLATION']._serialized_start=1293
+  _globals['_ISOLATION']._serialized_end=1345
+  _globals['_SHARING']._serialized_start=1347
+  _globals['_SHARING']._serialized_end=1388
+  _globals['_NETWORKSPEC']._serialized_start=1391
+  _globals['_NETWORKSPEC']._serialized_end=1626
+  _globals['_NETWORKSPEC_LABELSENTRY']._serialized_start=1581
+  _globals['_NETWORKSPEC_LABELSENTRY']._serialized_end=1626
+  _globals['_VOLUMESPEC']._serialized_start=1629
+  _globals['_VOLUMESPEC']._serialized_end=1997
+  _globals['_VOLUMESPEC_LABELSENTRY']._serialized_start=1581
+  _globals['_VOLUMESPEC_LABELSENTRY']._serialized_end=1626
+  _globals['_VOLUMESPEC_DRIVEROPTIONSENTRY']._serialized_start=1945
+  _globals['_VOLUMESPEC_DRIVEROPTIONSENTRY']._serialized_end=1997
 # @@protoc_insertion_point(module_scope)

@@ -251,10 +251,13 @@ class Hook(_message.Message):
     ENVIRONMENT_FIELD_NUMBER: _builtins.int
     USER_FIELD_NUMBER: _builtins.int
     WORKING_DIR_FIELD_NUMBER: _builtins.int
+    SEALED_ENVIRONMENT_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """empty: the container's"""
     working_dir: _builtins.str
     """empty: the container's"""
+    sealed_environment: _builtins.bytes
+    """as in ContainerSpec"""
     @_builtins.property
     def command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -268,10 +271,11 @@ class Hook(_message.Message):
         environment: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         user: _builtins.str = ...,
         working_dir: _builtins.str = ...,
+        sealed_environment: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "environment", b"environment", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "environment", b"environment", "sealed_environment", b"sealed_environment", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -310,6 +314,7 @@ class InitTask(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     WORKING_DIR_FIELD_NUMBER: _builtins.int
     IMAGE_DIGEST_FIELD_NUMBER: _builtins.int
+    SEALED_ENVIRONMENT_FIELD_NUMBER: _builtins.int
     image: _builtins.str
     """empty: the container's"""
     user: _builtins.str
@@ -318,6 +323,8 @@ class InitTask(_message.Message):
     """empty: the image's"""
     image_digest: _builtins.str
     """resolved at deploy; empty: the container's, or not known as yet"""
+    sealed_environment: _builtins.bytes
+    """as in ContainerSpec"""
     @_builtins.property
     def entrypoint(self) -> Global___StringList:
         """absent: the image's"""
@@ -340,10 +347,11 @@ class InitTask(_message.Message):
         user: _builtins.str = ...,
         working_dir: _builtins.str = ...,
         image_digest: _builtins.str = ...,
+        sealed_environment: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "entrypoint", b"entrypoint"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "entrypoint", b"entrypoint", "environment", b"environment", "image", b"image", "image_digest", b"image_digest", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "entrypoint", b"entrypoint", "environment", b"environment", "image", b"image", "image_digest", b"image_digest", "sealed_environment", b"sealed_environment", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -17,6 +17,8 @@ from proto import files_pb2 as _files_pb2
 from proto import host_pb2 as _host_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import objects_pb2 as _objects_pb2
+from proto import registries_pb2 as _registries_pb2
+from proto import releases_pb2 as _releases_pb2
 from proto.budgets_api_pb2 import ListQuotasReply as ListQuotasReply
 from proto.budgets_api_pb2 import ListQuotasRequest as ListQuotasRequest
 from proto.budgets_api_pb2 import PlannedMove as PlannedMove
@@ -137,6 +139,7 @@ from proto.policy_api_pb2 import RemovePolicyReply as RemovePolicyReply
 from proto.policy_api_pb2 import RemovePolicyRequest as RemovePolicyRequest
 from proto.policy_api_pb2 import TestPolicyReply as TestPolicyReply
 from proto.policy_api_pb2 import TestPolicyRequest as TestPolicyRequest
+from proto.registries_pb2 import ImageBuild as ImageBuild
 from proto.registries_pb2 import InspectImageRequest as InspectImageRequest
 from proto.registries_pb2 import LayerProgress as LayerProgress
 from proto.registries_pb2 import ListRegistriesReply as ListRegistriesReply
@@ -772,8 +775,11 @@ class AppSpec(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     SERVICE_LABELS_FIELD_NUMBER: _builtins.int
     FILES_FIELD_NUMBER: _builtins.int
+    ROLL_BACK_ON_FAILURE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     tenant: _builtins.str
+    roll_back_on_failure: _builtins.bool
+    """needs feature level 10"""
     @_builtins.property
     def services(self) -> _containers.MessageMap[_builtins.str, _objects_pb2.ServiceSpec]: ...
     @_builtins.property
@@ -798,10 +804,11 @@ class AppSpec(_message.Message):
         volumes: _abc.Mapping[_builtins.str, _containers_pb2.VolumeSpec] | None = ...,
         service_labels: _abc.Mapping[_builtins.str, Global___StringMap] | None = ...,
         files: _abc.Iterable[_files_pb2.AppFile] | None = ...,
+        roll_back_on_failure: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["files", b"files", "name", b"name", "networks", b"networks", "service_labels", b"service_labels", "services", b"services", "tenant", b"tenant", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["files", b"files", "name", b"name", "networks", b"networks", "roll_back_on_failure", b"roll_back_on_failure", "service_labels", b"service_labels", "services", b"services", "tenant", b"tenant", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -851,15 +858,41 @@ Global___StringMap: _TypeAlias = StringMap  # noqa: Y015
 class DeployAppRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ImageDigestsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     APP_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
     TAKE_OVER_FIELD_NUMBER: _builtins.int
     IMAGES_TO_BUILD_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
+    IMAGE_DIGESTS_FIELD_NUMBER: _builtins.int
+    FROM_RELEASE_FIELD_NUMBER: _builtins.int
+    LIFETIME_MS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """makes a retry harmless"""
     take_over: _builtins.bool
     """also where the app comes from another project"""
+    lifetime_ms: _builtins.int
+    """makes a new app a preview; 0: a preview keeps the lifetime that it has"""
     @_builtins.property
     def app(self) -> Global___AppSpec: ...
     @_builtins.property
@@ -868,7 +901,21 @@ class DeployAppRequest(_message.Message):
 
     @_builtins.property
     def images_to_build(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """of a plan: what the client builds before a deploy"""
+        """of a plan: what the client builds first; with from_release: all that it could"""
+
+    @_builtins.property
+    def commit(self) -> _releases_pb2.GitCommit:
+        """These need feature level 10.
+        of the app's files
+        """
+
+    @_builtins.property
+    def image_digests(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """by an image's name in `app`: what it stands for in this deploy"""
+
+    @_builtins.property
+    def from_release(self) -> _releases_pb2.ReleaseName:
+        """services get the images that those of the same names have there"""
 
     def __init__(
         self,
@@ -878,10 +925,14 @@ class DeployAppRequest(_message.Message):
         origin: _objects_pb2.Origin | None = ...,
         take_over: _builtins.bool = ...,
         images_to_build: _abc.Iterable[_builtins.str] | None = ...,
+        commit: _releases_pb2.GitCommit | None = ...,
+        image_digests: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        from_release: _releases_pb2.ReleaseName | None = ...,
+        lifetime_ms: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "origin", b"origin"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "commit", b"commit", "from_release", b"from_release", "origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "images_to_build", b"images_to_build", "origin", b"origin", "request_id", b"request_id", "take_over", b"take_over"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "commit", b"commit", "from_release", b"from_release", "image_digests", b"image_digests", "images_to_build", b"images_to_build", "lifetime_ms", b"lifetime_ms", "origin", b"origin", "request_id", b"request_id", "take_over", b"take_over"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -956,6 +1007,7 @@ class PlanAppReply(_message.Message):
     IMAGES_TO_PULL_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     OTHER_PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICES_SKIPPED_FIELD_NUMBER: _builtins.int
     other_project: _builtins.bool
     """the app comes from elsewhere, and the deploy changes nothing without take_over"""
     @_builtins.property
@@ -978,6 +1030,10 @@ class PlanAppReply(_message.Message):
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """"service db is bound to the host that holds volume data" """
 
+    @_builtins.property
+    def services_skipped(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of a rollback: jobs and migrations that do not run again"""
+
     def __init__(
         self,
         *,
@@ -990,10 +1046,11 @@ class PlanAppReply(_message.Message):
         images_to_pull: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         other_project: _builtins.bool = ...,
+        services_skipped: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "images_to_build", b"images_to_build", "images_to_pull", b"images_to_pull", "networks_created", b"networks_created", "networks_removed", b"networks_removed", "other_project", b"other_project", "volumes_changed", b"volumes_changed", "volumes_created", b"volumes_created", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "images_to_build", b"images_to_build", "images_to_pull", b"images_to_pull", "networks_created", b"networks_created", "networks_removed", b"networks_removed", "other_project", b"other_project", "services_skipped", b"services_skipped", "volumes_changed", b"volumes_changed", "volumes_created", b"volumes_created", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1006,21 +1063,31 @@ class DeployAppReply(_message.Message):
     PLAN_FIELD_NUMBER: _builtins.int
     APP_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    URLS_FIELD_NUMBER: _builtins.int
+    BACK_TO_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
+    back_to: _builtins.int
+    """of a rollback: as in Release"""
     @_builtins.property
     def plan(self) -> Global___PlanAppReply: ...
     @_builtins.property
     def app(self) -> _objects_pb2.App: ...
+    @_builtins.property
+    def urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of its routes and published ports"""
+
     def __init__(
         self,
         *,
         plan: Global___PlanAppReply | None = ...,
         app: _objects_pb2.App | None = ...,
         revision: _builtins.int = ...,
+        urls: _abc.Iterable[_builtins.str] | None = ...,
+        back_to: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "plan", b"plan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "plan", b"plan", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "back_to", b"back_to", "plan", b"plan", "revision", b"revision", "urls", b"urls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1733,21 +1800,32 @@ Global___LogsRequest: _TypeAlias = LogsRequest  # noqa: Y015
 
 @_typing.final
 class LoadImageRequest(_message.Message):
+    """all but `data` count only in the first message"""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     DATA_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
+    APP_FIELD_NUMBER: _builtins.int
+    BUILD_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     name: _builtins.str
+    """instead of the archive's"""
+    app: _builtins.str
+    """as in PullImageRequest"""
+    @_builtins.property
+    def build(self) -> _registries_pb2.ImageBuild: ...
     def __init__(
         self,
         *,
         data: _builtins.bytes = ...,
         name: _builtins.str = ...,
+        app: _builtins.str = ...,
+        build: _registries_pb2.ImageBuild | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["build", b"build"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "build", b"build", "data", b"data", "name", b"name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -33,6 +33,7 @@ from proto import policy_api_pb2 as proto_dot_policy__api__pb2
 from proto import promotion_pb2 as proto_dot_promotion__pb2
 from proto import regions_api_pb2 as proto_dot_regions__api__pb2
 from proto import registries_pb2 as proto_dot_registries__pb2
+from proto import releases_pb2 as proto_dot_releases__pb2
 from proto import rotation_pb2 as proto_dot_rotation__pb2
 from proto import route_ca_pb2 as proto_dot_route__ca__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
@@ -768,6 +769,21 @@ class ControlStub:
                 '/fairway.v1.Control/RemoveApp',
                 request_serializer=proto_dot_control__pb2.RemoveAppRequest.SerializeToString,
                 response_deserializer=proto_dot_control__pb2.RemoveAppReply.FromString,
+                _registered_method=True)
+        self.ListReleases = channel.unary_unary(
+                '/fairway.v1.Control/ListReleases',
+                request_serializer=proto_dot_releases__pb2.ListReleasesRequest.SerializeToString,
+                response_deserializer=proto_dot_releases__pb2.ListReleasesReply.FromString,
+                _registered_method=True)
+        self.CompareReleases = channel.unary_unary(
+                '/fairway.v1.Control/CompareReleases',
+                request_serializer=proto_dot_releases__pb2.CompareReleasesRequest.SerializeToString,
+                response_deserializer=proto_dot_control__pb2.PlanAppReply.FromString,
+                _registered_method=True)
+        self.RollBackApp = channel.unary_unary(
+                '/fairway.v1.Control/RollBackApp',
+                request_serializer=proto_dot_releases__pb2.RollBackAppRequest.SerializeToString,
+                response_deserializer=proto_dot_control__pb2.DeployAppReply.FromString,
                 _registered_method=True)
         self.ListServices = channel.unary_unary(
                 '/fairway.v1.Control/ListServices',
@@ -1518,6 +1534,25 @@ class ControlServicer:
 
     def RemoveApp(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListReleases(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CompareReleases(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RollBackApp(self, request, context):
+        """Makes a new release with the services of an earlier one. Volumes stay as they are.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -2384,6 +2419,21 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RemoveApp,
                     request_deserializer=proto_dot_control__pb2.RemoveAppRequest.FromString,
                     response_serializer=proto_dot_control__pb2.RemoveAppReply.SerializeToString,
+            ),
+            'ListReleases': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListReleases,
+                    request_deserializer=proto_dot_releases__pb2.ListReleasesRequest.FromString,
+                    response_serializer=proto_dot_releases__pb2.ListReleasesReply.SerializeToString,
+            ),
+            'CompareReleases': grpc.unary_unary_rpc_method_handler(
+                    servicer.CompareReleases,
+                    request_deserializer=proto_dot_releases__pb2.CompareReleasesRequest.FromString,
+                    response_serializer=proto_dot_control__pb2.PlanAppReply.SerializeToString,
+            ),
+            'RollBackApp': grpc.unary_unary_rpc_method_handler(
+                    servicer.RollBackApp,
+                    request_deserializer=proto_dot_releases__pb2.RollBackAppRequest.FromString,
+                    response_serializer=proto_dot_control__pb2.DeployAppReply.SerializeToString,
             ),
             'ListServices': grpc.unary_unary_rpc_method_handler(
                     servicer.ListServices,
@@ -3712,6 +3762,87 @@ class Control:
             '/fairway.v1.Control/RemoveApp',
             proto_dot_control__pb2.RemoveAppRequest.SerializeToString,
             proto_dot_control__pb2.RemoveAppReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListReleases(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListReleases',
+            proto_dot_releases__pb2.ListReleasesRequest.SerializeToString,
+            proto_dot_releases__pb2.ListReleasesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CompareReleases(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/CompareReleases',
+            proto_dot_releases__pb2.CompareReleasesRequest.SerializeToString,
+            proto_dot_control__pb2.PlanAppReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RollBackApp(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RollBackApp',
+            proto_dot_releases__pb2.RollBackAppRequest.SerializeToString,
+            proto_dot_control__pb2.DeployAppReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -38,6 +38,7 @@ from proto import policy_api_pb2 as _policy_api_pb2
 from proto import promotion_pb2 as _promotion_pb2
 from proto import regions_api_pb2 as _regions_api_pb2
 from proto import registries_pb2 as _registries_pb2
+from proto import releases_pb2 as _releases_pb2
 from proto import rotation_pb2 as _rotation_pb2
 from proto import route_ca_pb2 as _route_ca_pb2
 from proto import shipped_pb2 as _shipped_pb2
@@ -169,6 +170,7 @@ from proto.policy_api_pb2 import RemovePolicyReply as RemovePolicyReply
 from proto.policy_api_pb2 import RemovePolicyRequest as RemovePolicyRequest
 from proto.policy_api_pb2 import TestPolicyReply as TestPolicyReply
 from proto.policy_api_pb2 import TestPolicyRequest as TestPolicyRequest
+from proto.registries_pb2 import ImageBuild as ImageBuild
 from proto.registries_pb2 import InspectImageRequest as InspectImageRequest
 from proto.registries_pb2 import LayerProgress as LayerProgress
 from proto.registries_pb2 import ListRegistriesReply as ListRegistriesReply
@@ -409,6 +411,10 @@ class ControlStub:
     """
     ListApps: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListAppsRequest, _control_pb2.ListAppsReply]
     RemoveApp: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveAppRequest, _control_pb2.RemoveAppReply]
+    ListReleases: _grpc.UnaryUnaryMultiCallable[_releases_pb2.ListReleasesRequest, _releases_pb2.ListReleasesReply]
+    CompareReleases: _grpc.UnaryUnaryMultiCallable[_releases_pb2.CompareReleasesRequest, _control_pb2.PlanAppReply]
+    RollBackApp: _grpc.UnaryUnaryMultiCallable[_releases_pb2.RollBackAppRequest, _control_pb2.DeployAppReply]
+    """Makes a new release with the services of an earlier one. Volumes stay as they are."""
     ListServices: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesReply]
     ScaleService: _grpc.UnaryUnaryMultiCallable[_control_pb2.ScaleServiceRequest, _control_pb2.ScaleServiceReply]
     RemoveService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveServiceRequest, _control_pb2.RemoveServiceReply]
@@ -602,6 +608,10 @@ class ControlAsyncStub(ControlStub):
     """
     ListApps: _aio.UnaryUnaryMultiCallable[_control_pb2.ListAppsRequest, _control_pb2.ListAppsReply]  # type: ignore[assignment]
     RemoveApp: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveAppRequest, _control_pb2.RemoveAppReply]  # type: ignore[assignment]
+    ListReleases: _aio.UnaryUnaryMultiCallable[_releases_pb2.ListReleasesRequest, _releases_pb2.ListReleasesReply]  # type: ignore[assignment]
+    CompareReleases: _aio.UnaryUnaryMultiCallable[_releases_pb2.CompareReleasesRequest, _control_pb2.PlanAppReply]  # type: ignore[assignment]
+    RollBackApp: _aio.UnaryUnaryMultiCallable[_releases_pb2.RollBackAppRequest, _control_pb2.DeployAppReply]  # type: ignore[assignment]
+    """Makes a new release with the services of an earlier one. Volumes stay as they are."""
     ListServices: _aio.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesReply]  # type: ignore[assignment]
     ScaleService: _aio.UnaryUnaryMultiCallable[_control_pb2.ScaleServiceRequest, _control_pb2.ScaleServiceReply]  # type: ignore[assignment]
     RemoveService: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveServiceRequest, _control_pb2.RemoveServiceReply]  # type: ignore[assignment]
@@ -960,6 +970,28 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.RemoveAppRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.RemoveAppReply, _abc.Awaitable[_control_pb2.RemoveAppReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListReleases(
+        self,
+        request: _releases_pb2.ListReleasesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_releases_pb2.ListReleasesReply, _abc.Awaitable[_releases_pb2.ListReleasesReply]]: ...
+
+    @_abc_1.abstractmethod
+    def CompareReleases(
+        self,
+        request: _releases_pb2.CompareReleasesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.PlanAppReply, _abc.Awaitable[_control_pb2.PlanAppReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RollBackApp(
+        self,
+        request: _releases_pb2.RollBackAppRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.DeployAppReply, _abc.Awaitable[_control_pb2.DeployAppReply]]:
+        """Makes a new release with the services of an earlier one. Volumes stay as they are."""
 
     @_abc_1.abstractmethod
     def ListServices(

@@ -53,6 +53,7 @@ class FileMount(_message.Message):
     MODE_FIELD_NUMBER: _builtins.int
     FILE_ID_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    VARIABLE_FIELD_NUMBER: _builtins.int
     kind: Global___FileKind.ValueType
     name: _builtins.str
     """TaskFile's, within the tenant"""
@@ -65,6 +66,8 @@ class FileMount(_message.Message):
     file_id: _builtins.str
     """the version, which the cluster settles at deploy"""
     version: _builtins.int
+    variable: _builtins.str
+    """it is the value of this variable, and no file; needs feature level 10"""
     def __init__(
         self,
         *,
@@ -76,10 +79,11 @@ class FileMount(_message.Message):
         mode: _builtins.int = ...,
         file_id: _builtins.str = ...,
         version: _builtins.int = ...,
+        variable: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["file_id", b"file_id", "gid", b"gid", "kind", b"kind", "mode", b"mode", "name", b"name", "target", b"target", "uid", b"uid", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["file_id", b"file_id", "gid", b"gid", "kind", b"kind", "mode", b"mode", "name", b"name", "target", b"target", "uid", b"uid", "variable", b"variable", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -99,6 +103,8 @@ class TaskFile(_message.Message):
     SEALED_FIELD_NUMBER: _builtins.int
     FINGERPRINT_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    GENERATED_FIELD_NUMBER: _builtins.int
+    OUTLIVES_APP_FIELD_NUMBER: _builtins.int
     kind: Global___FileKind.ValueType
     version: _builtins.int
     """from 1"""
@@ -112,6 +118,10 @@ class TaskFile(_message.Message):
     """of a secret: keyed from the cluster key; two versions that are equal have the same"""
     size_bytes: _builtins.int
     """of what is in it"""
+    generated: _builtins.bool
+    """no file has its value, so it stays as long as its app has volumes"""
+    outlives_app: _builtins.bool
+    """generated for an app with data outside its volumes; only an operator removes it"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: with `kind` and `version` unique within the tenant"""
@@ -127,10 +137,12 @@ class TaskFile(_message.Message):
         sealed: _builtins.bytes = ...,
         fingerprint: _builtins.bytes = ...,
         size_bytes: _builtins.int = ...,
+        generated: _builtins.bool = ...,
+        outlives_app: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "content", b"content", "fingerprint", b"fingerprint", "kind", b"kind", "meta", b"meta", "sealed", b"sealed", "size_bytes", b"size_bytes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "content", b"content", "fingerprint", b"fingerprint", "generated", b"generated", "kind", b"kind", "meta", b"meta", "outlives_app", b"outlives_app", "sealed", b"sealed", "size_bytes", b"size_bytes", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -166,10 +178,13 @@ class AppFile(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     CONTENT_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
+    GENERATE_FIELD_NUMBER: _builtins.int
     kind: Global___FileKind.ValueType
     name: _builtins.str
     """within the tenant"""
     content: _builtins.bytes
+    generate: _builtins.bool
+    """in place of `content`: a random value, made once; needs feature level 10"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -179,10 +194,11 @@ class AppFile(_message.Message):
         name: _builtins.str = ...,
         content: _builtins.bytes = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        generate: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "kind", b"kind", "labels", b"labels", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "generate", b"generate", "kind", b"kind", "labels", b"labels", "name", b"name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

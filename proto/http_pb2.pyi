@@ -1078,12 +1078,13 @@ class Issuer(_message.Message):
     SEALED_ACCOUNT_KEY_FIELD_NUMBER: _builtins.int
     EAB_KEY_ID_FIELD_NUMBER: _builtins.int
     SEALED_EAB_KEY_FIELD_NUMBER: _builtins.int
+    SEALED_ENV_FIELD_NUMBER: _builtins.int
     directory: _builtins.str
     """URL"""
     email: _builtins.str
     challenge: Global___ChallengeKind.ValueType
     dns_hook: _builtins.str
-    """a program on the voters"""
+    """a program on the voters; from feature level 10 also one of Fairway's, by name"""
     ca_pem: _builtins.str
     """signs the server's own certificate; empty: the public authorities"""
     profile: _builtins.str
@@ -1092,6 +1093,8 @@ class Issuer(_message.Message):
     """external account binding (RFC 8555, 7.3.4)"""
     sealed_eab_key: _builtins.bytes
     """in base64url"""
+    sealed_env: _builtins.bytes
+    """of one of Fairway's hooks: lines of NAME=VALUE"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     def __init__(
@@ -1107,10 +1110,11 @@ class Issuer(_message.Message):
         sealed_account_key: _builtins.bytes = ...,
         eab_key_id: _builtins.str = ...,
         sealed_eab_key: _builtins.bytes = ...,
+        sealed_env: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "challenge", b"challenge", "directory", b"directory", "dns_hook", b"dns_hook", "eab_key_id", b"eab_key_id", "email", b"email", "meta", b"meta", "profile", b"profile", "sealed_account_key", b"sealed_account_key", "sealed_eab_key", b"sealed_eab_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_pem", b"ca_pem", "challenge", b"challenge", "directory", b"directory", "dns_hook", b"dns_hook", "eab_key_id", b"eab_key_id", "email", b"email", "meta", b"meta", "profile", b"profile", "sealed_account_key", b"sealed_account_key", "sealed_eab_key", b"sealed_eab_key", "sealed_env", b"sealed_env"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -261,6 +261,8 @@ class Cluster(_message.Message):
     SITES_FIELD_NUMBER: _builtins.int
     HISTORIES_FIELD_NUMBER: _builtins.int
     REHEARSAL_FIELD_NUMBER: _builtins.int
+    VARIABLES_ENCRYPTED_FIELD_NUMBER: _builtins.int
+    ERASE_BEFORE_REVISION_FIELD_NUMBER: _builtins.int
     ca_certificate_pem: _builtins.bytes
     """of the CA that signs"""
     ca_private_key_sealed: _builtins.bytes
@@ -285,6 +287,10 @@ class Cluster(_message.Message):
     """its name among its peers; empty: none was given; needs feature level 8"""
     rehearsal: _builtins.bool
     """it was restored for practice, and changes nothing outside itself"""
+    variables_encrypted: _builtins.bool
+    """no value of an `environment` is stored in the clear; needs feature level 10"""
+    erase_before_revision: _builtins.int
+    """voters keep no trace of earlier states in their files (raft/erasing.py)"""
     @_builtins.property
     def meta(self) -> Global___Meta: ...
     @_builtins.property
@@ -343,10 +349,12 @@ class Cluster(_message.Message):
         sites: Global___Sites | None = ...,
         histories: _abc.Iterable[_builtins.str] | None = ...,
         rehearsal: _builtins.bool = ...,
+        variables_encrypted: _builtins.bool = ...,
+        erase_before_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "rotation", b"rotation", "sites", b"sites", "web_page", b"web_page"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "feature_level", b"feature_level", "histories", b"histories", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "region", b"region", "rehearsal", b"rehearsal", "revocation_key_sealed", b"revocation_key_sealed", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "sites", b"sites", "strict", b"strict", "web_page", b"web_page"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "erase_before_revision", b"erase_before_revision", "feature_level", b"feature_level", "histories", b"histories", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "region", b"region", "rehearsal", b"rehearsal", "revocation_key_sealed", b"revocation_key_sealed", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "sites", b"sites", "strict", b"strict", "variables_encrypted", b"variables_encrypted", "web_page", b"web_page"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

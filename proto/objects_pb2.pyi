@@ -150,6 +150,7 @@ from proto.policies_pb2 import PolicySelector as PolicySelector
 from proto.policies_pb2 import ServicePolicy as ServicePolicy
 from proto.precedence_pb2 import Precedence as Precedence
 from proto.precedence_pb2 import Preemption as Preemption
+from proto.registries_pb2 import ImageBuild as ImageBuild
 from proto.registries_pb2 import InspectImageRequest as InspectImageRequest
 from proto.registries_pb2 import LayerProgress as LayerProgress
 from proto.registries_pb2 import ListRegistriesReply as ListRegistriesReply
@@ -407,8 +408,19 @@ class App(_message.Message):
     META_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    LIFETIME_MS_FIELD_NUMBER: _builtins.int
+    EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
     """counts deploys"""
+    release: _builtins.int
+    """These need feature level 10.
+    number of its current Release; 0: it has none
+    """
+    lifetime_ms: _builtins.int
+    """of a preview, from each deploy; 0: it is none"""
+    expires_unix_ms: _builtins.int
+    """when a preview is removed, with its volumes and images"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -421,10 +433,13 @@ class App(_message.Message):
         meta: _nodes_pb2.Meta | None = ...,
         generation: _builtins.int = ...,
         origin: Global___Origin | None = ...,
+        release: _builtins.int = ...,
+        lifetime_ms: _builtins.int = ...,
+        expires_unix_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "meta", b"meta", "origin", b"origin"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "generation", b"generation", "lifetime_ms", b"lifetime_ms", "meta", b"meta", "origin", b"origin", "release", b"release"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -604,6 +619,7 @@ class ContainerSpec(_message.Message):
     NETWORK_SHARED_FIELD_NUMBER: _builtins.int
     DEVICE_RULES_FIELD_NUMBER: _builtins.int
     HOST_CGROUPS_FIELD_NUMBER: _builtins.int
+    SEALED_ENVIRONMENT_FIELD_NUMBER: _builtins.int
     image: _builtins.str
     """as the user wrote it"""
     user: _builtins.str
@@ -646,6 +662,8 @@ class ContainerSpec(_message.Message):
     """the other side of it, set at deploy: what listens on its ports may be theirs"""
     host_cgroups: _builtins.bool
     """sees the control groups of its host"""
+    sealed_environment: _builtins.bytes
+    """Only in the store, from feature level 10: the values of `environment`. Replies and hosts get them in the clear."""
     @_builtins.property
     def entrypoint(self) -> _containers_pb2.StringList:
         """absent: the image's"""
@@ -795,10 +813,11 @@ class ContainerSpec(_message.Message):
         network_shared: _builtins.bool = ...,
         device_rules: _abc.Iterable[_builtins.str] | None = ...,
         host_cgroups: _builtins.bool = ...,
+        sealed_environment: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "entrypoint", b"entrypoint", "healthcheck", b"healthcheck", "isolation", b"isolation", "logging", b"logging", "probes", b"probes", "shares", b"shares", "sharing", b"sharing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "apparmor_profile", b"apparmor_profile", "attached", b"attached", "cap_add", b"cap_add", "cap_drop", b"cap_drop", "command", b"command", "device_rules", b"device_rules", "devices", b"devices", "dns_options", b"dns_options", "dns_search", b"dns_search", "dns_servers", b"dns_servers", "domainname", b"domainname", "entrypoint", b"entrypoint", "environment", b"environment", "extra_hosts", b"extra_hosts", "files", b"files", "group_add", b"group_add", "healthcheck", b"healthcheck", "host_cgroups", b"host_cgroups", "host_ipc", b"host_ipc", "host_network", b"host_network", "host_processes", b"host_processes", "hostname", b"hostname", "image", b"image", "init", b"init", "init_tasks", b"init_tasks", "isolation", b"isolation", "labels", b"labels", "logging", b"logging", "mounts", b"mounts", "network_of", b"network_of", "network_shared", b"network_shared", "no_new_privileges", b"no_new_privileges", "oom_score_adj", b"oom_score_adj", "post_start", b"post_start", "pre_stop", b"pre_stop", "privileged", b"privileged", "probes", b"probes", "pull_policy", b"pull_policy", "read_only", b"read_only", "seccomp_profile", b"seccomp_profile", "shares", b"shares", "sharing", b"sharing", "shm_size_bytes", b"shm_size_bytes", "stdin_open", b"stdin_open", "stop_grace_ms", b"stop_grace_ms", "stop_signal", b"stop_signal", "sysctls", b"sysctls", "tty", b"tty", "ulimits", b"ulimits", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "apparmor_profile", b"apparmor_profile", "attached", b"attached", "cap_add", b"cap_add", "cap_drop", b"cap_drop", "command", b"command", "device_rules", b"device_rules", "devices", b"devices", "dns_options", b"dns_options", "dns_search", b"dns_search", "dns_servers", b"dns_servers", "domainname", b"domainname", "entrypoint", b"entrypoint", "environment", b"environment", "extra_hosts", b"extra_hosts", "files", b"files", "group_add", b"group_add", "healthcheck", b"healthcheck", "host_cgroups", b"host_cgroups", "host_ipc", b"host_ipc", "host_network", b"host_network", "host_processes", b"host_processes", "hostname", b"hostname", "image", b"image", "init", b"init", "init_tasks", b"init_tasks", "isolation", b"isolation", "labels", b"labels", "logging", b"logging", "mounts", b"mounts", "network_of", b"network_of", "network_shared", b"network_shared", "no_new_privileges", b"no_new_privileges", "oom_score_adj", b"oom_score_adj", "post_start", b"post_start", "pre_stop", b"pre_stop", "privileged", b"privileged", "probes", b"probes", "pull_policy", b"pull_policy", "read_only", b"read_only", "sealed_environment", b"sealed_environment", "seccomp_profile", b"seccomp_profile", "shares", b"shares", "sharing", b"sharing", "shm_size_bytes", b"shm_size_bytes", "stdin_open", b"stdin_open", "stop_grace_ms", b"stop_grace_ms", "stop_signal", b"stop_signal", "sysctls", b"sysctls", "tty", b"tty", "ulimits", b"ulimits", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1749,6 +1768,7 @@ class Service(_message.Message):
     AUTOSCALING_FIELD_NUMBER: _builtins.int
     DEPLOYED_FIELD_NUMBER: _builtins.int
     ACTOR_FIELD_NUMBER: _builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     """App's name"""
     generation: _builtins.int
@@ -1769,6 +1789,8 @@ class Service(_message.Message):
     """generation of its app whose deploy changed or removed it last; 0: not known"""
     actor: _builtins.str
     """who made this version, where no rollout brought it"""
+    skipped: _builtins.bool
+    """a rollback of its app brought this version without running it; needs feature level 10"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: the service's key in the file"""
@@ -1813,10 +1835,11 @@ class Service(_message.Message):
         autoscaling: _autoscale_pb2.Autoscaling | None = ...,
         deployed: _builtins.int = ...,
         actor: _builtins.str = ...,
+        skipped: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "meta", b"meta", "rollout", b"rollout", "spec", b"spec", "traffic", b"traffic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removing", b"removing", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "spec", b"spec", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removing", b"removing", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2668,6 +2691,7 @@ class Image(_message.Message):
     UNUSED_SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
     APP_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
+    BUILD_FIELD_NUMBER: _builtins.int
     manifest_digest: _builtins.str
     config_digest: _builtins.str
     architecture: _builtins.str
@@ -2692,6 +2716,10 @@ class Image(_message.Message):
     def node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """hosts known to hold it"""
 
+    @_builtins.property
+    def build(self) -> _registries_pb2.ImageBuild:
+        """absent: it was pulled or loaded, or built before feature level 10"""
+
     def __init__(
         self,
         *,
@@ -2707,10 +2735,11 @@ class Image(_message.Message):
         unused_since_unix_ms: _builtins.int = ...,
         app: _builtins.str = ...,
         origin: _builtins.str = ...,
+        build: _registries_pb2.ImageBuild | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "architecture", b"architecture", "config_digest", b"config_digest", "index_digest", b"index_digest", "manifest_digest", b"manifest_digest", "meta", b"meta", "node_ids", b"node_ids", "operating_system", b"operating_system", "origin", b"origin", "pulled_unix_ms", b"pulled_unix_ms", "size_bytes", b"size_bytes", "unused_since_unix_ms", b"unused_since_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "architecture", b"architecture", "build", b"build", "config_digest", b"config_digest", "index_digest", b"index_digest", "manifest_digest", b"manifest_digest", "meta", b"meta", "node_ids", b"node_ids", "operating_system", b"operating_system", "origin", b"origin", "pulled_unix_ms", b"pulled_unix_ms", "size_bytes", b"size_bytes", "unused_since_unix_ms", b"unused_since_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -37,15 +37,15 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16proto/registries.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\xb8\x01\n\x08Registry\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x10\n\x08insecure\x18\x02 \x01(\x08\x12\x0e\n\x06\x63\x61_pem\x18\x03 \x01(\t\x12\x0f\n\x07mirrors\x18\x04 \x03(\t\x12\x0c\n\x04user\x18\x05 \x01(\t\x12\x17\n\x0fsealed_password\x18\x06 \x01(\x0c\x12\x19\n\x11\x63redential_helper\x18\x07 \x01(\t\x12\x17\n\x0e\x61llow_internal\x18\x98\x02 \x01(\x08\"\xaf\x02\n\x15UpdateRegistryRequest\x12\x10\n\x08registry\x18\x01 \x01(\t\x12\x15\n\x08insecure\x18\x02 \x01(\x08H\x00\x88\x01\x01\x12\x13\n\x06\x63\x61_pem\x18\x03 \x01(\tH\x01\x88\x01\x01\x12\'\n\x07mirrors\x18\x04 \x01(\x0b\x32\x16.fairway.v1.MirrorList\x12 \n\x05login\x18\x05 \x01(\x0b\x32\x11.fairway.v1.Login\x12\x0e\n\x06logout\x18\x06 \x01(\x08\x12\x1e\n\x11\x63redential_helper\x18\x07 \x01(\tH\x02\x88\x01\x01\x12\x1c\n\x0e\x61llow_internal\x18\x98\x02 \x01(\x08H\x03\x88\x01\x01\x42\x0b\n\t_insecureB\t\n\x07_ca_pemB\x14\n\x12_credential_helperB\x11\n\x0f_allow_internal\"\x1d\n\nMirrorList\x12\x0f\n\x07mirrors\x18\x01 \x03(\t\"\'\n\x05Login\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\x0c\"=\n\x13UpdateRegistryReply\x12&\n\x08registry\x18\x01 \x01(\x0b\x32\x14.fairway.v1.Registry\"\x17\n\x15ListRegistriesRequest\"?\n\x13ListRegistriesReply\x12(\n\nregistries\x18\x01 \x03(\x0b\x32\x14.fairway.v1.Registry\")\n\x15RemoveRegistryRequest\x12\x10\n\x08registry\x18\x01 \x01(\t\"\x15\n\x13RemoveRegistryReply\"2\n\x10PullImageRequest\x12\r\n\x05image\x18\x01 \x01(\t\x12\x0f\n\x07refresh\x18\x02 \x01(\x08\"\x85\x01\n\x0ePullImageReply\x12)\n\x06layers\x18\x01 \x03(\x0b\x32\x19.fairway.v1.LayerProgress\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12\x17\n\x0fmanifest_digest\x18\x03 \x01(\t\x12\x0f\n\x07present\x18\x04 \x01(\x08\x12\x0c\n\x04name\x18\x05 \x01(\t\"U\n\rLayerProgress\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x12\n\ndone_bytes\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x0c\n\x04here\x18\x04 \x01(\x08\"$\n\x13InspectImageRequest\x12\r\n\x05image\x18\x01 \x01(\t\".\n\x0fTagImageRequest\x12\r\n\x05image\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\":\n\x12PruneImagesRequest\x12\x11\n\tunused_ms\x18\x01 \x01(\x03\x12\x11\n\tplan_only\x18\x02 \x01(\x08\"7\n\x10PruneImagesReply\x12\x0f\n\x07removed\x18\x01 \x03(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03*T\n\nPullPolicy\x12\x17\n\x13PULL_POLICY_MISSING\x10\x00\x12\x16\n\x12PULL_POLICY_ALWAYS\x10\x01\x12\x15\n\x11PULL_POLICY_NEVER\x10\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16proto/registries.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\xb8\x01\n\x08Registry\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x10\n\x08insecure\x18\x02 \x01(\x08\x12\x0e\n\x06\x63\x61_pem\x18\x03 \x01(\t\x12\x0f\n\x07mirrors\x18\x04 \x03(\t\x12\x0c\n\x04user\x18\x05 \x01(\t\x12\x17\n\x0fsealed_password\x18\x06 \x01(\x0c\x12\x19\n\x11\x63redential_helper\x18\x07 \x01(\t\x12\x17\n\x0e\x61llow_internal\x18\x98\x02 \x01(\x08\"\xaf\x02\n\x15UpdateRegistryRequest\x12\x10\n\x08registry\x18\x01 \x01(\t\x12\x15\n\x08insecure\x18\x02 \x01(\x08H\x00\x88\x01\x01\x12\x13\n\x06\x63\x61_pem\x18\x03 \x01(\tH\x01\x88\x01\x01\x12\'\n\x07mirrors\x18\x04 \x01(\x0b\x32\x16.fairway.v1.MirrorList\x12 \n\x05login\x18\x05 \x01(\x0b\x32\x11.fairway.v1.Login\x12\x0e\n\x06logout\x18\x06 \x01(\x08\x12\x1e\n\x11\x63redential_helper\x18\x07 \x01(\tH\x02\x88\x01\x01\x12\x1c\n\x0e\x61llow_internal\x18\x98\x02 \x01(\x08H\x03\x88\x01\x01\x42\x0b\n\t_insecureB\t\n\x07_ca_pemB\x14\n\x12_credential_helperB\x11\n\x0f_allow_internal\"\x1d\n\nMirrorList\x12\x0f\n\x07mirrors\x18\x01 \x03(\t\"\'\n\x05Login\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\x0c\"=\n\x13UpdateRegistryReply\x12&\n\x08registry\x18\x01 \x01(\x0b\x32\x14.fairway.v1.Registry\"\x17\n\x15ListRegistriesRequest\"?\n\x13ListRegistriesReply\x12(\n\nregistries\x18\x01 \x03(\x0b\x32\x14.fairway.v1.Registry\")\n\x15RemoveRegistryRequest\x12\x10\n\x08registry\x18\x01 \x01(\t\"\x15\n\x13RemoveRegistryReply\"@\n\x10PullImageRequest\x12\r\n\x05image\x18\x01 \x01(\t\x12\x0f\n\x07refresh\x18\x02 \x01(\x08\x12\x0c\n\x03\x61pp\x18\xd8\x04 \x01(\t\"\x85\x01\n\x0ePullImageReply\x12)\n\x06layers\x18\x01 \x03(\x0b\x32\x19.fairway.v1.LayerProgress\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12\x17\n\x0fmanifest_digest\x18\x03 \x01(\t\x12\x0f\n\x07present\x18\x04 \x01(\x08\x12\x0c\n\x04name\x18\x05 \x01(\t\"U\n\rLayerProgress\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x12\n\ndone_bytes\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x0c\n\x04here\x18\x04 \x01(\x08\"2\n\x13InspectImageRequest\x12\r\n\x05image\x18\x01 \x01(\t\x12\x0c\n\x03\x61pp\x18\xd8\x04 \x01(\t\"V\n\x0fTagImageRequest\x12\r\n\x05image\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12&\n\x05\x62uild\x18\xd8\x04 \x01(\x0b\x32\x16.fairway.v1.ImageBuild\":\n\x12PruneImagesRequest\x12\x11\n\tunused_ms\x18\x01 \x01(\x03\x12\x11\n\tplan_only\x18\x02 \x01(\x08\"7\n\x10PruneImagesReply\x12\x0f\n\x07removed\x18\x01 \x03(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\"b\n\nImageBuild\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0f\n\x07sources\x18\x02 \x01(\t\x12\x0e\n\x06\x63ommit\x18\x03 \x01(\t\x12\x11\n\tby_deploy\x18\x04 \x01(\x08\x12\x13\n\x0b\x66or_preview\x18\x05 \x01(\x08*T\n\nPullPolicy\x12\x17\n\x13PULL_POLICY_MISSING\x10\x00\x12\x16\n\x12PULL_POLICY_ALWAYS\x10\x01\x12\x15\n\x11PULL_POLICY_NEVER\x10\x02\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.registries_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_PULLPOLICY']._serialized_start=1319
-  _globals['_PULLPOLICY']._serialized_end=1403
+  _globals['_PULLPOLICY']._serialized_start=1487
+  _globals['_PULLPOLICY']._serialized_end=1571
   _globals['_REGISTRY']._serialized_start=58
   _globals['_REGISTRY']._serialized_end=242
   _globals['_UPDATEREGISTRYREQUEST']._serialized_start=245
@@ -65,17 +65,19 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_REMOVEREGISTRYREPLY']._serialized_start=818
   _globals['_REMOVEREGISTRYREPLY']._serialized_end=839
   _globals['_PULLIMAGEREQUEST']._serialized_start=841
-  _globals['_PULLIMAGEREQUEST']._serialized_end=891
-  _globals['_PULLIMAGEREPLY']._serialized_start=894
-  _globals['_PULLIMAGEREPLY']._serialized_end=1027
-  _globals['_LAYERPROGRESS']._serialized_start=1029
-  _globals['_LAYERPROGRESS']._serialized_end=1114
-  _globals['_INSPECTIMAGEREQUEST']._serialized_start=1116
-  _globals['_INSPECTIMAGEREQUEST']._serialized_end=1152
-  _globals['_TAGIMAGEREQUEST']._serialized_start=1154
-  _globals['_TAGIMAGEREQUEST']._serialized_end=1200
-  _globals['_PRUNEIMAGESREQUEST']._serialized_start=1202
-  _globals['_PRUNEIMAGESREQUEST']._serialized_end=1260
-  _globals['_PRUNEIMAGESREPLY']._serialized_start=1262
-  _globals['_PRUNEIMAGESREPLY']._serialized_end=1317
+  _globals['_PULLIMAGEREQUEST']._serialized_end=905
+  _globals['_PULLIMAGEREPLY']._serialized_start=908
+  _globals['_PULLIMAGEREPLY']._serialized_end=1041
+  _globals['_LAYERPROGRESS']._serialized_start=1043
+  _globals['_LAYERPROGRESS']._serialized_end=1128
+  _globals['_INSPECTIMAGEREQUEST']._serialized_start=1130
+  _globals['_INSPECTIMAGEREQUEST']._serialized_end=1180
+  _globals['_TAGIMAGEREQUEST']._serialized_start=1182
+  _globals['_TAGIMAGEREQUEST']._serialized_end=1268
+  _globals['_PRUNEIMAGESREQUEST']._serialized_start=1270
+  _globals['_PRUNEIMAGESREQUEST']._serialized_end=1328
+  _globals['_PRUNEIMAGESREPLY']._serialized_start=1330
+  _globals['_PRUNEIMAGESREPLY']._serialized_end=1385
+  _globals['_IMAGEBUILD']._serialized_start=1387
+  _globals['_IMAGEBUILD']._serialized_end=1485
 # @@protoc_insertion_point(module_scope)

@@ -301,18 +301,22 @@ class PullImageRequest(_message.Message):
 
     IMAGE_FIELD_NUMBER: _builtins.int
     REFRESH_FIELD_NUMBER: _builtins.int
+    APP_FIELD_NUMBER: _builtins.int
     image: _builtins.str
     refresh: _builtins.bool
     """also where the cluster has it: what its name stands for now"""
+    app: _builtins.str
+    """that it is for; matters to a caller whose grant names apps by a pattern"""
     def __init__(
         self,
         *,
         image: _builtins.str = ...,
         refresh: _builtins.bool = ...,
+        app: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["image", b"image", "refresh", b"refresh"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "image", b"image", "refresh", b"refresh"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -391,15 +395,18 @@ class InspectImageRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     IMAGE_FIELD_NUMBER: _builtins.int
+    APP_FIELD_NUMBER: _builtins.int
     image: _builtins.str
+    app: _builtins.str
     def __init__(
         self,
         *,
         image: _builtins.str = ...,
+        app: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["image", b"image"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "image", b"image"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -411,17 +418,21 @@ class TagImageRequest(_message.Message):
 
     IMAGE_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
+    BUILD_FIELD_NUMBER: _builtins.int
     image: _builtins.str
     name: _builtins.str
+    @_builtins.property
+    def build(self) -> Global___ImageBuild: ...
     def __init__(
         self,
         *,
         image: _builtins.str = ...,
         name: _builtins.str = ...,
+        build: Global___ImageBuild | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["build", b"build"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["image", b"image", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "image", b"image", "name", b"name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -472,3 +483,40 @@ class PruneImagesReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PruneImagesReply: _TypeAlias = PruneImagesReply  # noqa: Y015
+
+@_typing.final
+class ImageBuild(_message.Message):
+    """what the command line says of an image that it has built"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    APP_FIELD_NUMBER: _builtins.int
+    SOURCES_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
+    BY_DEPLOY_FIELD_NUMBER: _builtins.int
+    FOR_PREVIEW_FIELD_NUMBER: _builtins.int
+    app: _builtins.str
+    """whose files describe the build"""
+    sources: _builtins.str
+    """a fingerprint of the build's files and options; empty: not known"""
+    commit: _builtins.str
+    """of Git; empty: not known, or tracked files differed from it"""
+    by_deploy: _builtins.bool
+    """else `fairway build` made it, for whoever deploys next"""
+    for_preview: _builtins.bool
+    def __init__(
+        self,
+        *,
+        app: _builtins.str = ...,
+        sources: _builtins.str = ...,
+        commit: _builtins.str = ...,
+        by_deploy: _builtins.bool = ...,
+        for_preview: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "by_deploy", b"by_deploy", "commit", b"commit", "for_preview", b"for_preview", "sources", b"sources"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImageBuild: _TypeAlias = ImageBuild  # noqa: Y015

@@ -316,12 +316,15 @@ class AppSummary(_message.Message):
     JOB_COUNT_FIELD_NUMBER: _builtins.int
     UPDATED_UNIX_MS_FIELD_NUMBER: _builtins.int
     URLS_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
     service_count: _builtins.int
     wanted: _builtins.int
     """tasks of services that run all the time"""
     ready: _builtins.int
     job_count: _builtins.int
     updated_unix_ms: _builtins.int
+    release: _builtins.int
+    """as in App"""
     @_builtins.property
     def urls(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceUrl]:
         """routes before ports; at most 20"""
@@ -335,10 +338,11 @@ class AppSummary(_message.Message):
         job_count: _builtins.int = ...,
         updated_unix_ms: _builtins.int = ...,
         urls: _abc.Iterable[Global___ServiceUrl] | None = ...,
+        release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_count", b"job_count", "ready", b"ready", "service_count", b"service_count", "updated_unix_ms", b"updated_unix_ms", "urls", b"urls", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_count", b"job_count", "ready", b"ready", "release", b"release", "service_count", b"service_count", "updated_unix_ms", b"updated_unix_ms", "urls", b"urls", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -7,10 +7,11 @@ those messages speak of are on disk. Any exception means that this object must n
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import sqlite3
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
@@ -20,6 +21,7 @@ from raft import snapshot as snapshots
 from raft.consensus import Consensus
 from raft.database import is_corrupt, passing_fault
 from raft.entry import MEMBERSHIP, NOTHING, TRANSACTION, Entry, membership_command
+from raft.erasing import Eraser, wanted_revision
 from raft.errors import Ambiguous, MemberFault, NotLeader, StateDamaged, Unavailable
 from raft.features import require
 from raft.journal import LOG_ID_BITS, Journal
@@ -74,6 +76,7 @@ class Driver:
         self._database = database
         self._state_file = StateFile(database, settings.feature_level)
         self._stored = self._state_file.load(self.store)
+        self._eraser = Eraser(database, random)
         self.journal = Journal(database, self._stored.membership, rules, lambda: int(random() * (1 << LOG_ID_BITS)) + 1)
         if not self.journal.first_index <= self._stored.index <= self.journal.last_index:
             raise StateDamaged("log and tables do not fit together")
@@ -88,7 +91,7 @@ class Driver:
         self._barriers: list[_Barrier] = []
         self._installed: Snapshot | None = None
         self._gather_until = now
-        self._flush_due = NEVER
+        self._flush_due = self._eraser.due_at(self.store, now)
         self._text_due = now if self._state_file.text_missing else NEVER
 
     # ---- input --------------------------------------------------------------------------------
@@ -299,8 +302,7 @@ class Driver:
         if not (self.journal.dirty or state_due or text_due or self._installed):
             return
         applied = self._applied() if state_due or self._installed is not None else self._stored
-        self._database.execute("begin immediate")
-        try:
+        with self._transaction():
             self.journal.flush(with_commit=state_due or text_due or self._installed is not None)
             if self._installed is not None:
                 self._state_file.replace(self.store, applied)
@@ -308,18 +310,27 @@ class Driver:
                 self._state_file.flush(applied, self.store.revision)
             elif text_due:
                 self._state_file.write_texts()
+        self.journal.flushed()
+        if state_due or self._installed is not None:
+            self._state_file.flushed()
+            self._stored = applied
+            self._compact()
+            if now >= self._eraser.due_at(self.store, now):
+                self._erase(now)
+            self._flush_due = self._eraser.due_at(self.store, now)
+        late = self._settings.state_flush_ms / 1000
+        self._text_due = now + (TEXT_PAUSE_SECONDS if text_due else late) if self._state_file.text_missing else NEVER
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Iterator[None]:
+        self._database.execute("begin immediate")
+        try:
+            yield
             self._database.execute("commit")
         except sqlite3.Error:
             if self._database.in_transaction:
                 self._database.execute("rollback")
             raise
-        self.journal.flushed()
-        if state_due or self._installed is not None:
-            self._state_file.flushed()
-            self._stored, self._flush_due = applied, NEVER
-            self._compact()
-        late = self._settings.state_flush_ms / 1000
-        self._text_due = now + (TEXT_PAUSE_SECONDS if text_due else late) if self._state_file.text_missing else NEVER
 
     def _applied(self) -> Applied:
         index = self.consensus.algorithm.applied_index()
@@ -338,6 +349,15 @@ class Driver:
             excess -= len(journal.entries(index, 1)[0][0])
             index += 1
         journal.compact(max(to_index, index))
+
+    def _erase(self, now: float) -> None:
+        """Call it when the tables on disk are as of the last applied entry."""
+        revision = wanted_revision(self.store)
+        self.journal.compact(min(revision, self._stored.index))
+        with self._transaction():
+            self.journal.flush()
+        self.journal.flushed()
+        self._eraser.erase(revision, now)
 
     def _bootstrap(self) -> None:
         """The first member of a cluster decides alone that it is the only voter."""
@@ -368,8 +388,8 @@ class Driver:
         for entry in self.journal.entries(start, count):
             self._apply_one(turn, entry)
             algorithm.applied(entry[1])
-        if self._state_file.dirty_count and self._flush_due == NEVER:
-            self._flush_due = now + self._settings.state_flush_ms / 1000
+        if self._state_file.dirty_count:
+            self._flush_due = min(self._flush_due, now + self._settings.state_flush_ms / 1000)
 
     def _apply_one(self, turn: Turn, entry: Entry) -> None:
         command, index, term = entry

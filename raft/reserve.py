@@ -54,6 +54,7 @@ class Reserve:
         self._due_s = float("-inf")
         self._rows: int | None = None
         self._wal_kept = False
+        self._schema_version = 0
 
     def maintain(self, now_s: float) -> None:
         """Call it often, between transactions. It writes one row at a time, and tries again later what fails."""
@@ -65,6 +66,7 @@ class Reserve:
                 self._database.execute("create table if not exists reserve (filler blob not null) strict")
                 self._rows = self._number("select count(*) from reserve")
             free_bytes = self._number("pragma freelist_count") * self._number("pragma page_size")
+            self._wal_kept &= self._number("pragma schema_version") == self._schema_version  # a vacuum truncates it
             if self._wal_kept and not self._rows and free_bytes >= FREE_BYTES_MIN:
                 return
             disk = os.statvfs(self._path.parent)
@@ -78,7 +80,7 @@ class Reserve:
                 self._delete_rows()
             if ample and not self._wal_kept:
                 self._keep_wal()
-                self._wal_kept = True
+                self._wal_kept, self._schema_version = True, self._number("pragma schema_version")
         except (sqlite3.Error, OSError) as error:
             log.debug("the reserve of the cluster's state is not complete: %s", error)
 

@@ -28,12 +28,14 @@ from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
 from proto.oidc_pb2 import OidcProvider, OidcRule
 from proto.packages_pb2 import Signer
 from proto.regions_pb2 import Region
+from proto.releases_pb2 import Release
 from proto.route_ca_pb2 import RouteAuthority
 from proto.rules.levels import (
     ACCESS_LEVEL,
     COMPOSE_LEVEL,
     ISOLATION_LEVEL,
     MONITORING_LEVEL,
+    RELEASES_LEVEL,
     SITES_LEVEL,
     WORKLOADS_LEVEL,
 )
@@ -158,6 +160,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(objects.Node, "nodes", Owner.SHARED, unique={"name": _name}),
     Kind(objects.JoinToken, "join_tokens", Owner.ADMINS),
     Kind(objects.App, "apps", Owner.TENANT, unique={"name": _name_in_tenant}, events=(CREATED, REMOVED)),
+    Kind(Release, "releases", Owner.TENANT, {"app": _app}, {"name": _name_in_app}, RELEASES_LEVEL),
     Kind(
         objects.Service,
         "services",
@@ -240,7 +243,7 @@ KINDS: tuple[Kind, ...] = (
         Owner.SHARED,
         unique={"name": _name},
         level=COMPOSE_LEVEL,
-        secret=("sealed_account_key", "sealed_eab_key"),
+        secret=("sealed_account_key", "sealed_eab_key", "sealed_env"),
         events=(CREATED, REMOVED),
     ),
     Kind(

@@ -174,7 +174,8 @@ class Runtime:
         labels = dict(request.labels)
         if gids := await self._accounts.added_gids(request.image_digest, spec.group_add):
             labels[GROUPS_LABEL] = " ".join(map(str, gids))
-        if "HOME" in spec.environment or any(line.startswith("HOME=") for line in image.environment):
+        has_home = "HOME" in spec.environment or "HOME" in request.environment
+        if has_home or any(line.startswith("HOME=") for line in image.environment):
             labels[HOME_LABEL] = "true"
         request = dataclasses.replace(request, labels=labels)
         if spec.privileged:

@@ -16,7 +16,7 @@ from spec.network import DEFAULT_NETWORK, clash
 from spec.problems import At, Findings, Path, Problem
 from spec.service import Whole, check_service, read_service
 from spec.sharing import BRIDGE_MODES, owner_of_tasks, settle_containers
-from spec.table import Field, Table, why_unknown
+from spec.table import EXTENSION, Field, Table, why_unknown
 from spec.template_keys import settle_templates
 from spec.volumes import backups, storage
 from spec.volumes.options import settle_volume_options, volume_options_problem
@@ -27,7 +27,7 @@ SERVICES_MAX = 500
 # One change of the cluster's state takes all services of an app, and what they were before.
 APP_BYTES_MAX = 960 << 10
 SERVICE_BYTES_MAX = 512 << 10  # each task has a copy
-_TOP_KEYS = frozenset({"name", "services", "networks", "volumes", "configs", "secrets"})
+_TOP_KEYS = frozenset({"name", "services", "networks", "volumes", "configs", "secrets", EXTENSION})
 NAME_RULE = "use at most 63 lower-case letters, digits, - and _, with a letter or digit at both ends"
 _APP_NAME = re.compile(r"[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?")
 _PART_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,126}")
@@ -155,6 +155,17 @@ VOLUME = Table(
 )
 
 
+APP = Table(
+    Field(
+        "x-fairway.on_failure",
+        "roll_back_on_failure",
+        Choice({"stop": False, "rollback": True}),
+        "`rollback`: a [release](releases.md#when-a-release-fails) that fails anywhere is taken back everywhere",
+        needs_value=True,
+    ),
+)
+
+
 def read_app(data: Mapping[str, Any], findings: Findings, values: Mapping[Path, str]) -> control.AppSpec:
     """The app of a project in the long form of Compose; what is wrong with it lands in `findings`.
     `values`: what `environment` of secrets and configs stands for, by ("secrets", "password")."""
@@ -164,6 +175,7 @@ def read_app(data: Mapping[str, Any], findings: Findings, values: Mapping[Path, 
             top[key].refuse(why)
             findings.unknown_keys.add((key,))
     app = control.AppSpec(name=text_of(data.get("name")))
+    APP.read({EXTENSION: data.get(EXTENSION)}, app, top)
     for section, table, parts in (("networks", NETWORK, app.networks), ("volumes", VOLUME, app.volumes)):
         for name, each in entries(data.get(section), top[section]).items():
             part: Any = parts[name]

@@ -74,20 +74,22 @@ def _check(address: ClusterAddress, at: At) -> None:
             if given:
                 at[key].refuse("needs --hook")
     elif (hook := SHIPPED_HOOKS.get(address.hook)) is not None:
-        _check_shipped(address, hook, at)
+        if address.ip and not hook.assigns:
+            at["hook"].refuse(f"{address.hook} sets DNS records, and cannot assign an IP address")
+        else:
+            check_hook_env(address.hook, address.sealed_env, at)
 
 
-def _check_shipped(address: ClusterAddress, hook: ShippedHook, at: At) -> None:
-    if address.ip and not hook.assigns:
-        at["hook"].refuse(f"{address.hook} sets DNS records, and cannot assign an IP address")
-        return
+def check_hook_env(shipped: str, env: bytes, at: At) -> None:
+    """Checks the variables of one of Fairway's hooks."""
+    hook = SHIPPED_HOOKS[shipped]
     try:
-        given = parse_env_file(address.sealed_env.decode(errors="replace"))
+        given = parse_env_file(env.decode(errors="replace"))
     except ValueError:
         return  # the field says so
     known = [hook.prefix + each for each in (*hook.needs, *hook.takes)]
     if missing := [each for each in known[: len(hook.needs)] if not given.get(each)]:
-        at["env"].refuse(f"the hook {address.hook} needs {' and '.join(missing)}")
+        at["env"].refuse(f"the hook {shipped} needs {' and '.join(missing)}")
     for name in given:
         if name.startswith(hook.prefix) and name not in known:
             at["env"].refuse(f"{name} is not {one_of(known)}")
@@ -101,6 +103,14 @@ def _settle(address: ClusterAddress) -> None:
         address.ttl_s = address.ttl_s or TTL_S_DEFAULT
 
 
+HOOK, HOOK_ABOUT = Text(rule=_hook_problem), f"{', '.join(SHIPPED_HOOKS)}, or a program on the voters"
+HOOK_ENV = Field(
+    "env",
+    "sealed_env",
+    SealedLines(rule=read_by(parse_env_file), characters_max=16_384),
+    "variable of the hook, stored encrypted; - reads them from standard input",
+    "NAME=VALUE",
+)
 ADDRESS = Form(
     Field("ip", "ip", FLOATING_ADDRESS, "floating address, which one healthy host holds"),
     Field(
@@ -110,14 +120,8 @@ ADDRESS = Form(
         "name whose A and AAAA records follow the healthy ingress hosts",
         "NAME",
     ),
-    Field("hook", "hook", Text(rule=_hook_problem), f"{', '.join(SHIPPED_HOOKS)}, or a program on the voters"),
-    Field(
-        "env",
-        "sealed_env",
-        SealedLines(rule=read_by(parse_env_file), characters_max=16_384),
-        "variable of the hook, stored encrypted; - reads them from standard input",
-        "NAME=VALUE",
-    ),
+    Field("hook", "hook", HOOK, HOOK_ABOUT),
+    HOOK_ENV,
     Field(
         "constraint",
         "constraints",

@@ -16,6 +16,8 @@ from spec.volumes.mounts import FILE_KINDS, FILE_WORDS
 FILE_BYTES_MAX = 500 << 10  # of a secret or a config
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 _SOURCES = ("file", "environment", "content")
+GENERATE = "x-fairway"  # the key of a secret that has `generate`
+_NOT_BOTH = "is generated, so it cannot have a file or a variable as well"
 _HINTS = {
     "driver": "Fairway keeps it itself",
     "driver_opts": "Fairway keeps it itself",
@@ -58,7 +60,13 @@ def settle_files(app: control.AppSpec, data: Mapping[str, Any], top: At, values:
         content = found.content if found.content is not None else _content(found, values)
         found.content = content
         if key not in known:
-            app.files.add(kind=mount.kind, name=mount.name, content=content, labels=found.labels)
+            app.files.add(
+                kind=mount.kind,
+                name=mount.name,
+                content=content,
+                labels=found.labels,
+                generate=found.source == GENERATE,
+            )
         elif known[key] != content:
             found.at.refuse(f"has the name {mount.name!r} of another one with other content")
         known.setdefault(key, content)
@@ -88,10 +96,12 @@ def _definition(value: Any, kind: int, name: str, key: str, at: At) -> _Definiti
         found = _Definition(at, text_of(said.get("name")) or (key if external else name), {})
         found.labels.update({label: text or "" for _, label, text in pairs(said.get("labels"), at["labels"])})
         sources = [source for source in own if source in said]
+        if _generates(said.get(GENERATE), kind, at[GENERATE]):
+            sources, said[GENERATE] = [*sources, GENERATE], ""
         if external and sources:
             at[sources[0]].refuse("has no effect on what is external")
         elif not external and len(sources) != 1:
-            at.refuse(f"needs one of {', '.join(own)}, or external: true")
+            at.refuse(f"needs one of {', '.join(own)}, or external: true" if GENERATE not in sources else _NOT_BOTH)
         elif not external:
             found.source, found.value = sources[0], text_of(said[sources[0]])
     except ValueError as error:
@@ -102,9 +112,19 @@ def _definition(value: Any, kind: int, name: str, key: str, at: At) -> _Definiti
     return found
 
 
+def _generates(value: Any, kind: int, at: At) -> bool:
+    """Raises ValueError."""
+    said = entries(value, at)
+    for key in said.keys() - ({"generate"} if kind == objects.FILE_KIND_SECRET else set()):
+        at[key].refuse("is not supported by Fairway (only a secret has a key here, which is generate)")
+    return Flag().parse(said.get("generate") or False)
+
+
 def _content(found: _Definition, values: Mapping[Path, str]) -> bytes:
     """What a secret or a config has in it; messages never say what that is."""
     at, text = found.at[found.source], found.value
+    if found.source == GENERATE:
+        return b""
     if found.source == "file":
         try:
             content = at.findings.read_file(text, FILE_BYTES_MAX + 1)

@@ -15,6 +15,7 @@ from proto.rules.levels import (
     DATA_LEVEL,
     MONITORING_LEVEL,
     RECOVERY_LEVEL,
+    RELEASES_LEVEL,
     SITES_LEVEL,
     STORAGE_LEVEL,
     WORKLOADS_LEVEL,
@@ -86,6 +87,7 @@ _OF_SERVICES: tuple[tuple[int, str, Callable[[objects.ServiceSpec], object]], ..
     (SITES_LEVEL, "backups of volumes", lambda spec: spec.HasField("backup")),
     (SITES_LEVEL, "exports and policies for other regions", uses_regions),
     (RECOVERY_LEVEL, RECOVERY_KEYS, lambda spec: needs_recovery_level(spec.backup)),
+    (RELEASES_LEVEL, "secrets as variables", lambda spec: any(file.variable for file in spec.container.files)),
 )
 _OF_VOLUMES: tuple[tuple[int, str, Callable[[VolumeSpec], object]], ...] = (
     (STORAGE_LEVEL, "drivers and pools of volumes", lambda spec: spec.HasField("storage")),
@@ -98,3 +100,7 @@ def levels_needed(app: AppSpec) -> Iterator[tuple[int, str]]:
     """Yields each level that the app needs, with a plural that says what needs it."""
     yield from ((level, what) for level, what, uses in _OF_SERVICES if any(map(uses, app.services.values())))
     yield from ((level, what) for level, what, uses in _OF_VOLUMES if any(map(uses, app.volumes.values())))
+    if app.roll_back_on_failure:
+        yield RELEASES_LEVEL, "rollbacks of whole apps"
+    if any(file.generate for file in app.files):
+        yield RELEASES_LEVEL, "generated secrets"

@@ -10,7 +10,7 @@ from pathlib import Path
 from proto.rules.callers import METHODS, Scope
 from proto.rules.roles import Verb, least_role
 from spec import container, exports, network
-from spec.app import NETWORK, VOLUME
+from spec.app import APP, NETWORK, VOLUME
 from spec.balance import BALANCE
 from spec.devices import DEVICES
 from spec.forms import form_of
@@ -114,6 +114,7 @@ def _keys() -> list[str]:
     tables.append(
         ("Networks and volumes", [*_rows(NETWORK.fields, "networks.*."), *_rows(VOLUME.fields, "volumes.*.")])
     )
+    tables.append(("The whole app", list(_rows(APP.fields, ""))))
     return [line for title, rows in tables for line in (f"### {title}", "", *_table(rows), "")][:-1]
 
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from spec.app import NETWORK, VOLUME
-from spec.kinds import Pairs, Schema, word_of
+from spec.app import APP, NETWORK, VOLUME
+from spec.kinds import Flag, Pairs, Schema, word_of
 from spec.service import SERVICE
 from spec.table import mapping_schema
 
@@ -82,7 +82,8 @@ def schema() -> dict[str, Any]:
                 "networks": _named(NETWORK.schema()),
                 "volumes": _named(VOLUME.schema()),
                 "configs": _named(mapping_schema({**_FILE, "content": _TEXT})),
-                "secrets": _named(mapping_schema(_FILE)),
+                "secrets": _named(mapping_schema({**_FILE, "x-fairway": mapping_schema({"generate": Flag.schema})})),
+                **APP.schema()["properties"],
             }
         ),
     }

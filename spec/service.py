@@ -28,6 +28,7 @@ from spec.problems import At
 from spec.resources import RESOURCES
 from spec.rollout import ROLLOUT
 from spec.scaling import SCALING, settle_replicas
+from spec.secret_variables import SECRET_VARIABLES, check_secret_variables
 from spec.sharing import SHARING
 from spec.single_task import SINGLE_TASK
 from spec.table import Field, Table
@@ -56,6 +57,7 @@ SERVICE = Table(
     container.DEVICES,
     *RIGHTS,
     *MOUNTS,
+    SECRET_VARIABLES,
     *NETWORK,
     *HEALTH,
     *LIFECYCLE,
@@ -137,6 +139,7 @@ def read_service(value: Any, spec: objects.ServiceSpec, at: At) -> None:
 def check_service(whole: Whole, at: At) -> None:
     """Everything that can be said without looking at the cluster."""
     SERVICE.check(whole.spec, at, whole)
+    check_secret_variables(whole.spec.container, at)
     if not whole.spec.container.image:
         at.refuse("has no image")
 

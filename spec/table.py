@@ -232,7 +232,7 @@ class Parts(Part):
 def why_unknown(key: str, known: Iterable[str]) -> str:
     """What is wrong with a key that is not among those known; empty for x- keys, which are for others to read."""
     if key == EXTENSION:
-        return "has no effect here: it belongs to a service, a network or a volume"
+        return "has no effect here: it belongs to the file, a service, a network, a volume or a secret"
     if key.startswith("x-"):
         return f"is not known; did you mean {EXTENSION}?" if difflib.get_close_matches(key, [EXTENSION], 1, 0.8) else ""
     near = difflib.get_close_matches(key, known, n=1, cutoff=0.75)

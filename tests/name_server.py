@@ -36,6 +36,8 @@ _ZONE = """$TTL 300
 ns A 192.0.2.53
 alias CNAME ns
 away CNAME elsewhere.test.
+_acme-challenge.far CNAME proofs
+*.apps CNAME ns
 """
 
 

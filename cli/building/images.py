@@ -21,6 +21,8 @@ from cli.failure import CommandFailed
 from cli.image_names import whole_names
 from cli.printing import words
 from proto import control_pb2
+from proto.control_pb2 import LoadImageRequest
+from proto.objects_pb2 import ImageBuild
 
 CHUNK_BYTES = 512 << 10
 _WORDS_MAX = 2000  # characters of a failed program's own
@@ -75,24 +77,28 @@ def _shown(command: Sequence[str], order: Order, stream: TextIO) -> int:
     return done.returncode
 
 
-def load(builder: Builder, order: Order, built: str, cluster: Cluster, stream: TextIO) -> None:
-    """Gives the cluster what was built, unless it has the same already. Raises CommandFailed."""
-    found = inspected(cluster, order.image)
+def load(builder: Builder, order: Order, built: str, described: ImageBuild, cluster: Cluster, stream: TextIO) -> str:
+    """Loads what was built, unless the cluster has the same already, and returns its digest. Raises CommandFailed."""
+    found = inspected(cluster, order.image, described.app)
     if found is not None and _image_id(builder, built) == hashlib.sha256(found.config).hexdigest():
         print(f"{order.image} has not changed", file=stream)
-        if found.image.app:  # only that app has it so far
-            _tag(cluster, control_pb2.TagImageRequest(image=order.image, name=order.image))
+        digest = found.image.manifest_digest
+        _tag(cluster, digest, order.image, described)  # it may have been built for another app
     else:
-        operation = f"load the image {order.image}"
-        reply = image_archives.load(cluster, operation, operation, _archive(builder, built, operation), order.image)
-        for image in reply.images:
-            print(f"Loaded {image.meta.name} ({words.size(image.size_bytes)}, {image.manifest_digest})", file=stream)
+        operation, first = f"load the image {order.image}", LoadImageRequest(name=order.image, build=described)
+        first.app = described.app
+        (image, *_) = image_archives.load(
+            cluster, operation, operation, _archive(builder, built, operation), first
+        ).images
+        print(f"Loaded {image.meta.name} ({words.size(image.size_bytes)}, {image.manifest_digest})", file=stream)
+        digest = image.manifest_digest
     for name in order.further_names:
-        _tag(cluster, control_pb2.TagImageRequest(image=order.image, name=name))
+        _tag(cluster, digest, name, described)
+    return str(digest)
 
 
-def _tag(cluster: Cluster, request: control_pb2.TagImageRequest) -> None:
-    cluster.ask(f"tag {request.image}").TagImage(request)
+def _tag(cluster: Cluster, digest: str, name: str, described: ImageBuild) -> None:
+    cluster.ask(f"tag {name}").TagImage(control_pb2.TagImageRequest(image=digest, name=name, build=described))
 
 
 def _archive(builder: Builder, built: str, operation: str) -> Iterator[bytes]:
@@ -124,9 +130,9 @@ def _image_id(builder: Builder, built: str) -> str:
     return done.stdout.strip().removeprefix("sha256:")
 
 
-def inspected(cluster: Cluster, image: str, app: str = "") -> control_pb2.InspectImageReply | None:
-    """What the cluster says of an image; None where it has none of this name, or the latest is not for `app`."""
-    request = control_pb2.InspectImageRequest(image=image)
+def inspected(cluster: Cluster, image: str, app: str) -> control_pb2.InspectImageReply | None:
+    """What the cluster says of an image; None where it has none of this name for `app`."""
+    request = control_pb2.InspectImageRequest(image=image, app=app)
     try:
         reply = cluster.read(f"look for the image {image}").InspectImage(request)
     except CommandFailed as failure:
@@ -134,7 +140,7 @@ def inspected(cluster: Cluster, image: str, app: str = "") -> control_pb2.Inspec
         if hasattr(cause, "code") and cause.code() is grpc.StatusCode.NOT_FOUND:
             return None
         raise
-    if app and reply.image.app not in ("", app):
+    if reply.image.app not in ("", app):
         return None
     # What is asked for may also be the beginning of another one's digest.
     return reply if reply.image.meta.name in whole_names(image) else None

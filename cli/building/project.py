@@ -2,36 +2,28 @@
 
 from __future__ import annotations
 
-import enum
-import os
 import platform
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TextIO
 
-from cli import pulling
 from cli.boundary import Forbidden
-from cli.building import builders, images
+from cli.building import images
 from cli.building.builders import Builder
 from cli.building.options import NotSupported, Surroundings, is_remote, local_paths, needed_services, options_of
+from cli.building.sources import fingerprint
 from cli.compose.model import Model
 from cli.compose.problems import ComposeRefused
 from cli.connection import Cluster
 from cli.failure import CommandFailed
+from cli.git import commit_of
 from cli.outside_files import report_crossings
-from cli.printing import output
 from proto import control_pb2
+from proto.objects_pb2 import ImageBuild
+from proto.releases_pb2 import GitCommit
 
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
-
-
-class When(enum.Enum):
-    """What a deploy builds."""
-
-    MISSING = "missing"  # what the cluster lacks
-    ALWAYS = "always"
-    NEVER = "never"
 
 
 @dataclass(frozen=True)
@@ -42,6 +34,8 @@ class Wishes:
     no_cache: bool = False
     pull: bool = False  # newer versions of the images that are built upon
     arguments: Sequence[str] = ()  # NAME=VALUE; NAME alone takes the environment's
+    by_deploy: bool = False
+    for_preview: bool = False
 
 
 def sections(model: Model) -> dict[str, Mapping[str, Any]]:
@@ -54,68 +48,17 @@ def image_of(model: Model, service: str, app: str = "") -> str:
     return str(model.data["services"][service].get("image") or f"{app or model.name}-{service}")
 
 
-def build_missing(
-    model: Model,
-    app: control_pb2.AppSpec,
-    cluster: Cluster,
-    stream: TextIO,
-    when: When = When.MISSING,
-    wishes: Wishes | None = None,
-) -> frozenset[str]:
-    """Before a deploy: builds images and loads them into the cluster. An `image` beside `build` comes from its registry
-    where that has it, and where nothing can be built. Returns the images that no registry is to be asked for.
+def describe_build(model: Model, service: str, app: str) -> ImageBuild:
+    """Describes the sources at hand, as the cluster keeps that with an image."""
+    path = ("services", service, "build")
+    boundary = model.findings.boundary.quiet()  # only a build reports what it reads outside the project
 
-    Raises CommandFailed where an image can come from nowhere, or the builder does not know what a section asks for."""
-    found = [name for name in sections(model) if name in app.services]
-    if not found:
-        return frozenset()
-    names = {name: image_of(model, name, app.name) for name in found}
-    own = {name for name in found if not model.data["services"][name].get("image")}
-    built = frozenset(names[name] for name in own)
-    if when is When.NEVER:
-        for image in sorted(built):
-            if images.inspected(cluster, image, app.name) is None:
-                output.warn(f"image {image} is not in the cluster: build it with `fairway build`")
-        return built
-    forced = [name for name in found if when is When.ALWAYS or _says_build(model, name)]
-    missing = [
-        name for name in found if name not in forced and images.inspected(cluster, names[name], app.name) is None
-    ]
-    if not forced and not missing:
-        return built
-    operation, wishes = f"deploy {app.name}", wishes or Wishes()
-    if builder := builders.find(operation, os.environ, wishes.builder):
-        forced += [name for name in missing if name in own or not _pulled(cluster, names[name], stream)]
-        return built | build(model, builder, forced, cluster, stream, wishes, app.name)
-    if lacking := forced if when is When.ALWAYS else [name for name in (*forced, *missing) if name in own]:
-        what = f"{', '.join(lacking)} must be built, and there is no builder here"
-        raise CommandFailed(operation, f"{what}: {builders.INSTALL}, or load the image with `fairway image load`")
-    return built
+    def check(read: Path) -> None:
+        boundary.check(read, model.findings.key(model.place(path), path), filtered=True)
 
-
-def images_to_build(model: Model, app: control_pb2.AppSpec, cluster: Cluster) -> list[str]:
-    """What `build_missing` would build by default, unless a registry has it."""
-    names = {name: image_of(model, name, app.name) for name in sections(model) if name in app.services}
-    return [
-        image
-        for name, image in names.items()
-        if _says_build(model, name) or images.inspected(cluster, image, app.name) is None
-    ]
-
-
-def _says_build(model: Model, service: str) -> bool:
-    return str(model.data["services"][service].get("pull_policy")) == "build"
-
-
-def _pulled(cluster: Cluster, image: str, stream: TextIO) -> bool:
-    """Whether a registry has it, which Compose asks before it builds."""
-    try:
-        reply = pulling.pull(cluster, image, False, stream)
-    except CommandFailed:
-        print(f"No registry gives {image}: building it", file=stream)
-        return False
-    print(pulling.pulled_words(reply), file=stream)
-    return True
+    commit = commit_of(Path(model.folder)) or GitCommit()
+    sources = fingerprint(sections(model), service, check, [Path(file.name) for file in model.files])
+    return ImageBuild(app=app, sources=sources, commit="" if commit.modified else commit.id)
 
 
 def build(
@@ -126,9 +69,9 @@ def build(
     stream: TextIO,
     wishes: Wishes,
     app: str = "",
-) -> frozenset[str]:
+) -> dict[str, str]:
     """Builds the images of services, and first those that they are built upon, and loads them into the cluster. Returns
-    their names. Raises CommandFailed."""
+    their digests by name. Raises CommandFailed."""
     found = sections(model)
     names = {name: image_of(model, name, app) for name in model.data["services"]}
     around = Surroundings(_secrets(model), names)
@@ -170,12 +113,16 @@ def build(
         raise CommandFailed("", str(refused)) from refused
     report_crossings(cluster, f"build {app or model.name}", model.findings.boundary)
     done: list[images.Order] = []
-    for order in orders.values():
+    digests: dict[str, str] = {}
+    for name, order in orders.items():
         if order not in done:  # several services may be built alike
             print(f"Building {order.image} with {builder.kind.value}", file=stream)
-            images.load(builder, order, images.build(builder, order, stream), cluster, stream)
+            described = describe_build(model, name, app or model.name)
+            described.by_deploy, described.for_preview = wishes.by_deploy, wishes.for_preview
+            built = images.build(builder, order, stream)
+            digests[order.image] = images.load(builder, order, built, described, cluster, stream)
             done.append(order)
-    return frozenset(order.image for order in done)
+    return digests
 
 
 def _ordered(

@@ -13,7 +13,9 @@ from cli.catalogue.command import (
     SUMMARY,
     TIMEOUT,
     WIDE,
+    YES,
     Command,
+    OneName,
     accepted,
     flag,
     option,
@@ -30,6 +32,18 @@ PROCESS = (
     option("-w", "--workdir", default="", help="working directory"),
 )
 
+# What `deploy` and `plan` ask for besides the files.
+_RELEASE = (
+    option(
+        "--from-release",
+        metavar="APP[:NUMBER]",
+        action=OneName,
+        help="use the images of this app's current release, or of the one with this number",
+    ),
+    option("--expires", metavar="DURATION", help="make a preview, which is removed with its volumes after this long"),
+)
+_APP = option("app", metavar="APP", nargs="?", default="", help="default: the app in the current folder")
+
 APPS: tuple[Command, ...] = (
     Command(
         "deploy",
@@ -39,6 +53,8 @@ APPS: tuple[Command, ...] = (
             "fairway deploy compose.yaml",
             "fairway deploy compose.yaml --name shop --detach",
             "fairway deploy -f compose.yaml -f production.yaml --profile metrics",
+            "fairway deploy --name shop --from-release shop-staging",
+            "fairway deploy --build --name shop-pr-7 --expires 3d",
             "fairway deploy --regions eu,us --rollback",
             "envsubst < shop.yaml | fairway deploy -f - --name shop",
         ),
@@ -59,6 +75,7 @@ APPS: tuple[Command, ...] = (
             ),
             option("--no-build", dest="build", action="store_const", const="never", help="do not build images"),
             BUILDER,
+            *_RELEASE,
             flag("--take-over", help="replace an app of the same name that was deployed from another project"),
             DETACH,
             TIMEOUT,
@@ -80,8 +97,40 @@ APPS: tuple[Command, ...] = (
         "cli.commands.deploy:plan",
         "Show what a deploy would change.",
         ("fairway plan compose.yaml", "fairway plan -f compose.yaml -f production.yaml"),
-        (*COMPOSE, regions("deploy:plan", "plan for these regions, each with its compose.REGION.yaml"), OUTPUT),
+        (
+            *COMPOSE,
+            *_RELEASE,
+            regions("deploy:plan", "plan for these regions, each with its compose.REGION.yaml"),
+            OUTPUT,
+        ),
         method="PlanApp",
+    ),
+    Command(
+        "history",
+        "cli.commands.releases:history",
+        "List the releases of an app, newest first, or show what changed between two.",
+        ("fairway history shop", "fairway history shop --diff 41 42"),
+        (
+            _APP,
+            option("--diff", metavar="RELEASE", nargs="+", help="compare two releases, or one with the current one"),
+            OUTPUT,
+        ),
+        method="ListReleases",
+    ),
+    Command(
+        "rollback",
+        "cli.commands.releases:rollback",
+        "Take all services of an app back to an earlier release. Data are not rolled back.",
+        ("fairway rollback shop", "fairway rollback shop --to 41"),
+        (
+            _APP,
+            option("--to", metavar="RELEASE", default="", help="release number (default: the last one that worked)"),
+            flag("--run-jobs", help="also run the migrations and other jobs of that release again"),
+            DETACH,
+            TIMEOUT,
+            OUTPUT,
+        ),
+        method="RollBackApp",
     ),
     Command(
         "config",
@@ -126,6 +175,7 @@ APPS: tuple[Command, ...] = (
         (
             *COMPOSE,
             flag("-v", "--volumes", help="also remove the app's volumes and their data"),
+            YES,
             accepted("--remove-orphans"),
             DETACH,
             TIMEOUT,
@@ -153,7 +203,7 @@ APPS: tuple[Command, ...] = (
         (
             option("targets", metavar="APP|APP/SERVICE", nargs="+"),
             flag("-v", "--volumes", help="also remove the app's volumes and their data"),
-            accepted("-f", "--force", "-y", "--yes"),
+            flag("-y", "--yes", help=YES.settings["help"], also=("-f", "--force")),
             OUTPUT,
         ),
         method="RemoveApp",
@@ -243,9 +293,9 @@ APPS: tuple[Command, ...] = (
     Command(
         "show",
         "cli.commands.show:show",
-        "Show the tasks, addresses, ports and settings of a service.",
-        ("fairway show shop/web",),
-        (option("service", metavar="SERVICE|APP/SERVICE"), OUTPUT),
+        "Show the tasks, addresses, ports and settings of a service, or the release and URLs of an app.",
+        ("fairway show shop/web", "fairway show shop"),
+        (option("service", metavar="SERVICE|APP"), OUTPUT),
         method="ListApps",
     ),
     Command(

@@ -33,7 +33,7 @@ from cli.catalogue.ui import UI
 OTHERS = "services, images, secrets and other objects"
 GROUPS = {
     "daily commands": ("deploy ls ps logs exec show why scale restart down status doctor", ""),
-    "applications": ("plan config rm run trigger build stop signal attach debug cp port-forward", ""),
+    "applications": ("plan history rollback config rm run trigger build stop signal attach debug cp port-forward", ""),
     "monitoring and debugging": ("events stats top inspect check metrics ui", "alert chaos ui"),
     OTHERS: ("", ""),
     "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance region"),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import ALL_TENANTS, NODE, OUTPUT, QUIET, TIMEOUT, Command, flag, option, repeated
+from cli.catalogue.command import ALL_TENANTS, NODE, OUTPUT, QUIET, TIMEOUT, YES, Command, flag, option, repeated
 from cli.catalogue.data_backups import RESTORE_OPTIONS, SCHEDULE_OPTIONS
 
 _APP = option("app", metavar="APP", nargs="?", default="", help="limit to this app")
@@ -69,6 +69,7 @@ STORED: tuple[Command, ...] = (
         (
             option("names", metavar="VOLUME|APP/VOLUME", nargs="+"),
             flag("--force", help="remove what a failover set aside, or forget a volume whose removal is stuck"),
+            YES,
         ),
     ),
     Command(

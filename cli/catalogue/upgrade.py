@@ -16,7 +16,7 @@ UPGRADE = Command(
     "upgrade",
     "cli.commands.upgrade:upgrade",
     "Upgrade Fairway on one host after the other. Containers keep running, and a host that fails goes back.",
-    ("fairway upgrade fairway_0.8.0_amd64.deb", "fairway upgrade fairway_0.8.0_amd64.deb --hosts zone=a"),
+    ("fairway upgrade fairway_0.9.0_amd64.deb", "fairway upgrade fairway_0.9.0_amd64.deb --hosts zone=a"),
     (
         option("package", metavar="FILE", help="a Debian package of Fairway; its signature is read from FILE.sig"),
         SHA256,

@@ -7,26 +7,30 @@ import contextlib
 import secrets
 import sys
 from collections.abc import Iterator
+from copy import deepcopy
 from typing import TextIO
 
-from cli.building.project import When, Wishes, build_missing, images_to_build
+from cli.building.deploying import When, built_images, plan_images, provide_images
 from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect, require_levels
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.git import commit_of
 from cli.origin import origin_of
 from cli.outside_files import report_crossings
 from cli.ownership import confirm_take_over, from_elsewhere, removed
 from cli.printing import output, words
-from cli.progress.live import Live
+from cli.progress.releases import follow_deploy
 from cli.progress.rollouts import Following
 from cli.pulling import pull_for
 from cli.shipping.sending import ship
+from cli.targets import release_number
 from cli.transport.call_errors import refused_key
 from proto import control_pb2
 from proto.rules.levels import (
     MONITORING_LEVEL,
+    RELEASES_LEVEL,
 )
 from spec.http.auth import newer_auth
 from spec.levels import levels_needed
@@ -41,21 +45,18 @@ _MARKS = {
 
 def deploy(options: argparse.Namespace) -> int:
     if getattr(options, "rollback", False):
-        message = "it needs --regions; in one cluster, set update_config.failure_action to rollback"
+        message = "it needs --regions; in one cluster, set `x-fairway: {on_failure: rollback}` in the file"
         raise CommandFailed("--rollback", message, EXIT_USAGE)
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     settle_ms = option_duration_ms("--settle", options.settle, 0) if options.settle else None
     project, request = read_request(options)
     name = request.app.name
     cluster = connect(options)
-    require_app_supported(cluster, f"deploy {name}", request.app)
+    require_supported(cluster, f"deploy {name}", request)
     as_json = options.output == "json"
     stream = sys.stderr if as_json else sys.stdout
     ship_files(cluster, f"deploy {name}", project, request.app, stream, plan_only=False)
-    wishes = Wishes(options.builder)
-    built = build_missing(project.model, request.app, cluster, stream, When(options.build), wishes)
-    services = request.app.services.values()
-    pull_for(cluster, services, stream, policy=options.pull, leave_missing=options.detach, built=built)
+    prepare_images(options, cluster, project, request, stream, leave_missing=options.detach)
     request.take_over = options.take_over
     reply = send(cluster, project, request)
     if reply.plan.other_project and not request.take_over:
@@ -65,12 +66,57 @@ def deploy(options: argparse.Namespace) -> int:
     if as_json:
         output.print_json(output.plain(reply))
     else:
-        print("\n".join([f"Deploying {name}: {counts(reply.plan)}", *removed(reply.plan)]))
+        print("\n".join([f"Deploying {name}: {counts(reply.plan)}", *removed(reply.plan), *_release_lines(reply)]))
     for warning in reply.plan.warnings:
         output.warn(warning)
     if options.detach:
         return EXIT_OK
-    return following_of(request, reply, settle_ms).follow(cluster, timeout_ms, Live(stream), f"Deployed {name}")
+    following, rolls_back = following_of(request, reply, settle_ms), request.app.roll_back_on_failure
+    return follow_deploy(cluster, following, reply, timeout_ms, stream, f"Deployed {name}", rolls_back)
+
+
+def _release_lines(reply: control_pb2.DeployAppReply) -> list[str]:
+    app = reply.app
+    expires = f"; it expires with its volumes at {words.timestamp(app.expires_unix_ms)}" * bool(app.expires_unix_ms)
+    return [f"Release {app.release}{expires}"] if app.release else []
+
+
+def prepare_images(
+    options: argparse.Namespace,
+    cluster: Cluster,
+    project: Project,
+    request: control_pb2.DeployAppRequest,
+    stream: TextIO,
+    *,
+    leave_missing: bool = False,
+) -> None:
+    """Builds and pulls what the deploy needs. The images of another app's release are in the cluster already."""
+    name = request.app.name
+    if request.HasField("from_release"):
+        return
+    if request.lifetime_ms:  # a preview that is refused would leave its images behind
+        planned = deepcopy(request)
+        planned.images_to_build.extend(built_images(project.model, request.app).values())
+        with with_line(project):
+            cluster.read(f"deploy {name}").PlanApp(planned)
+    built = provide_images(
+        project.model, request, cluster, stream, When(options.build), options.builder, options.pull == "always"
+    )
+    services = request.app.services.values()
+    pull_for(cluster, services, stream, policy=options.pull, leave_missing=leave_missing, built=built, app=name)
+
+
+def plan_request(
+    cluster: Cluster, project: Project, request: control_pb2.DeployAppRequest, stream: TextIO
+) -> control_pb2.PlanAppReply:
+    operation = f"plan {request.app.name}"
+    require_supported(cluster, operation, request)
+    ship_files(cluster, operation, project, request.app, stream, plan_only=True)
+    if not request.HasField("from_release"):
+        plan_images(project.model, request, cluster)
+    with with_line(project):
+        reply: control_pb2.PlanAppReply = cluster.read(operation).PlanApp(request)
+    return reply
 
 
 def following_of(
@@ -109,13 +155,7 @@ def with_line(project: Project) -> Iterator[None]:
 
 def plan(options: argparse.Namespace) -> int:
     project, request = read_request(options)
-    cluster = connect(options)
-    require_app_supported(cluster, f"plan {request.app.name}", request.app)
-    stream = sys.stderr if options.output == "json" else sys.stdout
-    ship_files(cluster, f"plan {request.app.name}", project, request.app, stream, plan_only=True)
-    request.images_to_build.extend(images_to_build(project.model, request.app, cluster))
-    with with_line(project):
-        reply = cluster.read(f"plan {request.app.name}").PlanApp(request)
+    reply = plan_request(connect(options), project, request, sys.stderr if options.output == "json" else sys.stdout)
     if options.output == "json":
         output.print_json(output.plain(reply))
         return EXIT_OK
@@ -127,9 +167,12 @@ def plan(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def require_app_supported(cluster: Cluster, operation: str, app: control_pb2.AppSpec) -> None:
-    """Refuses an app with parts that a leader of an older build would ignore."""
+def require_supported(cluster: Cluster, operation: str, request: control_pb2.DeployAppRequest) -> None:
+    """Refuses a request with parts that a leader of an older build would ignore."""
+    app = request.app
     needed = [*levels_needed(app)]
+    needed += [(RELEASES_LEVEL, "previews")] if request.lifetime_ms else []
+    needed += [(RELEASES_LEVEL, "releases")] if request.HasField("from_release") else []
     contents = {(file.kind, file.name): file.content for file in app.files}
     routes = (route for spec in app.services.values() for route in spec.http.routes)
     newer = (newer_auth(route, lambda file: contents.get((file.kind, file.name))) for route in routes)
@@ -140,7 +183,20 @@ def require_app_supported(cluster: Cluster, operation: str, app: control_pb2.App
 def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project, control_pb2.DeployAppRequest]:
     project = read_project(options, region)
     origin = origin_of(project.folder, project.named)
-    return project, control_pb2.DeployAppRequest(app=project.spec, request_id=secrets.token_hex(13), origin=origin)
+    request = control_pb2.DeployAppRequest(
+        app=project.spec, request_id=secrets.token_hex(13), origin=origin, commit=commit_of(project.folder)
+    )
+    if options.expires is not None:
+        request.lifetime_ms = option_duration_ms("--expires", options.expires, needs_unit=True)
+    if options.from_release is not None:
+        if getattr(options, "pull", "") == "always" or getattr(options, "build", "") == When.ALWAYS.value:
+            message = "it takes the images as they are, so it cannot be combined with --build or --pull always"
+            raise CommandFailed("--from-release", message, EXIT_USAGE)
+        app, colon, number = options.from_release.partition(":")
+        request.from_release.app = app
+        request.from_release.number = release_number("--from-release", number) if colon else 0
+        request.images_to_build.extend(sorted(set(built_images(project.model, request.app).values())))
+    return project, request
 
 
 def ship_files(

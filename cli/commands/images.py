@@ -55,7 +55,7 @@ def push(options: argparse.Namespace) -> int:
 
 def _give(options: argparse.Namespace, operation: str, reading: str, chunks: Iterator[bytes], name: str) -> int:
     """Sends an archive to the cluster."""
-    reply = image_archives.load(connect(options), operation, reading, chunks, name)
+    reply = image_archives.load(connect(options), operation, reading, chunks, control_pb2.LoadImageRequest(name=name))
     for warning in reply.warnings:
         output.warn(warning)
     if options.output == "json":

@@ -25,6 +25,7 @@ from cli.origin import origin_of
 from cli.printing import output, words
 from cli.printing.hints import with_tenant
 from cli.progress.tasks import WaitedTooLong, watch_tasks
+from cli.questions import asks_first, confirm_deleting
 from cli.targets import full_name, list_services
 from proto import control_pb2, objects_pb2
 
@@ -36,6 +37,8 @@ def rm(options: argparse.Namespace) -> int:
     cluster = connect(options)
     if options.volumes and (services := [target for target in options.targets if "/" in target]):
         raise CommandFailed(f"remove {services[0]}", "--volumes is for whole apps", EXIT_USAGE)
+    for target in options.targets if options.volumes else ():
+        _confirm_volumes(options, cluster, target)
     removed = []
     for target in options.targets:
         found = _remove_service(cluster, target) if "/" in target else _remove_app(cluster, target, options.volumes)
@@ -45,6 +48,12 @@ def rm(options: argparse.Namespace) -> int:
     if options.output == "json":
         output.print_json({"services": removed})
     return EXIT_OK
+
+
+def _confirm_volumes(options: argparse.Namespace, cluster: Cluster, app: str) -> None:
+    if asks_first(options):
+        volumes = fetch(cluster, "volume", "").volumes
+        confirm_deleting(f"remove {app}", [each for each in volumes if each.app == app and not each.removing])
 
 
 def service_rm(options: argparse.Namespace) -> int:
@@ -118,6 +127,8 @@ def down(options: argparse.Namespace) -> int:
         message = f"this app, with {', '.join(there)}, is another project's; `fairway rm {spec.name}` removes it"
         raise CommandFailed(operation, message, EXIT_OTHER_PROJECT)
     left = _volumes_left(cluster, operation, spec) if options.volumes and not there else []
+    if options.volumes and (there or left):
+        _confirm_volumes(options, cluster, spec.name)
     removed = _remove_app(cluster, spec.name, options.volumes) if there or left else []
     as_json = options.output == "json"
     if as_json:

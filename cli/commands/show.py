@@ -1,4 +1,4 @@
-"""`show`: one service in full."""
+"""`show`: one service in full, or an app."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import time
 from collections.abc import Mapping
 
 from cli.commands.apps import print_tasks
-from cli.connection import connect
-from cli.failure import EXIT_OK
+from cli.connection import Cluster, connect
+from cli.failure import EXIT_FAILED, EXIT_OK, CommandFailed
 from cli.printing import containers as container_words
 from cli.printing import jobs as job_lines
 from cli.printing import output, words
@@ -17,13 +17,19 @@ from cli.printing.output import print_details
 from cli.printing.scaling import scaling_row
 from cli.printing.services import port_words, rollout_words, wanted_words
 from cli.problems import print_problems, problems_if_known, service_state
-from cli.targets import one_service
+from cli.progress.releases import list_releases
+from cli.targets import list_apps, one_service
 from proto import control_pb2, objects_pb2
 
 
 def show(options: argparse.Namespace) -> int:
     cluster, name = connect(options), options.service
-    view = one_service(cluster, f"show {name}", name)
+    try:
+        view = one_service(cluster, f"show {name}", name)
+    except CommandFailed as failure:
+        if failure.exit_code != EXIT_FAILED or all(each.app.meta.name != name for each in list_apps(cluster)):
+            raise
+        return _show_app(options, cluster, name)
     service = view.service
     tasks_request = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name)
     reply = cluster.read(f"show {name}").ListTasks(tasks_request)
@@ -35,7 +41,7 @@ def show(options: argparse.Namespace) -> int:
         output.print_json({**output.plain(view), "state": state, **lists})
         return EXIT_OK
     first, *rest = describe(view)
-    print_details([first, ("State", state), *rest], 14)
+    print_details([first, ("State", state), ("Release", _release_words(cluster, service)), *rest], 14)
     if tasks:
         print()
         print_tasks(tasks, reply.nodes, wide=False)
@@ -43,6 +49,29 @@ def show(options: argparse.Namespace) -> int:
         print()
         print_problems(problems)
     return EXIT_OK
+
+
+def _release_words(cluster: Cluster, service: objects_pb2.Service) -> str:
+    """Empty in a cluster that has no releases."""
+    try:
+        listing = list_releases(cluster, service.app)
+    except CommandFailed:
+        return ""
+    return ", ".join(
+        str(number)
+        for each in listing.services
+        if each.service == service.meta.name
+        for number in each.numbers
+        if number
+    )
+
+
+def _show_app(options: argparse.Namespace, cluster: Cluster, name: str) -> int:
+    from cli.commands.releases import describe_app  # takes longer to load than all the rest
+
+    listing = list_releases(cluster, name)
+    rows = (row for row in describe_app(listing) if row[1])
+    return output.print_result(options, listing, output.details_text(rows, 10))
 
 
 def describe(view: control_pb2.ServiceView) -> list[tuple[str, str]]:

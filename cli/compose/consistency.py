@@ -74,7 +74,9 @@ def _check_definitions(root: Node, findings: Findings) -> None:
             if len(sources) > 1:
                 message = f"has {' and '.join(sources)}; keep one of them"
                 findings.refuse(part.place, path, message)
-            elif not sources and not is_external and "driver" not in part.value:
+            elif (
+                not sources and not is_external and "driver" not in part.value and not part.at("x-fairway", "generate")
+            ):
                 findings.refuse(part.place, path, "needs file, environment or content, or external: true")
 
 
@@ -143,6 +145,8 @@ def used_parts(root: Node) -> Node:
         secrets = service.at("build", "secrets")
         for each in secrets.value if secrets is not None else ():
             used["secrets"].add(str(each.value["source"].value) if "source" in each.value else "")
+        if (variables := service.at("x-fairway", "secret_environment")) is not None:
+            used["secrets"].update(text.rpartition("=")[2] for text in _texts(variables))  # also NAME=SECRET
         if (http := service.at("x-fairway", "http")) is not None:
             for kind in ("configs", "secrets"):
                 used[kind].update(_texts(http))  # spec/ knows which of them are names, and reads no other file

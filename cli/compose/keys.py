@@ -399,6 +399,7 @@ _CONFIG = SharedPart(
         "driver": TEXT,
         "driver_opts": PAIRS,
         "template_driver": TEXT,
+        "x-fairway": Extension(),
     }
 )
 _MODEL = Record({"name": TEXT, "model": TEXT, "context_size": WHOLE, "runtime_flags": WORDS})
@@ -415,5 +416,6 @@ PROJECT = Record(
         "secrets": Named(_CONFIG),
         "configs": Named(_CONFIG),
         "models": Named(_MODEL),
+        "x-fairway": Extension(),
     }
 )

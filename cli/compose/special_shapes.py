@@ -215,7 +215,7 @@ class Extension(Shape):
             before = entries.get(key)
             if before is None or key in ("exec", "command", "entrypoint"):
                 entries[key] = each
-            elif key in ("headers", "environment", "labels"):
+            elif key in ("headers", "environment", "secret_environment", "labels"):
                 entries[key] = Node({**_as_mapping(before), **_as_mapping(each)}, each.place)
             else:
                 entries[key] = self.merged(before, each)

@@ -62,7 +62,7 @@ def course(
     if run is None:
         if service.spec.HasField("schedule") and not number:
             return "done", schedule_words(service), ()
-        return "going", "not begun yet", ()
+        return ("done", "not run again", ()) if service.skipped and not number else ("going", "not begun yet", ())
     text = f"{run.succeeded}/{run.wanted} completed"
     if run.outcome == objects_pb2.JobRun.OUTCOME_SUCCEEDED:
         return "done", text, ()

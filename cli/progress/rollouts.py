@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 
 from cli.connection import Cluster
@@ -38,6 +38,14 @@ READ_SECONDS_MAX = 5.0
 CHECK_AGAIN_S = 0.5
 
 
+class ServicesFailed(CommandFailed):
+    """Ends a command because the tasks of these services fail."""
+
+    def __init__(self, operation: str, message: str, services: Collection[str]) -> None:
+        super().__init__(operation, message, EXIT_TASKS_FAILED)
+        self.services = services
+
+
 @dataclass(frozen=True)
 class Following:
     """What to wait for: `request` lists it, as it stands from `revision` of the store on; a rollback of one of the
@@ -51,6 +59,7 @@ class Following:
     generation: int = 0  # of the app, by this deploy; 0: it is none
     settle_s: float | None = None  # how long new tasks must have been ready; None: as usual
     only_changed: bool = False  # of the other services, wait only for those that the changed ones depend on
+    confirm: Callable[[float], None] = lambda _deadline_s: None  # a last step before it is called done
 
     def follow(self, cluster: Cluster, timeout_ms: int, live: Live, done: str) -> int:
         """Shows the progress and returns EXIT_OK, or EXIT_INTERRUPTED after Ctrl-C. CommandFailed with an exit code
@@ -60,6 +69,7 @@ class Following:
         app = self.request.app
         try:
             self._wait(cluster, started + timeout_ms / 1000, live)
+            self.confirm(started + timeout_ms / 1000)
         except WaitedTooLong:
             live.give_up()
             waited = words.exact_duration(timeout_ms)
@@ -209,7 +219,8 @@ class Following:
         if line.mark == "failed":
             why = "; ".join(line.reasons) or "tasks ended and are not to be restarted"
             message = f"{line.name}: {why}{_waiting(line, reply)}; see: fairway logs {app}/{line.name}"
-            return CommandFailed(self.operation, message, EXIT_TASKS_FAILED)
+            failed = {each.name for each in progress.lines if each.mark in ("failed", "back")}
+            return ServicesFailed(self.operation, message, failed)
         if line.mark == "back":
             message = f"{line.name} was rolled back: {'; '.join(line.reasons) or 'by an operator'}"
             return CommandFailed(self.operation, message, EXIT_ROLLED_BACK)

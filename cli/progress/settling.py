@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Container
 
 from proto import control_pb2, objects_pb2
+from proto.rules.deploy_outcome import settle_s
 
-ANSWERING_S = 1.0  # its ports answer
-RUNNING_S = 3.0  # all that is known is that it runs
-FAILED_BEFORE_S = 5.0  # this is not its first try
 STABLE_S = 60.0  # until a task that was restarted during the wait is called ready, unless all is done sooner
 
 
@@ -45,10 +43,4 @@ class Settling:
         return {name for name, at_s in self._stable_at_s.items() if at_s > now_s}
 
     def _needed_s(self, task: objects_pb2.Task) -> float:
-        if self._settle_s is not None:
-            return self._settle_s
-        if task.status.health == objects_pb2.HEALTH_HEALTHY:
-            return 0.0
-        if task.attempt:
-            return FAILED_BEFORE_S
-        return ANSWERING_S if any(port.protocol == "tcp" for port in task.spec.ports) else RUNNING_S
+        return settle_s(task, task.spec) if self._settle_s is None else self._settle_s

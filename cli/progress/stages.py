@@ -10,11 +10,10 @@ from cli.printing import jobs as job_lines
 from cli.printing import words
 from cli.printing.output import paint
 from proto import control_pb2, objects_pb2
+from proto.rules.deploy_outcome import TRIES_WITH_OTHERS_MAX, tries_max
 from spec.words import in_tenant
 
 REASONS_SHOWN_MAX = 3  # of one service
-TRIES_MAX = 3  # with the waits between them some two seconds
-TRIES_WITH_OTHERS_MAX = 6  # some 15 seconds
 _ENDED_FROM = objects_pb2.TASK_STATE_EXITED
 _STATES = objects_pb2.TaskState.DESCRIPTOR
 
@@ -91,7 +90,7 @@ def with_rollout(line: Line, service: objects_pb2.Service, changed: bool) -> Lin
             decides = service.spec.update.failure_action != objects_pb2.FAILURE_ACTION_UNSPECIFIED
             mark = "failed" if line.mark == "failed" and not decides else "going"
             return Line(line.name, mark, line.text, (*line.reasons, *said))
-        case state.STATE_DONE if rollout.back_to and changed:
+        case state.STATE_DONE if rollout.back_to and changed and not rollout.of_app:
             mark = "going" if line.mark == "going" and not service.HasField("traffic") else "back"
             return Line(line.name, mark, f"back at revision {rollout.back_to}: {line.text}", said)
         case state.STATE_DONE if rollout.failed_slots or (service.HasField("traffic") and line.mark == "done"):
@@ -107,6 +106,8 @@ def _service_line(
         return Line(service.meta.name, "going", f"removing, {words.plural(left, 'task')} left")
     if job_lines.is_job(service):
         return job_line(service, tasks)
+    if service.skipped and not service.spec.replicas and all(map(ended, tasks)):
+        return Line(service.meta.name, "done", "not run again")
     slots = _slots(service, tasks)
     if not slots and service.spec.kind == objects_pb2.SERVICE_KIND_GLOBAL:
         return Line(service.meta.name, "going", "no task yet", ("no host that is up matches its constraints",))
@@ -124,7 +125,9 @@ def _service_line(
     old = [task for task in tasks if not ended(task) and task.meta.id not in current]
     unhealthy = {task.slot for task in tasks if task.generation == service.generation and _was_unhealthy(task)}
     marks = Counter(
-        _slot_mark(task, task.attempt + 1 if task.meta.id in earlier else tries_max(service, task.slot in unhealthy))
+        _slot_mark(
+            task, task.attempt + 1 if task.meta.id in earlier else tries_max(service.spec, task.slot in unhealthy)
+        )
         for task in newest.values()
     )
     ready = marks["ready"] + marks["completed"]
@@ -178,13 +181,6 @@ def restarts_always(task: objects_pb2.Task) -> bool:
     """Another task follows even where this one ends with success; a job's does not."""
     in_job = task.spec.kind in job_lines.JOB_KINDS
     return task.spec.restart.condition == objects_pb2.RestartPolicy.CONDITION_ANY and not in_job
-
-
-def tries_max(service: objects_pb2.Service, unhealthy: bool = False) -> int:
-    """How often in a row a task may fail before nobody waits for it: more often where what it needs may only be
-    starting, such as a database without a health check. A health check has tried several times by itself."""
-    tries = TRIES_WITH_OTHERS_MAX if service.spec.depends_on else TRIES_MAX
-    return tries // TRIES_MAX if unhealthy else tries
 
 
 def _was_unhealthy(task: objects_pb2.Task) -> bool:
@@ -280,7 +276,7 @@ def successor_line(drained: control_pb2.DrainedService, reply: control_pb2.ListT
         return Line(name, "done", f"ready on {_list_names(sorted(hosts))}")
     if not drained.awaited:
         return Line(name, "done", f"stopped; {words.plural(len(missing), 'task')} not replaced yet", _reasons(tasks))
-    failed = any(_slot_mark(task, tries_max(service)) == "failed" for task in tasks)
+    failed = any(_slot_mark(task, tries_max(service.spec)) == "failed" for task in tasks)
     return Line(name, "failed" if failed else "going", f"{len(slots - missing)}/{len(slots)} moved", _reasons(tasks))
 
 

@@ -57,7 +57,7 @@ def ship(
                 request.updates.add(volume=volume, tree=packed.tree)
         reply = _check(cluster, operation, request)
         for digest in reply.missing if not plan_only else ():
-            _send(cluster, operation, settled.uploads[digest])
+            _send(cluster, operation, settled.uploads[digest], app.name)
         return settled.lines, [*settled.warnings, *_warnings(reply), *_left_out(settled)]
 
 
@@ -71,22 +71,22 @@ def _check(cluster: Cluster, operation: str, request: shipped_pb2.CheckShippedRe
     return cluster.read(operation).CheckShipped(request)
 
 
-def _send(cluster: Cluster, operation: str, packed: Packed) -> None:
+def _send(cluster: Cluster, operation: str, packed: Packed, app: str = "") -> None:
     cluster.call(
         operation,
-        lambda control: control.LoadImage(_messages(packed), timeout=SEND_SECONDS_MAX),
+        lambda control: control.LoadImage(_messages(packed, app), timeout=SEND_SECONDS_MAX),
         repeatable=True,  # the same files are the same image
     )
 
 
-def _messages(packed: Packed) -> Iterator[control_pb2.LoadImageRequest]:
+def _messages(packed: Packed, app: str) -> Iterator[control_pb2.LoadImageRequest]:
     waiting = bytearray()
     for piece in packed.archive():
         waiting += piece
         if len(waiting) >= MESSAGE_BYTES:
-            yield control_pb2.LoadImageRequest(data=bytes(waiting))
+            yield control_pb2.LoadImageRequest(data=bytes(waiting), app=app)
             waiting.clear()
-    yield control_pb2.LoadImageRequest(data=bytes(waiting))
+    yield control_pb2.LoadImageRequest(data=bytes(waiting), app=app)
 
 
 def _warnings(reply: shipped_pb2.CheckShippedReply) -> Iterator[str]:

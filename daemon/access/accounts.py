@@ -15,6 +15,7 @@ from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.certificates import FIRST_OPERATOR, is_operator_name, load_certificate
 from daemon.node.ids import new_id
 from daemon.state.draft import Draft
+from daemon.state.level import require_level
 from daemon.state.lookup import did_you_mean
 from daemon.state.tenants import isolated_tenants
 from proto import accounts_api_pb2 as api
@@ -23,7 +24,8 @@ from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant, Revocation
 from proto.formats import tickets
 from proto.formats.authorities import ca_fingerprint
 from proto.rules.account_states import State, ends_unix_ms, state_of
-from proto.rules.roles import ROLES, role_name, scope_text
+from proto.rules.levels import RELEASES_LEVEL
+from proto.rules.roles import ROLES, is_pattern, role_name, scope_text
 from raft.store import Store
 from spec.app import DEFAULT_TENANT, app_name_problem
 from spec.words import names_text
@@ -122,7 +124,11 @@ def check_grant(store: Store, grant: Grant) -> None:
         raise Refused(f"there is no tenant {grant.tenant[:64]!r}; `fairway tenant create` makes one", Kind.NOT_FOUND)
     if grant.app and not grant.tenant:
         raise Refused("a grant for an app must name its tenant")
-    if grant.app and (problem := app_name_problem(grant.app)):
+    if is_pattern(grant.app):
+        require_level(store, RELEASES_LEVEL, "grants for a pattern of apps")
+        if grant.app == "*":
+            raise Refused("for all apps of the tenant, leave --app out")
+    if grant.app and (problem := app_name_problem(f"{grant.app[:-1]}0" if is_pattern(grant.app) else grant.app)):
         raise Refused(f"{grant.app[:64]!r} cannot be the name of an app: {problem}")
     if grant.uses and not grant.app:
         raise Refused("--use needs --app: a grant for a whole tenant includes all its secrets, configs and volumes")

@@ -7,12 +7,16 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from google.protobuf.message import Message
+
 from daemon.access.call import Call
 from daemon.access.filters import check_filter
 from daemon.access.overload import BusyGate
 from daemon.access.rate_limits import Limits, Meter
 from daemon.leader.context import VoterContext
+from daemon.leader.variable_keys import open_variables
 from daemon.node.errors import Kind, Refused
+from daemon.node.identity.variable_sealing import is_sealed, mark_unreadable
 from daemon.node.ids import id_of
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import CONTROL, Method, Receive, Send
@@ -66,7 +70,7 @@ async def _serve(
         if method.rule.level and call.handler is None:  # another region has a level of its own
             require_level(await call.current_store(), method.rule.level, method.rule.feature)
         try:
-            reply = await (call.handler or handler)(request, call, *(partial(_send, meter, each) for each in send))
+            reply = await (call.handler or handler)(request, call, *(partial(_send, call, each) for each in send))
         except Refused as refused:
             rights, verb = access.rights, access.verb
             if refused.kind is Kind.NOT_FOUND and access.tenant_scoped and not rights.has(verb, access.tenant):
@@ -77,6 +81,7 @@ async def _serve(
                 hint = "Isolated tenants are searched only with --tenant"
                 raise Refused(f"{refused.message}. {hint}", refused.kind, refused.code) from refused
             raise
+        _open(call, reply)
         meter.charge_for(reply)
         return reply
 
@@ -98,6 +103,14 @@ async def _receive(meter: Meter, receive: Receive) -> Any:
     return message
 
 
-async def _send(meter: Meter, send: Send, message: Any) -> None:
-    await meter.pay_for(message)
+async def _send(call: Call, send: Send, message: Any) -> None:
+    _open(call, message)
+    await call.meter.pay_for(message)
     await send(message)
+
+
+def _open(call: Call, reply: Any) -> None:
+    """Opens the variables in a reply. Those that the caller may not read have already been removed from it."""
+    if isinstance(reply, Message) and is_sealed(reply):
+        open_variables(call.member.store, call.identity, reply)
+        mark_unreadable(reply)

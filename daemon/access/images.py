@@ -7,11 +7,13 @@ from typing import Any
 
 from daemon.access.admission import Access
 from daemon.access.redaction import HIDDEN
+from daemon.node.errors import Kind, Refused
 from daemon.state.images import SHARED, ImageScope, Importer, scope_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
-from proto.rules.roles import Verb
+from proto.rules.roles import Verb, covers_app, is_pattern
 from raft.store import Change
+from spec.app import app_name_problem
 from spec.registries import admin_settings
 
 
@@ -24,6 +26,22 @@ def importer_of(access: Access) -> Importer:
         apps = {grant.app for grant in rights.with_verb(access.verb) if grant.tenant == tenant}
         scopes = [ImageScope(tenant, app) for app in sorted(apps)]
     return Importer(tenant, tuple(scopes), untrusted=not rights.is_admin)
+
+
+def storing_importer(access: Access, app: str) -> Importer:
+    """Returns `importer_of` for a call that stores images. A pattern stands for `app`, if it covers that. Raises
+    Refused if no scope is left."""
+    importer = importer_of(access)
+    scopes = [
+        scope._replace(app=app) if is_pattern(scope.app) else scope
+        for scope in importer.scopes
+        if not is_pattern(scope.app) or (covers_app(scope.app, app) and not app_name_problem(app))
+    ]
+    if not scopes:
+        if not app_name_problem(app):
+            raise access.rights.refusal(access.verb, access.tenant, app)
+        raise Refused("your grant covers apps by a pattern, so only `fairway deploy` can store images", Kind.DENIED)
+    return importer._replace(scopes=tuple(dict.fromkeys(scopes)))
 
 
 def is_hidden(access: Access, stored: Any) -> bool:

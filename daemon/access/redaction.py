@@ -26,13 +26,16 @@ VALUES = frozenset(
     f"fairway.v1.{name}"
     for name in (
         "ContainerSpec.environment",
+        "ContainerSpec.sealed_environment",
         "CsiVolume.context",
         "FixedResponse.text",
         "HeaderChanges.add",
         "HeaderChanges.set",
         "Hook.environment",
+        "Hook.sealed_environment",
         "HttpHeader.value",
         "InitTask.environment",
+        "InitTask.sealed_environment",
         "Logging.options",
         "MaintenanceSpec.check",
         "MaintenanceSpec.command",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -14,7 +15,7 @@ from daemon.node.ids import id_of
 from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant, Revocation
 from proto.regions_api_pb2 import OnBehalf
 from proto.rules.metadata import EXPIRED, MISSING_RIGHT, REVOKED
-from proto.rules.roles import Verb, least_role, scope_text, verbs_of
+from proto.rules.roles import Verb, covers_app, least_role, scope_text, verbs_of
 from raft.store import Store
 
 ACTOR_CHARACTERS_MAX = 128  # as another region gives it
@@ -38,7 +39,7 @@ class Rights:
     def has(self, verb: Verb, tenant: str = "", app: str = "") -> bool:
         """Returns whether the verb is granted in the app; without `app`, tenant-wide; without `tenant`,
         cluster-wide."""
-        return any(grant.tenant in ("", tenant) and grant.app in ("", app) for grant in self.with_verb(verb))
+        return any(grant.tenant in ("", tenant) and covers_app(grant.app, app) for grant in self.with_verb(verb))
 
     def has_within(self, verb: Verb, tenant: str) -> bool:
         """Returns whether the verb is granted in the tenant, or in at least one of its apps."""
@@ -49,13 +50,17 @@ class Rights:
         return any(
             verbs_of(other.role) <= verbs_of(grant.role)
             and grant.tenant in ("", other.tenant)
-            and (not grant.app or (grant.app == other.app and set(other.uses) <= set(grant.uses)))
+            and (not grant.app or (covers_app(grant.app, other.app) and set(other.uses) <= set(grant.uses)))
             for grant in self.grants
         )
 
     def refusal(self, verb: Verb, tenant: str = "", app: str = "") -> Refused:
         """Names the missing right and the command that grants it."""
-        options = f"--role {least_role(verb)}" + f" --tenant {tenant}" * bool(tenant) + f" --app {app}" * bool(app)
+        options = (
+            f"--role {least_role(verb)}"
+            + f" --tenant {tenant}" * bool(tenant)
+            + f" --app {shlex.quote(app)}" * bool(app)
+        )
         account = self.through or self.actor.partition("/")[2]
         return Refused(
             f"{self.actor} lacks the right '{verb.value}' in {scope_text(tenant, app)}; "
@@ -111,8 +116,13 @@ def _common(ours: Sequence[Grant], theirs: Sequence[Grant]) -> Iterator[Grant]:
     """Yields the intersection of two lists of grants. Roles from newer builds allow nothing."""
     for one in ours:
         for other in theirs:
-            tenant, app = one.tenant or other.tenant, one.app or other.app
-            if other.tenant in ("", tenant) and other.app in ("", app) and verbs_of(one.role) and verbs_of(other.role):
+            tenant, app = one.tenant or other.tenant, other.app if covers_app(one.app, other.app) else one.app
+            if (
+                other.tenant in ("", tenant)
+                and covers_app(other.app, app)
+                and verbs_of(one.role)
+                and verbs_of(other.role)
+            ):
                 lists = [each.uses for each in (one, other) if each.app]
                 uses = [use for use in (lists[0] if lists else ()) if use in lists[-1]]
                 if tenant or not app:

@@ -49,7 +49,7 @@ def _check_rights(store: Store, access: Access, changes: Iterable[Change]) -> No
             _check_holder(store, view, change.before.holder_id)
         for stored in filter(None, (change.before, change.after)):
             if not isinstance(stored, objects.Lease):
-                _check(access, stored, _verb_for(access, change))
+                _check(access, stored, _verb_for(store, access, change))
 
 
 def _check(access: Access, stored: Any, verb: Verb) -> None:
@@ -66,11 +66,13 @@ def _check(access: Access, stored: Any, verb: Verb) -> None:
         raise rights.refusal(verb, tenant, app)
 
 
-def _verb_for(access: Access, change: Change) -> Verb:
-    """Returns the verb that a change needs. Deleting data or backups needs MANAGE; exporting the audit log, ADMIN."""
+def _verb_for(store: Store, access: Access, change: Change) -> Verb:
+    """Returns the verb that a change needs. Deleting backups, or data that would not expire anyway, needs MANAGE;
+    exporting the audit log, ADMIN."""
     before, after = change.before, change.after
     if isinstance(before, objects.Volume) and not before.removing and getattr(after, "removing", True):
-        return Verb.MANAGE
+        app = store.table(objects.App).unique("name", (before.meta.tenant, before.app))
+        return access.verb if app is not None and app.lifetime_ms else Verb.MANAGE
     if isinstance(before, objects.Volume) and isinstance(after, objects.Volume) and loses_backups(before, after):
         return Verb.MANAGE
     if any(isinstance(each, Webhook) and AUDIT in each.events for each in (before, after)):

@@ -20,6 +20,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import FileContent, ReadTaskFilesReply, ReadTaskFilesRequest
 from proto.process.grpc_trio import call
 from runtime.model import BindMount
+from spec.secret_variables import variable_from
 from spec.zones import is_kept
 from storage.memory_files import MemoryFiles, write_file
 
@@ -53,23 +54,26 @@ class SecretAgent:
         self._own = own
         self._copies = copies
 
-    async def prepare(self, task: objects.Task, folder: Path) -> tuple[BindMount, ...]:
-        """Writes a task's files and returns their mounts. Configs go below `folder`. Raises TaskFailure,
-        StorageFailure, OSError."""
+    async def prepare(self, task: objects.Task, folder: Path) -> tuple[tuple[BindMount, ...], dict[str, str]]:
+        """Writes a task's files, and returns their mounts and the variables that come from secrets. Configs go below
+        `folder`. Raises TaskFailure, StorageFailure, OSError."""
         wanted = task.spec.container.files
         if not wanted:
-            return ()
+            return (), {}
         contents = await (self._kept_contents(task) if is_kept(task.spec) else self._contents(task))
         self._sweep()
-        mounts = []
+        mounts, variables = [], {}
         for number, (mount, content) in enumerate(zip(wanted, contents, strict=True)):
+            if mount.variable:
+                variables[mount.variable] = _as_variable(mount, content)
+                continue
             name, mode = f"file-{number}", mount.mode or MODE_DEFAULT
             if mount.kind == objects.FILE_KIND_SECRET:
                 path = self._memory.write(task.meta.id, name, content, mount.uid, mount.gid, mode)
             else:
                 path = write_file(folder / name, content, mount.uid, mount.gid, mode)
             mounts.append(BindMount(path, mount.target, read_only=True))
-        return tuple(mounts)
+        return tuple(mounts), variables
 
     def remove(self, task_id: str) -> None:
         """Removes a task's secrets. Safe to repeat."""
@@ -128,6 +132,13 @@ class SecretAgent:
             return reply
 
         return ask
+
+
+def _as_variable(mount: objects.FileMount, content: bytes) -> str:
+    try:
+        return variable_from(content)
+    except ValueError as error:
+        raise TaskFailure(f"{format_file_mount(mount)} cannot be the value of {mount.variable}: {error}") from None
 
 
 def _in_order(task: objects.Task, reply: ReadTaskFilesReply) -> list[bytes]:

@@ -28,6 +28,7 @@ from daemon.leader.planner_names import ORCHESTRATOR
 from daemon.leader.rebalancer import Rebalancer, is_under_pressure
 from daemon.leader.reports.shutdown import plan_shutdowns
 from daemon.leader.sessions import REPORTS_AT_ONCE_MAX, Sessions
+from daemon.leader.variable_keys import OpenVariables
 from daemon.leader.volume_leases import VolumeLeases
 from daemon.leader.volume_problems import VolumeProblems
 from daemon.leader.voters.controller import VoterController
@@ -106,7 +107,9 @@ class Leadership:
         sockets: Sockets,
         check: Check = lambda *_: None,
         address_of: AddressOf = as_given,
+        open_variables: OpenVariables = lambda _: None,
     ) -> None:
+        self._open_variables = open_variables
         self._address_of = address_of
         self._check = check
         self.current: Term | None = None
@@ -190,7 +193,7 @@ class Leadership:
     async def _run_term(self, former: tuple[str, float] | None, of_features: Sequence[TermLoops]) -> None:
         writer = Writer(self._member, clock.unix_ms, new_id, self._check)
         process_clock = ProcessClock(tick_s=min(TICK_S, self._limits.down_s / 3), pause_s_max=self._limits.hold_s)
-        sessions = Sessions(writer, process_clock.now, clock.unix_ms)
+        sessions = Sessions(writer, process_clock.now, clock.unix_ms, self._open_variables)
         if former is not None:
             sessions.last_heard_s[former[0]] = process_clock.now() - (clock.monotonic_s() - former[1])
         # The only voter of a cluster with other hosts that could vote has recovered or restored it: those are lost.

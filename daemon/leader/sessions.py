@@ -19,6 +19,7 @@ from daemon.leader.feature_level.plan import why_too_old
 from daemon.leader.liveness.heartbeats import heartbeat_ms_of
 from daemon.leader.load_weights.controller import Loads
 from daemon.leader.reports.plan import plan_reports
+from daemon.leader.variable_keys import OpenVariables
 from daemon.leader.writer import Writer
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc import heartbeats
@@ -72,11 +73,17 @@ class QueuedReport:
 class Sessions:
     """Manages all host sessions of one term."""
 
-    def __init__(self, writer: Writer, clock: Callable[[], float], now_unix_ms: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        writer: Writer,
+        clock: Callable[[], float],
+        now_unix_ms: Callable[[], int],
+        open_variables: OpenVariables = lambda _: None,
+    ) -> None:
         self._writer = writer
         self._clock = clock
         self._now_unix_ms = now_unix_ms
-        self._outboxes = Outboxes(writer.store)
+        self._outboxes = Outboxes(writer.store, open_variables)
         self._sessions: dict[str, Session] = {}
         self.last_heard_s: dict[str, float] = {}
         self.heartbeats_s: dict[str, float] = {}  # by node id, as each has reported; 0: as configured

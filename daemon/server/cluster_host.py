@@ -14,6 +14,7 @@ from daemon.access.dispatch import dispatched
 from daemon.agent.volumes.disks import unmount_all
 from daemon.leader.context import VoterContext
 from daemon.leader.leadership import Leadership
+from daemon.leader.variable_keys import open_variables
 from daemon.network.sites.agent import TunnelAgent
 from daemon.network.sites.peer_addresses import PeerAddresses
 from daemon.network.sites.roster import load_roster
@@ -127,6 +128,7 @@ class ClusterHost:
             self._machine.sockets,
             partial(check_seals, identity),
             self._peer_addresses.address_of,
+            partial(open_variables, member.store, identity),
         )
         return VoterContext(config, identity, member, leadership, peers, partial(self._directory.leader_of, member))
 

@@ -29,6 +29,12 @@ def dependency_wait(draft: Draft, service: objects.Service) -> str | None:
     return waits_for(service, find, draft.tasks_of)
 
 
+def is_awaited(name: str, specs: Iterable[objects.ServiceSpec]) -> bool:
+    """Returns whether one of the specs waits for the service of this name to complete."""
+    completed = objects.Dependency.CONDITION_COMPLETED
+    return any((each.service, each.condition) == (name, completed) for spec in specs for each in spec.depends_on)
+
+
 def started_generations(tasks: Iterable[objects.Task]) -> frozenset[int]:
     """Returns the generations of which a task has been assigned a host. Replacements of these wait for no
     dependency; a generation that never began waits like the current one."""
@@ -48,8 +54,8 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
         return None
     for dependency in service.spec.depends_on:
         other = find(dependency.service)
-        if other is None or other.removing:
-            continue  # taken out of the app: nothing to wait for
+        if other is None or other.removing or other.skipped:
+            continue  # nothing to wait for
         tasks = tasks_of(other.meta.id)
         if (there and _is_inactive(other, tasks)) or (_is_rollback(service) and _outdated(dependency, other, tasks)):
             continue
@@ -109,6 +115,7 @@ def _reason(
         done, state = any(task.status.state in STARTED_STATES for task in current), "started"
     if (
         other.rollout.back_to
+        and not other.rollout.of_app
         and other.rollout.generation == other.generation
         and other.deployed >= service.deployed > 0
     ):

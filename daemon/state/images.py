@@ -11,6 +11,7 @@ from daemon.state.tenants import isolated_tenant, tenant_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.maintenance_pb2 import Maintenance
+from proto.releases_pb2 import Release
 from proto.rules.levels import MONITORING_LEVEL
 from raft.cluster_level import feature_level_of
 from raft.store import Store
@@ -175,7 +176,7 @@ def replaced_image(reference: str) -> str:
 
 
 def unused_images(store: Store) -> list[objects.Image]:
-    """Returns the images that no service, revision, task or maintenance run uses, and that no service names."""
+    """Returns the images that no service, revision, release, task or maintenance uses, and no service names."""
     used, packages = images_in_use(store), packages_in_use(unfiltered(store))
     named = {
         (scopes_for(store, service), name)
@@ -199,11 +200,12 @@ def packages_in_use(store: Store) -> set[str]:
 
 
 def images_in_use(store: Store) -> set[tuple[ImageScope, str]]:
-    """Returns the manifest digests that services, their earlier revisions and tasks use, each with the scopes in
+    """Returns the manifest digests that services, revisions, releases and tasks use, each with the scopes in
     which they are looked up. Covers all tenants, since some share their images."""
     store = unfiltered(store)
     uses: list[Any] = store.table(objects.Task).group_keys(_of_task)
     uses += store.table(objects.Service).group_keys(_of_service)
+    uses += store.table(Release).group_keys(_of_release)
     return {(scope, digest) for tenant, app, digest in set(uses) for scope in app_scopes(store, tenant, app)}
 
 
@@ -215,6 +217,12 @@ def _of_task(task: objects.Task) -> list[tuple[str, str, str]]:
 def _of_service(service: objects.Service) -> list[tuple[str, str, str]]:
     digests = digests_of(service).union(*map(digests_of, service.revisions))
     return [(tenant_of(service), service.app, digest) for digest in digests]
+
+
+def _of_release(release: Release) -> list[tuple[str, str, str]]:
+    services = release.services.values()
+    digests = {digest for each in services for digest in (each.image_digest, *extra_digests(each.spec.container))}
+    return [(tenant_of(release), release.app, digest) for digest in sorted(digests - {""})]
 
 
 def digests_of(user: objects.Service | objects.Revision | objects.Task) -> set[str]:

@@ -229,7 +229,7 @@ def task_relevant_spec(spec: objects.ServiceSpec) -> objects.ServiceSpec:
         mount.create_host_path = False  # says what happens before a task starts
     # The order of these has no effect, and earlier releases had another one.
     container.extra_hosts.sort(key=lambda host: (host.name, host.address))
-    container.files.sort(key=lambda file: (file.kind, file.target, file.name))
+    container.files.sort(key=lambda file: (file.kind, file.target, file.name, file.variable))
     return copy
 
 

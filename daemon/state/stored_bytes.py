@@ -9,6 +9,7 @@ from typing import Any
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
+from proto.releases_pb2 import Release
 from raft.schema import KINDS, Owner
 from raft.store import Change, Store
 from raft.view import unfiltered
@@ -47,8 +48,8 @@ def added_bytes(change: Change) -> int:
     Removing, stopping, scaling down and restarting count nothing, although they may write a few bytes."""
     before: Any = change.before
     after: Any = change.after
-    if isinstance(after or before, objects.Task | objects.TaskRevision):
-        return 0  # they were counted with their service
+    if isinstance(after or before, objects.Task | objects.TaskRevision | Release):
+        return 0  # they follow from services, which were counted
     added: int = (after.ByteSize() if after is not None else 0) - (before.ByteSize() if before is not None else 0)
     if getattr(after, "removing", False):
         return min(added, 0)

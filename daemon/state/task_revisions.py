@@ -59,6 +59,15 @@ def set_init_digests(draft: Draft, task: objects.Task, digests: Mapping[int, str
         _refer(draft, task, (task.revision_id, *digests.items()), pinned)
 
 
+def replace_revision(draft: Draft, before: objects.TaskRevision, after: objects.TaskRevision) -> None:
+    """Makes the tasks of `before` refer to `after`, its changed copy, as far as they fit into the draft."""
+    after.meta.CopyFrom(objects.Meta(name=before.meta.name, tenant=before.meta.tenant, labels=before.meta.labels))
+    for task in draft.store.table(objects.Task).by("revision", before.meta.id):
+        _refer(draft, draft.edit(task), before.meta.id, lambda: after)
+        if draft.full:
+            return
+
+
 def _refer(draft: Draft, task: objects.Task, key: Hashable, build: Callable[[], objects.TaskRevision]) -> None:
     built = _BUILT.setdefault(draft, {})
     if key not in built:

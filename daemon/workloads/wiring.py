@@ -1,4 +1,4 @@
-"""Declares the loops and handlers of deploys, secrets and images."""
+"""Declares the loops and handlers of deploys, releases, secrets and images."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from daemon.server.api.control.objects import ControlObjects
 from daemon.server.api.control.permissions import ControlPermissions
 from daemon.server.api.control.project_files import ControlProjectFiles
 from daemon.server.api.control.registries import ControlRegistries
+from daemon.server.api.control.releases import ControlReleases
 from daemon.server.api.control.secrets import ControlFiles
 from daemon.server.api.control.serving import ControlServing
 from daemon.server.api.control.standalone import ControlStandalone
@@ -26,6 +27,9 @@ from daemon.server.assembly.parts import Parts
 from daemon.workloads.images.blob_sending import BlobSender
 from daemon.workloads.images.missing.controller import MissingImageController
 from daemon.workloads.images.unused.controller import remove_unused_images
+from daemon.workloads.previews.controller import expiry_loop
+from daemon.workloads.releases.controller import release_loop
+from daemon.workloads.variables.controller import sealing_loop
 
 
 def apps(parts: Parts) -> Iterator[Feature]:
@@ -34,10 +38,18 @@ def apps(parts: Parts) -> Iterator[Feature]:
         yield Feature(control_handlers=[make() for make in (*handlers, ControlObjects, ControlTenants, ControlServing)])
 
 
+def releases(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None:
+        yield Feature(
+            leader_loops=lambda leading: [release_loop(voter), expiry_loop(leading.writer)],
+            control_handlers=[ControlReleases()],
+        )
+
+
 def secrets(parts: Parts) -> Iterator[Feature]:
     yield Feature(host_handlers=[SecretsApi(parts.voter)])
-    if parts.voter is not None:
-        yield Feature(control_handlers=[ControlFiles()])
+    if (voter := parts.voter) is not None:
+        yield Feature(leader_loops=lambda _: [sealing_loop(voter)], control_handlers=[ControlFiles()])
 
 
 def images(parts: Parts) -> Iterator[Feature]:

@@ -10,7 +10,7 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from proto.rules.levels import ACCESS_LEVEL, MONITORING_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
+from proto.rules.levels import ACCESS_LEVEL, MONITORING_LEVEL, RECOVERY_LEVEL, RELEASES_LEVEL, SITES_LEVEL
 from proto.rules.roles import Verb
 
 
@@ -92,7 +92,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks Inspect ListAlerts", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "ListImages ListRegistries ListFiles ExplainVolume", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes", Runs.CURRENT_VOTER),
-        **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage ListReleases CompareReleases", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "TracePath ReadHistory", Runs.ANY_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "ListSummaries GetOverview Watch ListProblems", Runs.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.CLUSTER, "ReadSpace GetEncryption"),
@@ -101,7 +101,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.DEPLOY, Scope.TENANT, "PlanApp CheckShipped CheckImages CheckServing"),
         **_reads(Verb.DEPLOY, Scope.TENANT, "ListProcesses", Runs.CURRENT_VOTER),  # arguments hold passwords
         **_changes(Verb.DEPLOY, Scope.TENANT, "DeployApp RemoveApp ScaleService RemoveService SteerRollout"),
-        **_changes(Verb.DEPLOY, Scope.TENANT, "RestartTasks TriggerJob LoadImage PullImage TagImage"),
+        **_changes(Verb.DEPLOY, Scope.TENANT, "RollBackApp RestartTasks TriggerJob LoadImage PullImage TagImage"),
         **_changes(Verb.DEPLOY, Scope.TENANT, "StopTask SignalTasks", Runs.CURRENT_VOTER),
         **_changes(Verb.DEPLOY, Scope.TENANT, "CreateSilence RemoveSilence"),
         # Developers
@@ -164,6 +164,7 @@ for _level, _feature, _names in (
     (SITES_LEVEL, "regions", "InviteRegion JoinRegion UpdateRegion RemoveRegion"),
     (RECOVERY_LEVEL, "rehearsals", "EndRehearsal"),
     (RECOVERY_LEVEL, "removals of backups", "RemoveBackups"),
+    (RELEASES_LEVEL, "releases", "ListReleases CompareReleases RollBackApp"),
 ):
     _control = METHODS["fairway.v1.Control"]
     _control |= {name: replace(_control[name], level=_level, feature=_feature) for name in _names.split()}

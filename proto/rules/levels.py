@@ -11,4 +11,5 @@ MONITORING_LEVEL = 7  # alerts and their receivers, summaries of the history, ne
 SITES_LEVEL = 8  # public addresses, zones that may be cut off, the address of the cluster, regions, backups
 ISOLATION_LEVEL = 9  # faults of single objects, tasks that refer to a revision, quotas of stored bytes
 RECOVERY_LEVEL = 9  # histories and rehearsals, verified targets, dumps with files, drills
-FEATURE_LEVEL = 9
+RELEASES_LEVEL = 10  # releases of apps, previews, sealed variables, secrets as variables
+FEATURE_LEVEL = 10

@@ -43,3 +43,12 @@ def least_role(verb: Verb) -> str:
 
 def scope_text(tenant: str, app: str = "") -> str:
     return f"app {app} of tenant {tenant}" if app else f"tenant {tenant}" if tenant else "the whole cluster"
+
+
+def covers_app(granted: str, app: str) -> bool:
+    """Whether the app of a grant includes `app`. Either may be empty for all apps, or end in * for any ending."""
+    return granted in ("", app) or (is_pattern(granted) and app.startswith(granted[:-1]))
+
+
+def is_pattern(app: str) -> bool:
+    return app.endswith("*")

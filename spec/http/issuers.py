@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 
 from proto import http_pb2 as http
-from proto.rules.levels import MONITORING_LEVEL
+from proto.rules.levels import MONITORING_LEVEL, RELEASES_LEVEL
+from spec.cluster_address import HOOK, HOOK_ABOUT, HOOK_ENV, SHIPPED_HOOKS, check_hook_env
 from spec.forms import CA_PEM, Form, Sealed
 from spec.http.routes import CLUSTER_ISSUER
-from spec.kinds import Choice, Text
+from spec.kinds import Choice, Text, one_of
 from spec.problems import At
 from spec.table import Field
 
@@ -27,6 +28,10 @@ def _check(issuer: http.Issuer, at: At) -> None:
         at["name"].refuse("is that of the cluster's own CA")
     if issuer.challenge == http.CHALLENGE_KIND_DNS and not issuer.dns_hook:
         at["challenge"].refuse("needs dns-hook")
+    if issuer.dns_hook in SHIPPED_HOOKS:
+        check_hook_env(issuer.dns_hook, issuer.sealed_env, at)
+    elif issuer.sealed_env:
+        at["env"].refuse(f"needs dns-hook {one_of(SHIPPED_HOOKS)}")
     if issuer.eab_key_id and not issuer.sealed_eab_key:
         at["eab-kid"].refuse("needs eab-hmac-key")
     if issuer.sealed_eab_key and not issuer.eab_key_id:
@@ -43,6 +48,11 @@ def _binding_key_problem(text: str) -> str:
     return "" if re.fullmatch(r"[A-Za-z0-9_-]+", key) and len(key) % 4 != 1 else "must be in base64, as the CA gave it"
 
 
+def _level(issuer: http.Issuer) -> int:
+    """An older leader would store these secrets in the clear."""
+    return RELEASES_LEVEL if issuer.sealed_env else MONITORING_LEVEL if issuer.sealed_eab_key else 0
+
+
 def _settle(issuer: http.Issuer) -> None:
     issuer.directory = issuer.directory or LETS_ENCRYPT_DIRECTORY
 
@@ -53,14 +63,13 @@ ISSUER = Form(
     ),
     Field("email", "email", Text(r"[^@\s,]+@[^@\s,]+", what="an email address"), "contact of the account"),
     Field("challenge", "challenge", CHALLENGES, "http-01 (default), tls-alpn-01 or dns-01"),
-    Field("dns-hook", "dns_hook", Text(r"/.+", what="an absolute path"), "program on the voters that sets TXT records"),
+    Field("dns-hook", "dns_hook", HOOK, f"sets TXT records: {HOOK_ABOUT}"),
+    HOOK_ENV,
     Field("profile", "profile", Text(r"[\w-]{1,64}", what="a name"), "certificate profile, such as shortlived"),
     Field("ca", "ca_pem", CA_PEM, "CA of a private ACME server, as text in PEM"),
     Field("eab-kid", "eab_key_id", Text(r"\S{1,256}", what="a key ID"), "key ID for external account binding"),
     Field("eab-hmac-key", "sealed_eab_key", Sealed(rule=_binding_key_problem), "HMAC key for external account binding"),
-    level=lambda issuer: (
-        MONITORING_LEVEL if issuer.sealed_eab_key else 0
-    ),  # an older leader would store it in the clear
+    level=_level,
     rule=_check,
     settle=_settle,
 )

@@ -298,12 +298,12 @@ class Files(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         """`secret key: version 1 -> 2`, and what differs of where and how the files are."""
         reasons = []
-        known = {(file.kind, file.name, file.target): file for file in old or ()}
+        known = {(file.kind, file.name, _place(file)): file for file in old or ()}
         for file in new or ():
-            before = known.pop((file.kind, file.name, file.target), None)
+            before = known.pop((file.kind, file.name, _place(file)), None)
             word = f"{FILE_WORDS.get(file.kind, 'file')} {file.name}"
             if before is None:
-                reasons.append(f"{word} added at {file.target}")
+                reasons.append(f"{word} added at {_place(file)}")
             elif before.version != file.version:
                 reasons.append(f"{word}: version {before.version} -> {file.version}")
             elif before.file_id != file.file_id:
@@ -311,9 +311,13 @@ class Files(Own):
             elif before != file:
                 reasons.append(f"{word}: owner or mode changed")
         removed = [
-            f"{FILE_WORDS.get(file.kind, 'file')} {file.name} removed from {file.target}" for file in known.values()
+            f"{FILE_WORDS.get(file.kind, 'file')} {file.name} removed from {_place(file)}" for file in known.values()
         ]
         return reasons + removed
+
+
+def _place(file: objects.FileMount) -> str:
+    return f"${file.variable}" if file.variable else file.target
 
 
 def _of_file(at: At, file: objects.FileMount) -> At:
@@ -332,6 +336,8 @@ def _check_files(value: Any, at: At) -> None:
         at = _of_file(whole, file)
         if file.kind not in FILE_WORDS or not file.name:
             at.refuse("has a file that is neither a secret nor a config")
+        elif file.variable:
+            continue  # see spec/secret_variables.py
         elif not file.target.startswith("/") or "\0" in file.target or file.target.endswith("/"):
             at.refuse(f"the target {file.target!r} of {what} is not the absolute path of a file")
         elif file.target in targets:

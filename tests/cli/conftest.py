@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cli.main import main
-from cli.progress import settling
+from proto.rules import deploy_outcome
 from tests.cli.control_server import ControlServer
 
 
@@ -41,7 +41,7 @@ def _interruptible() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def _settled_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("ANSWERING_S", "RUNNING_S", "FAILED_BEFORE_S"):
-        monkeypatch.setattr(settling, name, 0.0)
+        monkeypatch.setattr(deploy_outcome, name, 0.0)
 
 
 @pytest.fixture

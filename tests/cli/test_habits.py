@@ -135,8 +135,8 @@ HABITS = [
     Habit("rollout undo deployment web", says="type: fairway service rollback web"),
     Habit("rollout restart deploy/web", says="type: fairway restart web"),
     Habit("rollout history web", says="type: fairway service history web"),
-    Habit("rollback web", says="type: fairway service rollback web"),
-    Habit("history web", says="type: fairway service history web"),
+    Habit("rollback shop/web", says="run: fairway service rollback shop/web"),
+    Habit("history shop/web", says="run: fairway service history shop/web"),
     Habit(
         "-n kube-system ps",
         says="there are no namespaces; name an app after the command, as in: fairway ps kube-system",

@@ -218,7 +218,8 @@ def mark_of(environment: Mapping[str, str]) -> tuple[str, str, bool]:
 def _service(app: str, name: str, wanted: Wanted) -> dict[str, Any]:
     found: dict[str, Any] = {
         "image": "static-web:1",
-        "environment": {_MARK: f"{app}/{name} {wanted.version} {'alone' if wanted.alone else 'any'}"},
+        "environment": {_MARK: (mark := f"{app}/{name} {wanted.version} {'alone' if wanted.alone else 'any'}")},
+        "labels": {_MARK: mark},  # for judging the store, where variables are encrypted
         "stop_signal": "SIGKILL",
         "stop_grace_period": "1s",
         "networks": [wanted.network],

@@ -53,7 +53,7 @@ async def finish_step(operator: Asked, model: Model, *, mend: bool) -> bool:
     open_rollouts = 0
     for view in (await operator.call("ListServices", control.ListServicesRequest())).services:
         service = view.service
-        wanted = model.at(service.app, service.meta.name, mark_of(service.spec.container.environment)[1])
+        wanted = model.at(service.app, service.meta.name, mark_of(service.spec.container.labels)[1])
         if wanted is None or wanted.is_job or service.removing:
             continue
         room = wanted.per_node_max * sum(wanted.bay in ("", host.bay) for host in model.hosts)

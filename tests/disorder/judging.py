@@ -61,7 +61,7 @@ def _ours(services: list[objects.Service], prefix: str) -> list[objects.Service]
 
 
 def _version(service: objects.Service) -> str:
-    return mark_of(service.spec.container.environment)[1]
+    return mark_of(service.spec.container.labels)[1]
 
 
 def _parts(
@@ -119,7 +119,7 @@ def _as_it_is(service: objects.Service, wanted: Wanted, versions: Mapping[str, W
 
 
 def _is_revision(revision: objects.Revision, version: str) -> bool:
-    return mark_of(revision.spec.container.environment)[1] == version
+    return mark_of(revision.spec.container.labels)[1] == version
 
 
 def _tasks(
@@ -161,7 +161,7 @@ def _tasks(
 
 
 def _version_of(task: objects.Task) -> str:
-    return mark_of(task.spec.container.environment)[1]
+    return mark_of(task.spec.container.labels)[1]
 
 
 def _runs(service: objects.Service, wanted: Wanted, tasks: list[objects.Task]) -> Iterator[str]:

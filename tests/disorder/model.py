@@ -44,7 +44,7 @@ class AppModel:
     def told(self, service: objects.Service) -> None:
         """The cluster showed the service as it will be, after a way back."""
         name = service.meta.name
-        _, version, _ = mark_of(service.spec.container.environment)
+        _, version, _ = mark_of(service.spec.container.labels)
         self.services[name] = replace(self.versions[name][version], replicas=service.spec.replicas)
 
 

@@ -17,7 +17,7 @@ PERIOD_SECONDS = 0.2
 
 
 def _version(spec: objects.ServiceSpec) -> str:
-    return mark_of(spec.container.environment)[1]
+    return mark_of(spec.container.labels)[1]
 
 
 class Order:

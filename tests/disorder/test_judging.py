@@ -31,7 +31,7 @@ class World:
         self.service = objects.Service(app="d-1", generation=1, vip=VIP)
         self.service.meta.id, self.service.meta.name = "s", "web"
         self.service.spec.replicas = 2
-        self.service.spec.container.environment["DISORDER"] = "d-1/web v1 any"
+        self.service.spec.container.labels["DISORDER"] = "d-1/web v1 any"
         self.nodes = [self._node(number) for number in (1, 2)]
         self.tasks = [self._task(number) for number in (1, 2)]
         self.others: list[Message] = [
@@ -118,7 +118,7 @@ SPOILT: dict[str, tuple[str, Callable[[World], object]]] = {
     "a service that is not there": ("is not there", lambda world: world.wanted.update({"d-1/two": WANTED})),
     "a rollout that stands": ("rollout is paused", _rolling),
     "a task that is not ready": ("not ready", lambda world: setattr(world.tasks[0].status, "ready", False)),
-    "an older task": ("is of version", lambda world: world.tasks[0].spec.container.environment.clear()),
+    "an older task": ("is of version", lambda world: world.tasks[0].spec.container.labels.clear()),
     "too many on a host": ("at most", _crowded),
     "an address leaked": (
         "does not have it",

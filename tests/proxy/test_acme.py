@@ -237,9 +237,9 @@ def test_a_name_and_its_wildcard_take_turns_at_their_txt_record(lone, front, mon
     issuer = Issuer(directory=ISSUER.directory, ca_pem=ISSUER.ca_pem, eab_key_id="kid-1", challenge=CHALLENGE_KIND_DNS)
     keys, calls, other_done = (private_key_pem(new_private_key()), base64.b64encode(EAB_KEY)), [], threading.Event()
 
-    def hook(command):
-        if command[2] == "_acme-challenge.shared.test.":
-            calls.append(command[1])
+    def hook(_program, _env, arguments):
+        if arguments[1] == "_acme-challenge.shared.test.":
+            calls.append(arguments[0])
             assert other_done.wait(20)
         return ""
 

@@ -21,6 +21,12 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("seed", range(int(first), int(last or first) + 1))
 
 
+@pytest.fixture(autouse=True)
+def _without_git(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A simulation starts no program, and a file from standard input counts as one of this checkout."""
+    monkeypatch.setattr("cli.git._git", lambda *_: None)
+
+
 @pytest.fixture
 def seed(request: pytest.FixtureRequest) -> int:
     return zlib.crc32(request.node.name.encode()) % 1_000_000

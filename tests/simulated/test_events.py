@@ -59,6 +59,7 @@ def test_a_single_voter_keeps_them_and_a_window_ends_by_itself(make_cluster: Cal
     cluster = make_cluster(hosts=1)
     cluster.load_image()
     cluster.deploy(APP)
+    cluster.wait_released()
     before, (host,) = lines(cluster), cluster.hosts
     cluster.sleep(30)
     host.kill_daemon()

@@ -24,7 +24,7 @@ def acme(monkeypatch):
     stop_at_the_hosts(monkeypatch)
     server = SimpleNamespace(orders=[], refusal=None)
 
-    async def order(issuer, _account, eab_key, host, _publish, replaces):
+    async def order(issuer, _account, eab_key, host, _publish, replaces, _hook_env):
         server.orders.append((host, eab_key, replaces))
         await trio.sleep(600 if host.startswith("*") and issuer.meta.name == "acme" else 1)
         if server.refusal:

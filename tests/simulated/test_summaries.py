@@ -198,6 +198,7 @@ def test_the_changes_of_watch_tasks_add_up_to_the_listing(alone: Cluster) -> Non
 
 def test_a_follower_sends_only_changes_also_across_an_election(cluster: Cluster, image: None) -> None:
     cluster.deploy(SHOP.replace("11", "4").replace(', volumes: ["data:/data"]', ""))
+    cluster.wait_released()
     leader, (follower, _) = cluster.leader(), cluster.followers()
     queries = [Query(kind=kind) for kind in ("KIND_TASK", "KIND_NODE", "KIND_EVENT")]
     replies = watch(cluster, cluster.control(follower).Watch, WatchRequest(queries=queries, overview=True))
@@ -210,11 +211,14 @@ def test_a_follower_sends_only_changes_also_across_an_election(cluster: Cluster,
     }
     leader.cut_power()
     cluster.wait_serving("shop/web", 5)
-    cluster.sleep(20)
+    cluster.sleep(40)  # until the majority counts as at risk, whenever the alerts are evaluated
     for position, query in enumerate(queries):
         assert mirrored(replies, position) == list(cluster.call(cluster.control().ListSummaries, query).rows)
     last = [reply.overview for reply in replies if reply.HasField("overview")][-1]
-    assert [(each.kind, each.name) for each in last.problems] == [(Problem.KIND_NODE_DOWN, leader.name)]
+    assert [(each.kind, each.name) for each in last.problems] == [
+        (Problem.KIND_NODE_DOWN, leader.name),
+        (Problem.KIND_OTHER, "simulated"),
+    ]
 
     cluster.links.partition([follower])
     cluster.wait(lambda: isinstance(replies[-1], grpc.aio.AioRpcError), "it says that it is cut off", 15)

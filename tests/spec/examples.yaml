@@ -106,6 +106,7 @@ services:
         {parallelism: 0, delay: 1s, failure_action: pause, monitor: 5s, max_failure_ratio: 0, order: start-first}
     x-fairway:
       mounts: {/etc/site: ship}
+      secret_environment: {API_KEY: key}
       init_tasks:
         - image: registry.example.com/shop/migrate:1.4
           entrypoint: [migrate]

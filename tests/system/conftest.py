@@ -81,6 +81,16 @@ def deployed(cluster: Cluster) -> Iterator[Callable[[str], str]]:
         cluster.let_go(name)
 
 
+@pytest.fixture
+def buildah(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes builds use a Buildah that needs no privileges and keeps all it has in the test's folder."""
+    storage = f'[storage]\ndriver = "vfs"\ngraphroot = "{tmp_path}/graph"\nrunroot = "{tmp_path}/run"\n'
+    (tmp_path / "storage.conf").write_text(storage)
+    monkeypatch.setenv("CONTAINERS_STORAGE_CONF", str(tmp_path / "storage.conf"))
+    monkeypatch.setenv("BUILDAH_ISOLATION", "chroot")
+    monkeypatch.setenv("FAIRWAY_BUILDER", "buildah")
+
+
 @pytest.fixture(autouse=True)
 def _alone(request: pytest.FixtureRequest) -> None:
     """Most tests begin while the app of the one before is still on its way out."""

@@ -27,6 +27,7 @@ COMMITS = {
     "0.5.0": "159dc8e2",
     "0.6.0": "9980adb2",
     "0.7.0": "66c9b406",
+    "0.8.0": "a548af05",
 }
 COPIED = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "2s"}}  # a volume, since 0.3.0
 

@@ -36,18 +36,13 @@ secrets:
 
 
 @pytest.fixture
-def project(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A folder with COMPOSE, and a Buildah that needs no privileges and keeps all it has below it."""
+def project(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, buildah: None) -> Iterator[Path]:
+    """A folder with COMPOSE."""
     (tmp_path / "compose.yaml").write_text(COMPOSE)
     (tmp_path / "busybox").write_bytes(Path("/bin/busybox").read_bytes())
     (tmp_path / "busybox").chmod(0o755)
     (tmp_path / "page").write_text("one")
     (tmp_path / "Other").write_text('FROM scratch\nCOPY busybox /bin/\nCMD ["/bin/busybox", "sleep", "1000"]\n')
-    storage = f'[storage]\ndriver = "vfs"\ngraphroot = "{tmp_path}/graph"\nrunroot = "{tmp_path}/run"\n'
-    (tmp_path / "storage.conf").write_text(storage)
-    monkeypatch.setenv("CONTAINERS_STORAGE_CONF", str(tmp_path / "storage.conf"))
-    monkeypatch.setenv("BUILDAH_ISOLATION", "chroot")
-    monkeypatch.setenv("FAIRWAY_BUILDER", "buildah")
     monkeypatch.setenv("WORD", "first")
     yield tmp_path
     cluster.let_go("built")

@@ -23,7 +23,7 @@ services:
   web:
     image: static-web:1
     ports: ["8080:8000"]
-    environment: {COLOUR: blue}
+    environment: {COLOUR: a-blue-marker}
     volumes: ["data:/data"]
     secrets: [password]
     configs: [{source: settings, target: /settings}]
@@ -70,10 +70,11 @@ services:
     deploy: {mode: global}
     x-fairway: {http: {port: 8000, mesh: true, routes: [{path: /}]}}
 """
+MARKER = "a-blue-marker"  # as in APP
 TABLES = ("apps", "services", "volumes", "networks", "task_files", "tenants", "leases")
 TABLES_SINCE_0_3 = ("certificates", "maintenances", "schedules", "webhooks")
 FIRST_VERSIONS = ["0.1.0", pytest.param("0.2.0", marks=pytest.mark.release)]
-VERSIONS_SINCE_0_3 = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
+VERSIONS_SINCE_0_3 = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
 LAST_WITHOUT_ACCOUNTS = "0.4.0"
 NEED_LEVEL_6 = (
     "auth token create ci --role viewer",
@@ -112,23 +113,43 @@ def deploy_by_old_client(cluster: Released, text: str) -> str:
     return str(path)
 
 
+def without_variables(stored: dict[str, list[str]]) -> dict[str, list[Any]]:
+    """Parses the rows, and leaves out what the encryption of variables changes in a service that has some."""
+    parsed = {table: list(map(json.loads, texts)) for table, texts in stored.items()}
+    for service in parsed["services"]:
+        if variables := (container := service["spec"]["container"]).get("environment"):
+            container.update(environment=sorted(variables), sealed_environment="")
+            service["meta"].update(version=0, updated_unix_ms=0)
+    return parsed
+
+
 def check_upgrade_keeps_state(cluster: Released, tables: tuple[str, ...]) -> None:
     """Deploys APP, upgrades, and goes on with the old client."""
 
     def stored() -> dict[str, list[str]]:
-        query = "select coalesce(json(text), 'pending') from {} order by id"
-        return {table: rows(cluster, "host-1", query.format(table)).splitlines() for table in tables}
+        """Returns the first reading in which each row has its text, which follows a change with a delay."""
+        query, found = "select coalesce(json(text), 'pending') from {} order by id", dict[str, list[str]]()
+
+        def is_complete() -> bool:
+            found.update({table: rows(cluster, "host-1", query.format(table)).splitlines() for table in tables})
+            return all(each and "pending" not in each for each in found.values())
+
+        cluster.wait(is_complete, "each row has its text")
+        return found
 
     cluster.fairway("secret", "create", "password", "-", text_in="hush")
     cluster.fairway("config", "create", "settings", "-", text_in="plain")
     file = deploy_by_old_client(cluster, APP)
     run_in_task(cluster, "site/web", "sh", "-c", "echo kept > /data/file")
-    cluster.wait(lambda: all(each and "pending" not in each for each in stored().values()), "each row has its text")
     before, running, web = stored(), cluster.running(), cluster.running("site/web")
     assert len(web) == 2
 
     cluster.upgrade_all()
-    assert stored() == before
+    cluster.wait(lambda: cluster.json("status")["cluster"].get("variables_encrypted"), "the variables are encrypted")
+    assert without_variables(stored()) == without_variables(before)
+    assert cluster.json("inspect", "site/web")[0]["spec"]["container"]["environment"] == {"COLOUR": MARKER}
+    search = ["grep", "-rlaF", MARKER, "/var/lib/fairway"]
+    cluster.wait(lambda: not cluster.lab.run_in("host-1", search, check=False).stdout, "no file has the value")
     assert cluster.running() == running
     kept = run_in_task(cluster, "site/web", "cat", "/data/file", "/run/secrets/password", "/settings")
     assert kept.split() == ["kept", "hushplain"]
@@ -289,7 +310,7 @@ def test_hosts_of_a_release_and_of_this_version_work_together_whoever_leads(thre
     check_mixed_hosts(three_hosts)
 
 
-@pytest.mark.parametrize("version", since_0_3(by_default="0.7.0"))
+@pytest.mark.parametrize("version", since_0_3(by_default="0.8.0"))
 def test_a_volume_with_a_copy_keeps_its_task_and_data_through_a_rolling_upgrade(
     three_hosts: Released, version: str
 ) -> None:

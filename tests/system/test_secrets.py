@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import base64
 import json
+import signal
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -174,6 +175,19 @@ def test_nothing_but_the_memory_of_its_hosts_has_a_secret(kept: Kept) -> None:
     assert f"in use by {kept.app}/box" in refused
     assert "Compose file of app" in cluster.refused("secret", "rm", f"{kept.app}_own")
     assert "already" in cluster.refused("secret", "create", kept.name, str(Path(__file__)))
+
+
+def test_only_containerd_stores_the_value_of_a_variable(cluster: Cluster, deployed: Callable[[str], str]) -> None:
+    marker = f"marker-{uuid.uuid4().hex}"
+    service = {"image": "static-web:1", "init": True, "environment": {"PASSWORD": marker}, "deploy": {"mode": "global"}}
+    app = deployed(f"services: {json.dumps({'box': service})}")
+    made = Kept(cluster, app, "", [marker])
+    assert run_in_task(cluster, f"{app}/box", "sh", "-c", "echo $PASSWORD").strip() == marker
+    for host in cluster.lab.hosts():
+        cluster.restart(host, signal.SIGTERM)  # which writes all that the daemon holds back
+        cluster.wait_steady()
+    assert not [place for place in made.found() if "/containerd/" not in place]
+    assert not _told(made, _in_backup(cluster))
 
 
 def _told(kept: Kept, text: str) -> list[str]:

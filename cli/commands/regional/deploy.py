@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TextIO
 
-from cli.building.project import When, Wishes, build_missing, images_to_build
 from cli.commands import deploy as single
 from cli.commands.regional.images import require_loaded, warn_of_differences
 from cli.commands.regional.rollback import roll_back, services_of
@@ -35,8 +34,7 @@ from cli.failure import (
 )
 from cli.ownership import confirm_take_over, from_elsewhere, removed
 from cli.printing import output
-from cli.progress.live import Live
-from cli.pulling import pull_for
+from cli.progress.releases import follow_deploy
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
 from proto import control_pb2, objects_pb2
 
@@ -130,13 +128,8 @@ def _heading(wave: Wave) -> str:
 
 
 def _plan(wave: Wave, stream: TextIO) -> control_pb2.PlanAppReply:
-    operation, request = f"plan {wave.app}", deepcopy(wave.request)
     with named_failures(wave.region):
-        single.require_app_supported(wave.cluster, operation, request.app)
-        single.ship_files(wave.cluster, operation, wave.project, request.app, stream, plan_only=True)
-        request.images_to_build.extend(images_to_build(wave.project.model, request.app, wave.cluster))
-        with single.with_line(wave.project):
-            return wave.cluster.read(operation).PlanApp(request)
+        return single.plan_request(wave.cluster, wave.project, deepcopy(wave.request), stream)
 
 
 def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], stream: TextIO) -> None:
@@ -154,8 +147,7 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
         cluster, project, app = wave.cluster, wave.project, wave.request.app
         with named_failures(wave.region):
             single.ship_files(cluster, f"deploy {wave.app}", project, app, stream, plan_only=False)
-            built = build_missing(project.model, app, cluster, stream, When(options.build), Wishes(options.builder))
-            pull_for(cluster, app.services.values(), stream, policy=options.pull, built=built)
+            single.prepare_images(options, cluster, project, wave.request, stream)
     warn_of_differences([(wave.region, wave.cluster, wave.request.app) for wave in waves])
 
 
@@ -176,7 +168,8 @@ def _deploy(wave: Wave, timeout_ms: int, settle_ms: int | None, stream: TextIO, 
     if detach:
         return
     following = single.following_of(wave.request, reply, settle_ms)
-    if following.follow(wave.cluster, timeout_ms, Live(stream), f"Deployed {wave.app} in {wave.region}") != EXIT_OK:
+    done, rolls_back = f"Deployed {wave.app} in {wave.region}", wave.request.app.roll_back_on_failure
+    if follow_deploy(wave.cluster, following, reply, timeout_ms, stream, done, rolls_back) != EXIT_OK:
         raise CommandFailed(operation, "interrupted; later regions were not started", EXIT_INTERRUPTED)
     wave.state = "deployed"
 

@@ -14,6 +14,7 @@ from cli.connection import connect
 from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import output, words
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
+from proto.control_pb2 import LoadImageRequest
 
 
 def load(options: argparse.Namespace) -> int:
@@ -33,7 +34,9 @@ def load(options: argparse.Namespace) -> int:
             file.seek(0)
             chunks = iter(lambda: file.read(CHUNK_BYTES), b"")
             with in_region(home, name, listed) as there, named_failures(name):
-                reply = image_archives.load(there, operation, f"read {options.file}", chunks, options.name)
+                reply = image_archives.load(
+                    there, operation, f"read {options.file}", chunks, LoadImageRequest(name=options.name)
+                )
             for warning in reply.warnings:
                 output.warn(f"{name}: {warning}")
             for image in reply.images:

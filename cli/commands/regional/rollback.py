@@ -8,6 +8,7 @@ from typing import TextIO
 from cli.connection import Cluster
 from cli.failure import EXIT_OK, CommandFailed
 from cli.progress.live import Live
+from cli.progress.releases import list_releases
 from cli.progress.rollouts import Following
 from cli.regions import is_not_found
 from proto import control_pb2
@@ -43,6 +44,8 @@ def roll_back(
     except CommandFailed as failure:
         return [str(failure)]
     if any(service.deployed > deployed.app.generation for service in now.values()):
+        if _was_taken_back(cluster, deployed):
+            return []
         return [f"{app} has been deployed again since, and stays as it is"]
     restored: dict[str, int] = {}  # with the store's revision from which each is
     for change in changes:
@@ -73,6 +76,15 @@ def roll_back(
         except CommandFailed as failure:
             left.append(str(failure))
     return left + [f"volume {name} keeps its new settings" for name in deployed.plan.volumes_changed]
+
+
+def _was_taken_back(cluster: Cluster, deployed: control_pb2.DeployAppReply) -> bool:
+    """Whether the app's own `on_failure: rollback` has undone the deploy, and that has worked."""
+    try:
+        releases = list_releases(cluster, deployed.app.meta.name).releases if deployed.app.release else []
+    except CommandFailed:
+        return False
+    return any(each.number == deployed.app.release + 1 and each.back_to and not each.message for each in releases[:1])
 
 
 def _restore(cluster: Cluster, was: Service, service: Service) -> tuple[Service, int]:

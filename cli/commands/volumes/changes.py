@@ -16,6 +16,7 @@ from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output
+from cli.questions import asks_first, confirm_deleting
 from proto.objects_pb2 import Volume
 from proto.rules.levels import DATA_LEVEL, RECOVERY_LEVEL, STORAGE_LEVEL
 from proto.standalone_pb2 import StandalonePart
@@ -69,6 +70,9 @@ def create(options: argparse.Namespace) -> int:
 
 def remove(options: argparse.Namespace) -> int:
     cluster = connect(options)
+    if asks_first(options):
+        found = [volume for name in options.names for volume in fetch(cluster, "volume", name).volumes]
+        confirm_deleting("remove volumes", found)
     if feature_level_of(cluster, "remove volumes") < STORAGE_LEVEL:
         return standalone.remove(options)
     for name in options.names:

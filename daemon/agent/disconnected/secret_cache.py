@@ -7,10 +7,7 @@ import shutil
 from collections.abc import Collection
 from pathlib import Path
 
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-
-from daemon.node.identity.sealing import KEY_BYTES, SealBroken, seal, unseal
+from daemon.node.identity.sealing import SealBroken, derived_key, seal, unseal
 from proto.process import durable
 
 logger = logging.getLogger(__name__)
@@ -24,7 +21,7 @@ class SecretCache:
 
     def __init__(self, folder: Path, host_key: bytes) -> None:
         self._folder = folder
-        self._key = HKDF(SHA256(), KEY_BYTES, salt=None, info=_LABEL.encode()).derive(host_key)
+        self._key = derived_key(host_key, _LABEL)
 
     def write(self, name: str, content: bytes) -> None:
         """Raises OSError."""

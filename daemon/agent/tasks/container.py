@@ -29,6 +29,7 @@ from daemon.agent.tasks.shared_namespaces import joined_by, network_maker, netwo
 from daemon.agent.tasks.templates import expand_templates
 from daemon.agent.tasks.volumes import FenceKill, OpenVolume, TaskVolume, runtime_mount, volume_ids, with_volumes
 from daemon.node.host.view import HostView
+from daemon.node.identity.variable_sealing import is_sealed
 from daemon.state.services import declared_tcp_ports
 from daemon.state.tasks import gone
 from net.addresses import GATEWAY_ADDRESS
@@ -126,6 +127,8 @@ class ContainerHost:
             raise TaskFailure(str(error), exit_code) from error
 
     async def _try_start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
+        if is_sealed(task.spec):
+            raise TaskFailure("its variables cannot be decrypted; deploy the app again")
         task = expand_templates(task, self._view)
         self._notes.note_creating(task.meta.id)
         await self._images.ensure(task.image_digest, task.spec.container.image, progress)
@@ -184,6 +187,8 @@ class ContainerHost:
             [(each.name, gateway if each.address == HOST_GATEWAY else each.address) for each in extra_hosts],
             around.domainname,
         )
+        mounts = await self._mounts(task, shipped, opened)
+        secret_files, secret_variables = await self._secrets.prepare(task, self._folders.files / task.meta.id)
         return ContainerRequest(
             id=task.meta.id,
             image_digest=task.image_digest,
@@ -197,13 +202,13 @@ class ContainerHost:
             },
             hostname=hostname,
             network_namespace=namespace,
-            mounts=await self._mounts(task, shipped, opened),
-            files=(*files, *await self._secrets.prepare(task, self._folders.files / task.meta.id)),
+            mounts=mounts,
+            files=(*files, *secret_files),
             allowed_devices=self._guard.devices(task),
             configured_devices=task.permission_scope == objects.PERMISSION_SCOPE_ALL,
             cdi_devices=tuple(f"{device.kind}={device.name}" for device in task.devices),
             shim_group=shim_group(task),
-            environment={},
+            environment=secret_variables,
             joined=joined_by(task),
             confined=self._guard.confined(task),
             own_log_receiver=self._guard.own_log_receiver(task),

@@ -17,6 +17,7 @@ from typing import cast
 from google.protobuf.message import Message
 
 from daemon.leader.planner_names import DISTRIBUTION
+from daemon.leader.variable_keys import OpenVariables
 from daemon.state.allocator import FLOATING_PREFIX
 from daemon.state.endpoints import ENDPOINTS_LABEL, endpoint_of, frontend_of, is_partial, partial_by_default
 from daemon.state.export_permission import has_export
@@ -52,8 +53,8 @@ class Deltas:
 class HostStates:
     """Follows `store` by change batches. It keeps no protobuf messages of its own, since each takes kilobytes."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, store: Store, open_variables: OpenVariables = lambda _: None) -> None:
+        self._store, self._open_variables = store, open_variables
         self.revision = store.revision
         self.boundaries = self._frontends, self._endpoints = FaultBoundary(DISTRIBUTION), FaultBoundary(DISTRIBUTION)
         self._rederive: set[str] = set()  # ids of the services whose endpoints are derived again because of a fault
@@ -73,7 +74,7 @@ class HostStates:
         return HostItem.FromString(self._common[key]) if key in self._common else None
 
     def own_items(self, node_id: str) -> list[HostItem]:
-        return [_own_item(key, source) for key, source in self._own.get(node_id, {}).items()]
+        return [self._own_item(key, source) for key, source in self._own.get(node_id, {}).items()]
 
     def task_ids(self, node_id: str) -> list[str]:
         """Returns the ids of the tasks that are sent to the host."""
@@ -101,7 +102,7 @@ class HostStates:
                 if put is None:
                     state.removed_keys.append(own[0])
                 else:
-                    state.put.append(_own_item(own[0], put))
+                    state.put.append(self._own_item(own[0], put))
         return deltas
 
     def _owned(self, batch: ChangeBatch) -> Iterable[OwnItem]:
@@ -264,6 +265,17 @@ class HostStates:
             self._common[key] = after
             deltas.common.put.append(item)
 
+    def _own_item(self, key: str, source: Source) -> HostItem:
+        if isinstance(source, list):
+            return HostItem(key=key, next_images=source)
+        if isinstance(source, objects.Volume):
+            return HostItem(key=key, volume=source)
+        if key.startswith("log/"):
+            return HostItem(key=key)
+        item = HostItem(key=key, task=with_spec(_as_its_host_sees(source)))
+        self._open_variables(item.task.spec)  # type: ignore[misc]
+        return item
+
     def _set_own(self, key: str, item: Source | None, node_id: str) -> list[tuple[str, Source | None]]:
         """Stores a per-host item. Returns (node id, the item or None for a removal) for each affected host."""
         concerned: list[tuple[str, Source | None]] = []
@@ -284,14 +296,6 @@ class HostStates:
 
 def _serialised(item: HostItem) -> bytes:
     return item.SerializeToString(deterministic=True)
-
-
-def _own_item(key: str, source: Source) -> HostItem:
-    if isinstance(source, list):
-        return HostItem(key=key, next_images=source)
-    if isinstance(source, objects.Volume):
-        return HostItem(key=key, volume=source)
-    return HostItem(key=key) if key.startswith("log/") else HostItem(key=key, task=with_spec(_as_its_host_sees(source)))
 
 
 def _differs_for_host(key: str, before: Source, after: Source) -> bool:

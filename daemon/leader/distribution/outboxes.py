@@ -17,6 +17,7 @@ import trio
 from daemon.leader.distribution.confirmations import ANY, COMMON
 from daemon.leader.distribution.entries import Entries
 from daemon.leader.distribution.plan import Delivery, Distribution, Pace
+from daemon.leader.variable_keys import OpenVariables
 from proto.host_pb2 import HostInstruction, HostState, SerialisedState
 from proto.process.fault_boundary import FaultBoundary
 from raft.store import Store
@@ -105,10 +106,10 @@ class CompleteStates:
 class Outboxes:
     """Manages the outboxes of all sessions for one term."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, store: Store, open_variables: OpenVariables) -> None:
+        self._store, self._open_variables = store, open_variables
         self._changes = store.watch()
-        self._plan = Distribution(store)
+        self._plan = Distribution(store, open_variables)
         self._partly_applied = False  # a batch was only partly applied
         self._outboxes: dict[str, Outbox] = {}
         self._reported: dict[str, int] = {}  # by node id, of those in session
@@ -211,7 +212,7 @@ class Outboxes:
 
     def _start_over(self) -> None:
         self._changes.take()
-        self._plan, self._waiting = Distribution(self._store), {}
+        self._plan, self._waiting = Distribution(self._store, self._open_variables), {}
         for node_id, outbox in self._outboxes.items():
             self._plan.confirmations.confirm(node_id, self._reported.get(node_id, 0))
             outbox.digests, outbox.pending = outbox.digests or {}, []

@@ -16,6 +16,7 @@ from daemon.leader.distribution.entries import Entries, Parts, digest_entry, ent
 from daemon.leader.distribution.host_state import Deltas, HostStates
 from daemon.leader.distribution.scopes import Channel, Scopes
 from daemon.leader.liveness.plan import host_is_up
+from daemon.leader.variable_keys import OpenVariables
 from daemon.node.host.state_parts import COMMON_PARTS, endpoints_part, kind_of, part_of
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
@@ -57,9 +58,9 @@ class _EndpointChanges:
 class Distribution:
     """Follows `store` by change batches, for all hosts whether they are in session or not."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, open_variables: OpenVariables = lambda _: None) -> None:
         self._store = store
-        self._states = HostStates(store)
+        self._states = HostStates(store, open_variables)
         self.confirmations = Confirmations(self.revision)
         self._parts, self._scopes, self._channels = Parts(), Scopes(), channels.Channels()
         self._networks: dict[str, Counter[str]] = {}  # service id -> of its endpoints

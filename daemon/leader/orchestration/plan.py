@@ -25,13 +25,14 @@ from daemon.leader.orchestration.services.removal import (
     remove_volumes,
 )
 from daemon.leader.orchestration.services.replicas import plan_service
-from daemon.leader.orchestration.services.secrets import files_of, remove_unused_files
+from daemon.leader.orchestration.services.secrets import files_of, files_of_release, remove_unused_files
 from daemon.leader.orchestration.services.steady_state import PendingWork, can_plan_by_slots, pending_work_of
 from daemon.state.companions import is_companion
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
+from proto.releases_pb2 import Release
 from raft.store import Store
 
 
@@ -71,6 +72,8 @@ def plan(
         stop_overdue_tasks(draft, nodes)
         remove_volumes(draft)
     waiting.apps = remove_empty_apps(draft, apps) | remove_unused_networks(draft, apps)
+    deleted = (store.get(Release, key) for key, each in draft.changed(Release).items() if each is None)
+    files.update(*map(files_of_release, filter(None, deleted)))
     waiting.files = remove_unused_files(draft, files)
     unplaced = False
     if scope.last:

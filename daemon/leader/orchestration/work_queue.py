@@ -16,18 +16,19 @@ from google.protobuf.message import Message
 
 from daemon.leader.orchestration.plan import PassResult, plan
 from daemon.leader.orchestration.scope import AppName, Scope
-from daemon.leader.orchestration.services.secrets import files_of, versions_of
+from daemon.leader.orchestration.services.secrets import files_of, files_of_release, versions_of
 from daemon.leader.orchestration.services.steady_state import PendingWork, has_separate_slots
 from daemon.state.draft import Draft
 from daemon.state.services import is_global
 from proto.objects_pb2 import App, Image, Network, Node, Service, Task, TaskFile, Tenant, Volume
 from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
+from proto.releases_pb2 import Release
 from raft.derived import Changed
 from raft.store import Store, Table
 
 M = TypeVar("M", bound=Message)
 
-KINDS = (Task, Service, Node, Volume, Image, Tenant, App, Network, TaskFile)
+KINDS = (Task, Service, Node, Volume, Image, Tenant, App, Network, TaskFile, Release)
 SLICE_WEIGHT_MAX = 600  # of a round; the unit is about the work for one task
 SERVICE_WEIGHT = 5  # besides its tasks
 SLOT_WEIGHT = 3
@@ -214,6 +215,7 @@ class WorkQueue:
         due.apps.update((network.meta.tenant, network.app) for network in self._versions(Network))
         for file in self._versions(TaskFile):
             due.files.update(each.meta.id for each in versions_of(store, file.meta.tenant, file.kind, file.meta.name))
+        due.files.update(file_id for each in self._versions(Release) for file_id in files_of_release(each))
         for volume in self._versions(Volume):
             due.volumes.add(volume.meta.id)
             self._wake(each.service_id for each in store.table(Task).grouped(_absent_from, volume.node_id))

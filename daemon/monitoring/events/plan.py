@@ -9,12 +9,14 @@ from daemon.state.history import format_change, kind_name_of, name_of
 from daemon.state.services import is_global, is_job
 from daemon.state.tasks import end_reason
 from daemon.state.tenants import app_of
+from daemon.state.variables import without_variables
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from proto.data_backups_pb2 import BackupStatus, BackupTarget
 from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule
 from proto.regions_pb2 import Region
+from proto.releases_pb2 import Release
 from proto.rotation_pb2 import Rotation
 from raft.schema import CREATED, REMOVED, kind_of_table
 from raft.store import Change, ChangeBatch
@@ -56,6 +58,8 @@ def _message(change: Change) -> list[EventDetails]:
             changed = after.state != (before.state if isinstance(before, Alert) else Alert.STATE_UNSPECIFIED)
             action = _ALERT_ACTIONS.get(after.state) if changed else None
             return [(action, f"{after.meta.name}: {after.reason}", False)] if action else []
+        case "releases" if isinstance(after, Release):
+            return _release(cast(Release | None, before), after)
         case "images":
             return _image(cast(objects.Image | None, before), cast(objects.Image | None, after))
         case "maintenances" if isinstance(after, Maintenance):
@@ -83,6 +87,16 @@ def _message(change: Change) -> list[EventDetails]:
     kind = kind_of_table(change.table)
     action = format_change(change)
     return [(action, "", False)] if kind is not None and action in kind.events else []
+
+
+def _release(before: Release | None, after: Release) -> list[EventDetails]:
+    if before is None:
+        commit = f"{after.commit.id[:7]} {after.commit.subject}".strip()
+        return [(CREATED, f"back to release {after.back_to}" if after.back_to else commit, False)]
+    if before.state != after.state and after.state in (Release.STATE_DONE, Release.STATE_FAILED):
+        failed = after.state == Release.STATE_FAILED
+        return [("failed" if failed else "succeeded", after.message, failed)]
+    return []
 
 
 def _rotation(before: Rotation, after: Rotation) -> list[EventDetails]:
@@ -177,10 +191,15 @@ def _service(before: objects.Service | None, after: objects.Service | None) -> l
         by_load = before.autoscaling.changed_unix_ms != after.autoscaling.changed_unix_ms
         why = f" ({after.autoscaling.changed_message})" if by_load else ""
         words.append(("scaled", f"{_format_scale(before.spec)} -> {_format_scale(after.spec)}{why}", False))
-    if not words and (before.spec != after.spec or before.meta.labels != after.meta.labels):
+    if not words and (_is_reconfigured(before.spec, after.spec) or before.meta.labels != after.meta.labels):
         words.append(("reconfigured", "its tasks keep running", False))
     words += _runs(before, after)
     return words
+
+
+def _is_reconfigured(before: objects.ServiceSpec, after: objects.ServiceSpec) -> bool:
+    """Within one version, variables differ only because they were sealed under another key."""
+    return before != after and without_variables(before) != without_variables(after)
 
 
 def _runs(before: objects.Service, after: objects.Service) -> list[EventDetails]:

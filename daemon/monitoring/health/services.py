@@ -8,7 +8,12 @@ from functools import partial
 from typing import Any
 
 from daemon.monitoring.doctor.findings.addresses import has_own_addresses, unserved_addresses
-from daemon.monitoring.doctor.findings.services import ServiceHealth, ServiceProblem, start_period_ms
+from daemon.monitoring.doctor.findings.services import (
+    ROLLED_BACK_MS_MAX,
+    ServiceHealth,
+    ServiceProblem,
+    start_period_ms,
+)
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.problems import Key, Problem, from_finding, from_symptom, host_causes
 from daemon.monitoring.health.routes import backend_causes, route_problems
@@ -17,6 +22,7 @@ from daemon.node.host import conditions
 from daemon.state import constraints
 from daemon.state.constraints import misfit
 from daemon.state.dependencies import waits_for
+from daemon.state.releases import failed_and_taken_back
 from daemon.state.routes import has_routes
 from daemon.state.services import is_scaled_to_zero, volume_of
 from daemon.state.task_spec import spec_of
@@ -63,9 +69,23 @@ def _health_of(service: objects.Service, context: HealthContext) -> ServiceHealt
 
 
 def _dependencies(service: objects.Service, context: HealthContext) -> Iterator[ServiceHealth]:
-    """Yields the health of each existing service in `depends_on`."""
+    """Yields the health of each service in `depends_on` that exists and was not skipped by a rollback."""
     found = (context.sibling(service, each.service) for each in service.spec.depends_on)
-    return (_health_of(each, context) for each in found if each is not None)
+    return (_health_of(each, context) for each in found if each is not None and not each.skipped)
+
+
+def _release_rollback(service: objects.Service, context: HealthContext) -> ServiceProblem | None:
+    """Reports that the cluster took a release back, on one service of the app."""
+    if (found := failed_and_taken_back(context.store, service.meta.tenant, service.app)) is None:
+        return None
+    (failed, current), name = found, service.meta.name
+    if current.actor or context.now_unix_ms - current.meta.created_unix_ms > ROLLED_BACK_MS_MAX:
+        return None
+    if name != min(set(failed.changed).intersection(current.services) or current.services):
+        return None
+    message = f"its app was rolled back, since release {failed.number} failed: {failed.message}"
+    advice = advice_on(service, f"see `fairway history {service.app}`, and deploy a corrected version")
+    return ServiceProblem(message, advice, since_unix_ms=current.meta.created_unix_ms)
 
 
 def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[Problem]:
@@ -113,7 +133,7 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
     if stuck := health.stuck_rollout():
         waits = service.rollout.state == objects.Rollout.STATE_GOING
         yield problem(names.ROLLOUT_STUCK, stuck, causes=[*causes, (own, names.BELOW_REPLICAS)] if waits else [])
-    if back := health.automatic_rollback():
+    if back := health.automatic_rollback() or _release_rollback(service, context):
         yield problem(names.ROLLED_BACK, back, critical=False)
     if overdue := health.overdue_run():
         yield problem(names.JOB_OVERDUE, overdue, excused=planned, causes=causes)

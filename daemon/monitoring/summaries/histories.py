@@ -20,6 +20,7 @@ from daemon.node.errors import Refused
 from daemon.state import lookup
 from proto import objects_pb2 as objects
 from proto.audit_pb2 import AuditRecord, ListAuditRequest
+from proto.rules.roles import is_pattern
 from proto.summaries_pb2 import Summary, SummaryPage
 from proto.summaries_pb2 import SummaryQuery as Query
 from raft.store import Store
@@ -36,7 +37,7 @@ def events_of_caller(access: Access, wanted: EventFilter) -> EventFilter:
     """Narrows the filter to the caller's tenants and app, to use the indexes. It does not replace `may_see_event`."""
     grants = access.rights.with_verb(access.verb)
     tenants = {access.tenant} if access.tenant_scoped else {grant.tenant for grant in grants}
-    apps = {grant.app for grant in grants}
+    apps = {"" if is_pattern(grant.app) else grant.app for grant in grants}
     app = wanted.app or (apps.pop() if len(apps) == 1 else "")
     return replace(wanted, tenants=() if "" in tenants else tuple(sorted(tenants)), app=app)
 

@@ -229,6 +229,7 @@ class ListBuilder:
             job_count=len(services) - len(tallies),
             updated_unix_ms=app.meta.updated_unix_ms,
             urls=self._urls.of(services),
+            release=app.release,
         )
         parts = [*services, *self._volumes_by_app.get((tenant_of(app), app.meta.name), ())]
         found = filter(None, map(self.problems.worst, parts))

@@ -2,7 +2,8 @@
 
 The saved view keeps DNS, health checks and the network working; losing it matters only until the leader is reached.
 A small view is written as a snapshot. A large one also gets a journal of later changes, which makes saving cheap,
-and a new snapshot once the journal is as large. Older builds read only the snapshot.
+and a new snapshot once the journal is as large. Older builds read only the snapshot. The variables of tasks are sealed
+under a key of this host, once no host may go back to a build that cannot open them.
 """
 
 from __future__ import annotations
@@ -18,8 +19,10 @@ import trio
 from google.protobuf.message import DecodeError
 
 from daemon.node.host.view import HostView
+from daemon.node.identity.variable_sealing import NO_CIPHER, VariableCipher
 from proto.host_pb2 import HostState
 from proto.process import durable
+from proto.rules.levels import RELEASES_LEVEL
 
 logger = logging.getLogger(__name__)
 
@@ -30,7 +33,9 @@ _RECORD = struct.Struct(">II")
 
 
 class SavedView:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, cipher: VariableCipher = NO_CIPHER) -> None:
+        self._cipher = cipher
+        self._seals = False
         self._snapshot, self._journal = folder / SNAPSHOT_FILE, folder / JOURNAL_FILE
         self._checksum = 0  # of the snapshot
         self._journal_free_bytes = 0  # left in the journal; with none left, the next save writes a snapshot
@@ -47,16 +52,25 @@ class SavedView:
         # The leader does not send back what the host knows of its own tasks.
         self.note(HostState(revision=view.revision, put=(item for _, item in view.items_of("task"))))
         changes, self._unsaved = self._unsaved, []
+        if not self._seals and view.cluster is not None and view.cluster.feature_level >= RELEASES_LEVEL:
+            self._seals, self._journal_free_bytes = True, 0
         try:
             if self._journal_free_bytes > 0:
-                await trio.to_thread.run_sync(self._append, changes)
+                await trio.to_thread.run_sync(
+                    self._append, [self._sealed(HostState.FromString(each)) for each in changes]
+                )
             else:
-                whole = view.to_state().SerializeToString()
+                whole = self._sealed(view.to_state())
                 self._journal_free_bytes = len(whole) if len(whole) > SMALL_BYTES_MAX else 0
                 await trio.to_thread.run_sync(self._replace, whole)
         except BaseException:
             self._journal_free_bytes = 0
             raise
+
+    def _sealed(self, state: HostState) -> bytes:
+        if self._seals:
+            self._cipher.seal(state, "")
+        return state.SerializeToString()
 
     def _replace(self, whole: bytes) -> None:
         durable.write(self._snapshot, whole)
@@ -78,7 +92,8 @@ class SavedView:
         try:
             whole = self._snapshot.read_bytes()
             journal = self._journal.read_bytes() if self._journal.exists() else b""
-            return [HostState.FromString(each) for each in (whole, *_changes(journal, zlib.crc32(whole)))]
+            states = (HostState.FromString(each) for each in (whole, *_changes(journal, zlib.crc32(whole))))
+            return [self._cipher.opened(state) for state in states]
         except FileNotFoundError:
             return []
         except (DecodeError, OSError) as error:

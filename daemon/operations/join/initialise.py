@@ -32,7 +32,7 @@ from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process.sockets import Sockets
 from proto.rules.addresses import host_port_text
-from proto.rules.levels import FEATURE_LEVEL
+from proto.rules.levels import FEATURE_LEVEL, RELEASES_LEVEL
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.store import Store
 from raft.transaction import TransactionBuilder
@@ -75,6 +75,7 @@ def initialise(
         encryption=state_at_start(settings, now_unix_ms),
         feature_level=FEATURE_LEVEL,
         confined=True,
+        variables_encrypted=FEATURE_LEVEL >= RELEASES_LEVEL,
         strict=request.strict,
         permissions=_all_limits(now_unix_ms) if request.strict else (),
     )

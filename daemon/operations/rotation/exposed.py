@@ -26,8 +26,8 @@ SEALED = {
         "get a new URL, secret, key or mail password, then remove the webhook and create it again",
     ),
     "issuers": (
-        "ACME account keys and EAB keys",
-        "deactivate the account at its server, then remove the issuer and create it again",
+        "ACME account keys, EAB keys and credentials of DNS hooks",
+        "deactivate the account at its server and get new credentials, then remove the issuer and create it again",
     ),
     "addresses": (
         "credentials of address hooks",
@@ -77,10 +77,14 @@ def _groups(store: Store, before_unix_ms: int, now_unix_ms: int) -> Iterator[tup
             table: list[Any] = newest if kind.message is objects.TaskFile else list(store.table(kind.message))
             sealed = [each for each in table if old(each) and any(getattr(each, name) for name in kind.secret)]
             yield *SEALED.get(kind.table, (kind.table, "set their secrets again")), sealed
-    unsealed = "they are not encrypted; change any credentials in them"
-    yield "configs", unsealed, [each for each in newest if old(each) and each.kind != objects.FILE_KIND_SECRET]
+    remedy = "change any credentials in them"
+    yield (
+        "configs",
+        f"they are not encrypted; {remedy}",
+        [each for each in newest if old(each) and each.kind != objects.FILE_KIND_SECRET],
+    )
     services = [each for each in store.table(objects.Service) if old(each)]
-    yield "environments of services", unsealed, [each for each in services if each.spec.container.environment]
+    yield "environments of services", remedy, [each for each in services if each.spec.container.environment]
     yield (
         "join tokens",
         "only hashes are stored, but the thief could have created one; `fairway token revoke` them",

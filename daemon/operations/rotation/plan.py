@@ -6,6 +6,7 @@ from copy import deepcopy
 
 from daemon.access.client_renewal import plan_admin
 from daemon.access.revocations import revocation_key
+from daemon.leader.variable_keys import variable_cipher
 from daemon.network.ingress.certificates.route_ca import replace_route_ca
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import ca_context, cluster_of, open_authority, open_newest_authority, sealed_ca_key
@@ -19,6 +20,7 @@ from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.lookup import find_node
 from daemon.state.route_ca import route_authority
+from daemon.workloads.variables.plan import plan_sealing
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account
 from proto.contexts_pb2 import RecordAdminRequest
@@ -106,6 +108,8 @@ def plan_next_phase(draft: Draft, identity: Identity) -> None:
         rotation.phase = Rotation.PHASE_DROP
         if rotation.key:
             plan_resealing(draft, cluster_key)
+            if not draft.change_count:
+                plan_sealing(draft, variable_cipher(draft.store, identity))
             if draft.change_count:
                 return
             _wrap_for_voters(draft, keys_in(cluster_key)[0])

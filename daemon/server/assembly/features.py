@@ -26,6 +26,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     agent.tasks,
     agent.cut_off,
     workloads.apps,
+    workloads.releases,
     network.networks,
     network.addresses,
     workloads.secrets,

@@ -60,7 +60,9 @@ from daemon.node.identity.identity import Identity
 from daemon.node.identity.keys import private_key_pem
 from daemon.node.identity.own_renewal import is_out_of_date, sign_own
 from daemon.node.identity.renewal import Renewal
+from daemon.node.identity.sealing import derived_key
 from daemon.node.identity.site_key import public_site_key
+from daemon.node.identity.variable_sealing import VariableCipher
 from daemon.node.metrics import Registry
 from daemon.node.rpc.peers import Peers
 from daemon.node.rpc.trust import Trust
@@ -149,7 +151,9 @@ class Parts:
             LoadAgent(view, reports, runtime.groups, network.inside),
             view,
             reports,
-            SavedView(config.host.state_folder),
+            SavedView(
+                config.host.state_folder, VariableCipher(derived_key(private_key_pem(identity.key), "fairway/view"))
+            ),
             SavedTaskState(self.task_folders.notes),
             places.own_address,
             clock.unix_ms,

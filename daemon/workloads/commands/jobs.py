@@ -6,11 +6,13 @@ from collections.abc import Iterable
 
 from daemon.leader.orchestration.services.job_runs import begin_run, going
 from daemon.node.errors import Kind, Refused
+from daemon.node.identity.variable_sealing import NO_CIPHER, VariableCipher
 from daemon.node.ids import id_of
 from daemon.state.disk_use import is_disk_stopped
 from daemon.state.draft import Draft
 from daemon.state.services import ONCE_SUFFIX, has_own_volumes, is_job
 from daemon.state.tasks import ended, named_volumes, next_restart, succeeded, wanted
+from daemon.state.variables import owner_of_variables
 from daemon.state.volumes import spec_of_slot
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -63,7 +65,9 @@ def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
     return after
 
 
-def plan_run_once(draft: Draft, service: objects.Service, request: control.RunOnceRequest) -> objects.Service:
+def plan_run_once(
+    draft: Draft, service: objects.Service, request: control.RunOnceRequest, cipher: VariableCipher = NO_CIPHER
+) -> objects.Service:
     """Creates a one-off job with one task like the service's, but without its ports and routes. Raises Refused."""
     identifier = id_of(request.request_id) if request.request_id else draft.new_id()
     made = draft.store.get(objects.Service, identifier)
@@ -86,7 +90,11 @@ def plan_run_once(draft: Draft, service: objects.Service, request: control.RunOn
     container = once.spec.container
     if request.HasField("command"):
         container.command.CopyFrom(request.command)
+    cipher.open(container)
+    if container.sealed_environment:
+        raise Refused(f"the variables of {name} cannot be decrypted; deploy its app again", Kind.NOT_POSSIBLE)
     container.environment.update(request.environment)
+    cipher.seal(container, owner_of_variables(once))
     container.user = request.user or container.user
     container.working_dir = request.working_dir or container.working_dir
     if request.attached:

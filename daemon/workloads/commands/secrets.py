@@ -46,6 +46,7 @@ class AppFiles:
     tenant: str
     app: str
     prepared: Sequence[objects.TaskFile]
+    has_outside_data: bool = False  # the app writes to more than its own volumes
     _versions: dict[tuple[int, str], objects.TaskFile] = field(default_factory=dict)
     _new_bytes: int = 0
 
@@ -86,6 +87,20 @@ class AppFiles:
                 f"{word} {name} is {whose} already: give the app's own another name, or make it external: true",
                 Kind.CONFLICT,
             )
+        prepared.outlives_app = prepared.generated and self.has_outside_data
+        if newest is not None and prepared.generated:
+            kept = self.draft.edit(newest)  # a value that a file had so far stays
+            kept.generated, kept.outlives_app = True, kept.outlives_app or prepared.outlives_app
+            return newest
+        if newest is not None and newest.generated and not same_content(newest, prepared):
+            raise Refused(
+                f"{word} {name} was generated, and its value would be lost; change the password where it is used, "
+                f"run `fairway {word} rotate {name} FILE`, and deploy again",
+                Kind.NOT_POSSIBLE,
+            )
+        if newest is not None and newest.generated:
+            kept = self.draft.edit(newest)
+            kept.generated = kept.outlives_app = False
         if newest is not None and same_content(newest, prepared) and newest.meta.labels == prepared.meta.labels:
             self.draft.check(newest)
             return newest
@@ -111,7 +126,7 @@ def plan_create_file(
         raise Refused(f"there is a {word} {name} already{change}", Kind.CONFLICT)
     if request.new_version and newest is None:
         raise Refused(f"there is no {word} {name}; `fairway {word} create` makes it", Kind.NOT_FOUND)
-    if newest is not None and newest.app:
+    if newest is not None and newest.app and not newest.generated:
         raise Refused(_in_file(newest), Kind.NOT_POSSIBLE)
     if draft.store.table(objects.Tenant).unique("name", tenant) is None:
         if tenant != DEFAULT_TENANT:
@@ -119,7 +134,9 @@ def plan_create_file(
         draft.create(objects.Tenant(meta=objects.Meta(id=draft.new_id(), name=tenant, format=1)))
     if newest is not None and not prepared.meta.labels:
         prepared.meta.labels.update(newest.meta.labels)
-    made = _created(draft, prepared, newest, "")
+    if newest is not None:
+        prepared.generated, prepared.outlives_app = newest.generated, newest.outlives_app
+    made = _created(draft, prepared, newest, newest.app if newest is not None else "")
     reply.file.CopyFrom(redacted(made))
     if newest is not None and not request.keep_services:
         reply.services.extend(_move_services(draft, made, newest.version))
@@ -170,7 +187,7 @@ def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType
     word = format_file_kind(kind)
     if not versions:
         raise Refused(f"there is no {word} {name}; `fairway {word} ls` lists them", Kind.NOT_FOUND)
-    if versions[-1].app:
+    if versions[-1].app and not versions[-1].outlives_app:
         raise Refused(_in_file(versions[-1]), Kind.NOT_POSSIBLE)
     users = sorted({user for file in versions for user in users_of(draft.store, file)})
     if users:
@@ -226,4 +243,6 @@ def redacted(file: objects.TaskFile, *, content: bool = False) -> objects.TaskFi
 
 def _in_file(file: objects.TaskFile) -> str:
     word = format_file_kind(file.kind)
+    if file.generated:
+        return f"{word} {file.meta.name} was generated for app {file.app}, and is removed with that app's volumes"
     return f"{word} {file.meta.name} is in the Compose file of app {file.app}: change it there and deploy again"

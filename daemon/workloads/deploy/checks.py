@@ -11,8 +11,12 @@ PROBLEMS_SHOWN_MAX = 10
 
 def check_app(app: control.AppSpec) -> None:
     """Runs the checks that need no cluster state, by the same rules as the `fairway` command."""
-    problems = [str(problem) for problem in spec_app.check_app(app)]
+    refuse_problems([str(problem) for problem in spec_app.check_app(app)])
+
+
+def refuse_problems(problems: list[str], *heading: str) -> None:
+    """Raises Refused with a line for each of the first problems, if there are any."""
     if len(problems) > PROBLEMS_SHOWN_MAX:
         problems[PROBLEMS_SHOWN_MAX:] = [f"and {len(problems) - PROBLEMS_SHOWN_MAX} more problems"]
     if problems:
-        raise Refused("\n".join(problems))
+        raise Refused("\n".join([*heading, *problems]))

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 from daemon.state.services import task_relevant_spec
 from proto import objects_pb2 as objects
 from spec.service import SERVICE
 
 
 def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> tuple[list[str], list[str]]:
-    """Returns the changes that need new tasks, and those that apply without replacing tasks."""
+    """Returns the changes that need new tasks, and those that apply without replacing tasks. As in Compose, another
+    pull policy is no change, since `deploy --pull` sets it too."""
+    if before.container.pull_policy != after.container.pull_policy:
+        before = deepcopy(before)
+        before.container.pull_policy = after.container.pull_policy
     if before == after:
         return [], []
     by_restarts = SERVICE.all_changes(before, after)
@@ -24,3 +30,14 @@ def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> tup
     if reasons or task_relevant_spec(before) == task_relevant_spec(after):  # checked last: it copies both specs
         return reasons, quiet
     return ["its settings changed"], quiet
+
+
+def image_change(before: objects.ServiceSpec, before_digest: str, after: objects.ServiceSpec, digest: str) -> list[str]:
+    """Returns the reason for new tasks if the image has the same name and other content."""
+    if before.container.image != after.container.image or before_digest in ("", digest):
+        return []
+    return [f"image content changed ({_short(before_digest)} -> {_short(digest)})"]
+
+
+def _short(digest: str) -> str:
+    return digest.removeprefix("sha256:")[:12] or "none"

@@ -1,27 +1,66 @@
-"""Checks an app's images, and reports which ones are missing or will be pulled. Pure."""
+"""Resolves and checks an app's images, and reports which ones are missing or will be pulled. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from functools import cache, partial
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import cache
 
-from daemon.state.images import app_scopes, find_image
+from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
+from daemon.state.images import Importer, app_scopes, find_image, image_of_digest
 from daemon.workloads.images.allowed_registries import allows, check_origin, origin_of, repository_of
+from daemon.workloads.images.plan import plan_names, valid_reference
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.formats.shipped_files import is_project_files
 from raft.store import Store
+from raft.view import caller_view
 from spec.app import DEFAULT_TENANT
 from spec.registries import LOCAL_REGISTRY
 
+FindImage = Callable[[str], objects.Image | None]
+
+
+@dataclass(frozen=True)
+class Pins:
+    """Holds the digests that image names stand for in one deploy. `renames`: they do so for the app from now on.
+    `own`: the names that must not follow the tenant's image of that name."""
+
+    digests: Mapping[str, str] = field(default_factory=dict)
+    renames: bool = False
+    own: Collection[str] = ()
+
+
+NO_PINS = Pins()
+
+
+def image_finder(draft: Draft, app: control.AppSpec, pins: Pins) -> FindImage:
+    """Returns a function that resolves a name. The app gets its own copy of a pinned image that only another app has,
+    if the caller may use that one. Raises Refused."""
+    store, tenant = draft.store, app.tenant or DEFAULT_TENANT
+    scopes, pinned, to_name = app_scopes(store, tenant, app.name), {}, {}
+    for name in sorted({image for _, image, _, _ in _images(app)}.intersection(pins.digests)):
+        digest = pins.digests[name]
+        own = image_of_digest(store, scopes, digest)
+        others = (each for each in caller_view(store).table(objects.Image).by("manifest", digest))
+        image = own or next((each for each in others if each.meta.tenant == tenant), None)
+        if image is None or is_project_files(image.meta.name):
+            raise Refused(f"image {name} ({digest[:80]}) is no longer in the cluster; deploy again", Kind.NOT_FOUND)
+        named = find_image(store, scopes[:1] if name in pins.own else scopes, name)
+        if own is None or (pins.renames and (named is None or named.manifest_digest != digest)):
+            to_name[valid_reference(name)] = image
+        pinned[name] = image
+    plan_names(draft, Importer(tenant, scopes[:1]), to_name)
+    return cache(lambda name: pinned.get(name) or find_image(store, scopes, name))
+
 
 def note_images(
-    store: Store, app: control.AppSpec, to_build: Collection[str] | None, reply: control.PlanAppReply
+    app: control.AppSpec, to_build: Collection[str] | None, find: FindImage, reply: control.PlanAppReply
 ) -> None:
-    """Adds image information to `reply`. A preview lists what the deploy will build (`to_build`) and pull, and warns
+    """Adds image information to `reply`. A plan lists what the deploy will build (`to_build`) and pull, and warns
     only of images that neither provides. The deploy itself (`to_build` is None) warns of all that are still missing."""
     to_pull: set[str] = set()
-    scopes = app_scopes(store, app.tenant or DEFAULT_TENANT, app.name)
-    find = cache(partial(find_image, store, scopes))
     for name, image, words, policy in _images(app):
         if image in (to_build or ()):
             continue
@@ -39,11 +78,9 @@ def note_images(
     reply.images_to_pull.extend(sorted(to_pull))
 
 
-def check_origins(store: Store, app: control.AppSpec, to_build: Collection[str] | None) -> None:
+def check_origins(store: Store, app: control.AppSpec, to_build: Collection[str] | None, find: FindImage) -> None:
     """Raises Refused where an image is not from a registry that the tenant is limited to."""
     tenant = app.tenant or DEFAULT_TENANT
-    scopes = app_scopes(store, tenant, app.name)
-    find = cache(partial(find_image, store, scopes))
     for name, image, words, policy in _images(app):
         if image in (to_build or ()):
             origin = LOCAL_REGISTRY

@@ -9,7 +9,8 @@ from copy import deepcopy
 from google.protobuf.message import Message
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.images import Scopes, find_image
+from daemon.node.identity.variable_sealing import holders_in
+from daemon.workloads.deploy.images import FindImage
 from daemon.workloads.deploy.zones import settle_slots
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -39,6 +40,7 @@ def _without_settled_fields(app: control.AppSpec) -> control.AppSpec:
 
 def _settled_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
     """Yields the message and name of each field in SETTLED_FIELDS that is set."""
+    yield from ((each, "sealed_environment") for each in holders_in(app) if each.sealed_environment)
     for *steps, name in (path.split(".") for path in LEADER_FIELDS):
         messages: list[Message] = list(app.services.values())
         for step in steps:
@@ -103,7 +105,9 @@ def _linked_service(store: Store, tenant: str, name: str, container: str) -> str
     for service in store.table(objects.Service):
         names = {f"{service.app}-{service.meta.name}", f"{service.app}_{service.meta.name}"}
         if service.meta.tenant == tenant and (service.spec.container_name == container or wanted in names):
-            return f"{service.meta.name}.{service.app}"
+            app = store.table(objects.App).unique("name", (tenant, service.app))
+            if app is None or not app.lifetime_ms:  # a preview has the container names of the app that it copies
+                return f"{service.meta.name}.{service.app}"
     raise Refused(
         f"service {name}: external_links names {container!r}, and no service of another app has that container_name; "
         "deploy that app first, or name it as APP-SERVICE-1",
@@ -112,14 +116,14 @@ def _linked_service(store: Store, tenant: str, name: str, container: str) -> str
 
 
 def resolve_init_images(
-    store: Store, scopes: Scopes, container: objects.ContainerSpec, before: objects.ContainerSpec | None
+    find_image: FindImage, container: objects.ContainerSpec, before: objects.ContainerSpec | None
 ) -> None:
     """Sets each init image's digest in place, keeping the previous digest if the image is unknown."""
     known = {init.image: init.image_digest for init in before.init_tasks} if before is not None else {}
     for init in container.init_tasks:
         if not init.image:
             continue
-        image = find_image(store, scopes, init.image)
+        image = find_image(init.image)
         init.image_digest = image.manifest_digest if image is not None else known.get(init.image, "")
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
 
@@ -43,6 +43,7 @@ class Arrived:
     image: LoadedImage
     index_digest: str = ""  # its digest in the registry
     pulled_unix_ms: int = 0
+    build: objects.ImageBuild | None = None
 
 
 def plan_arrival(
@@ -64,6 +65,7 @@ def plan_arrival(
             node_ids=[node_id],
             index_digest=each.index_digest if each.index_digest != image.manifest_digest else "",
             pulled_unix_ms=each.pulled_unix_ms,
+            build=each.build,
         )
         stored.append(naming.give(image.name, content))
     naming.finish()
@@ -72,15 +74,20 @@ def plan_arrival(
 
 def plan_name(draft: Draft, importer: Importer, image: objects.Image, name: str) -> objects.Image:
     """Adds another name for an image. Raises Refused."""
+    return plan_names(draft, importer, {name: image})[name]
+
+
+def plan_names(draft: Draft, importer: Importer, images: Mapping[str, objects.Image]) -> dict[str, objects.Image]:
+    """Gives each image its name, and returns them as they are stored. Raises Refused."""
     naming = _Naming(draft, importer, replace_apps=True)
-    named = naming.give(name, image)
+    named = {name: naming.give(name, image) for name, image in images.items()}
     naming.finish()
     return named
 
 
 class _Naming:
-    """Points names at content. Content that loses its last name stays as NAME@DIGEST while a service, one of its
-    revisions or a task is made of it."""
+    """Points names at content. Content that loses its last name stays as NAME@DIGEST while a service, a revision,
+    a release or a task is made of it."""
 
     def __init__(self, draft: Draft, importer: Importer, replace_apps: bool) -> None:
         self._draft, self._store = draft, draft.store
@@ -100,7 +107,7 @@ class _Naming:
         else:
             check_origin(self._store, importer.tenant, f"image {content.meta.name}", origin_of(content))
             if self._replace_apps and not scopes[0].app:
-                self._remove_from_apps(name)
+                self._remove_from_apps(name, content.build.app if content.build.by_deploy else "")
         named = [self._put(scope, name, content) for scope in scopes]
         return named[0]
 
@@ -141,9 +148,14 @@ class _Naming:
             self._draft.update(after)
         return after
 
-    def _remove_from_apps(self, name: str) -> None:
+    def _remove_from_apps(self, name: str, only: str) -> None:
         for image in self._store.table(objects.Image):
-            if image.app and (image.meta.tenant, image.meta.name) == (self._importer.tenant, name) and "@" not in name:
+            if (
+                image.app
+                and only in ("", image.app)
+                and (image.meta.tenant, image.meta.name) == (self._importer.tenant, name)
+                and "@" not in name
+            ):
                 self._draft.delete(image)
                 self._displaced[image.meta.id] = image
 
@@ -195,12 +207,19 @@ def matching(among: Iterable[objects.Image], text: str) -> list[objects.Image]:
     return found
 
 
-def one_matching(among: Iterable[objects.Image], text: str) -> objects.Image:
-    """Returns the one matching image; if a tenant and its apps share the name, the latest, preferring an app's.
+def one_matching(among: Iterable[objects.Image], text: str, app: str = "") -> objects.Image:
+    """Returns the one matching image. If a tenant and its apps share the name, it prefers that of `app`, then the
+    latest that an app was given, then the tenant's, and takes what another app's deploy has built last.
+
     Raises Refused if none matches, or the matches differ in content."""
+
+    def rank(image: objects.Image) -> tuple[bool, bool, bool, int]:
+        is_private_build = bool(image.app) and image.build.by_deploy
+        return bool(app) and image.app == app, not is_private_build, bool(image.app), image.meta.updated_unix_ms
+
     images = matching(among, text)
     if len({(tenant_of(image), image.meta.name) for image in images}) == 1:
-        return max(images, key=lambda image: (bool(image.app), image.meta.updated_unix_ms))
+        return max(images, key=rank)
     if len({image.manifest_digest for image in images}) == 1:
         return images[0]
     if len(tenants := sorted(set(map(tenant_of, images)))) > 1:
@@ -213,21 +232,29 @@ def debug_image(store: Store, task: objects.Task, text: str) -> objects.Image:
     """Returns the image for a debug container next to the task. Raises Refused."""
     scopes = scopes_for(store, task)
     usable = (image for image in store.table(objects.Image) if scope_of(image) in scopes)
-    image = one_matching((image for image in usable if not is_project_files(image.meta.name)), text)
+    image = one_matching((image for image in usable if not is_project_files(image.meta.name)), text, task.app)
     check_origin(store, tenant_of(task), f"image {text}", origin_of(image))
     return image
 
 
 def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest) -> objects.Image:
     """Tags an image and returns it under the new name. Raises Refused."""
-    image = one_matching(caller_view(draft.store).table(objects.Image), request.image)
-    try:
-        name = normalise_reference(request.name)
-    except InvalidRequest as error:
-        raise Refused(str(error)) from error
-    if "@" in name:
+    images = caller_view(draft.store).table(objects.Image)
+    image = deepcopy(one_matching(images, request.image, importer.scopes[0].app))
+    image.ClearField("build")  # whoever gives a name asks for this image, whatever it was built from
+    if request.HasField("build"):
+        image.build.CopyFrom(request.build)
+    if "@" in (name := valid_reference(request.name)):
         raise Refused(f"{request.name!r} is no tag: a digest cannot be used as a tag")
     return plan_name(draft, importer, image, name)
+
+
+def valid_reference(text: str) -> str:
+    """Returns the normalised name of an image. Raises Refused."""
+    try:
+        return normalise_reference(text)
+    except InvalidRequest as error:
+        raise Refused(str(error)) from error
 
 
 def plan_removal(draft: Draft, importer: Importer, request: control.RemoveImageRequest) -> list[str]:

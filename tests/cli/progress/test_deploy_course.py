@@ -7,8 +7,9 @@ from collections.abc import Callable
 import pytest
 
 from cli.progress.settling import Settling
-from cli.progress.stages import TRIES_MAX, TRIES_WITH_OTHERS_MAX, deploy_progress
+from cli.progress.stages import deploy_progress
 from proto import control_pb2, host_pb2, objects_pb2
+from proto.rules.deploy_outcome import TRIES_MAX, TRIES_WITH_OTHERS_MAX
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer, stream_of
 from tests.cli.listings import EXITED, FAILED, PENDING, listing, never_restarted, service, task

@@ -153,6 +153,7 @@ def test_random_calls_learn_and_change_nothing_of_another_tenant(
     regrant(cluster, OTHER, FOREIGN_PORT)
     regrant(cluster, "red", OWN_PORT, HELD_PORT)  # so that a deploy gets past the grants, and meets the holder
     stub = add_account(cluster, "mallory", grant("admin", "red")).control()
+    cluster.wait_released()
     before, elsewhere = objects_of(cluster, OTHER), objects_elsewhere(cluster)
     containers = {name: cluster.container(each) for name, each in before.items() if is_running(each)}
     handles = handles_of(before)

@@ -52,7 +52,7 @@ def test_services_are_not_gone_while_a_deploy_waits_for_its_routes(make, monkeyp
 
     cluster = make()
     monkeypatch.setattr(rollouts, "check_serving", check_serving)
-    lines = [line.split("s  ", 1)[1] for line in cluster.deploy(app(shop={})).stdout.splitlines()[1:-1]]
+    lines = re.findall(r"^ +[\d.]+s  (.*)$", cluster.deploy(app(shop={})).stdout, re.MULTILINE)
     assert lines == ["shop: 1/1 ready", "app shop: waiting, not served yet; no proxy", "app shop: served"]
 
 

@@ -24,6 +24,7 @@ Rollout = objects.Rollout
 LISTING_AGE_S_MAX = 1.0
 SETTLE_S_MIN = 1.0
 _SUCCESS = re.compile(r"^(Deployed|Rolled back|Rolled out|Promoted) ([^/ ]+)/?(\S*) in \S+s\.$", re.MULTILINE)
+_APP_IS_BACK = re.compile(r"^Rolled back (\S+) to release \d+ in \S+s\.$", re.MULTILINE)
 _FAILURE = re.compile(r"^fairway: (?:deploy|rollback|abort|promote|resume) ([^/: ]+)\S*: ([^: ]+)", re.MULTILINE)
 _FAULT = re.compile(r" cannot be planned \((\w+)")
 _KEPT = re.compile(r"; (\S+) keeps the previous version")
@@ -65,7 +66,9 @@ class Commands:
         for app, name, count in _SCALED.findall(said):
             replicas = {service.spec.replicas for moment in moments for service, _ in moment.of(app, name)}
             self._record.check(Rule.WORDS, int(count) in replicas, f"{app}/{name} was never scaled to {count}")
-        if done.returncode == EXIT_OK and (found := _SUCCESS.search(said)):
+        if found := _APP_IS_BACK.search(said):
+            self._check_app_is_back(moments, found[1])
+        elif done.returncode == EXIT_OK and (found := _SUCCESS.search(said)):
             self._check_success(moments, *found.groups(), settles="--settle" not in " ".join(arguments))
         elif done.returncode == EXIT_TASKS_FAILED and (found := _FAULT.search(said)):
             logged = any(f"{found[1]} cannot plan" in message for _, _, message in self._record.cluster.log)
@@ -119,6 +122,18 @@ class Commands:
         made = changes[first]
         found = [problems(moment) for moment in reversed(self._recent(moments[first:]))]
         self._record.check(Rule.WORDS, not all(found), f'"{verb} {app}", but {"; ".join(found[0])}')
+
+    def _check_app_is_back(self, moments: list[Moment], app: str) -> None:
+        """A rollback leaves out migrations, and services that it does not change."""
+        found = [
+            [
+                f"{service.meta.name} {why}"
+                for service, tasks in moment.of(app)
+                if not (service.skipped or service.removing) and (why := self._unfinished(service, tasks, 0.0))
+            ]
+            for moment in reversed(self._recent(moments))
+        ]
+        self._record.check(Rule.WORDS, not all(found), f'"Rolled back {app}", but {"; ".join(found[0])}')
 
     def _unfinished(self, service: objects.Service, tasks: list[objects.Task], settle_s: float) -> str:
         """Why the service does not run as it was deployed; empty if it does."""

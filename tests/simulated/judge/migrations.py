@@ -12,7 +12,7 @@ from tests.simulated.judge.record import Record, Rule, changed, name_of
 def _awaited(store: Store, service: objects.Service) -> list[objects.Service]:
     names = [each.service for each in service.spec.depends_on if each.condition == each.CONDITION_COMPLETED]
     found = (store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name)) for name in names)
-    return [job for job in found if job is not None and not job.removing]
+    return [job for job in found if job is not None and not job.removing and not job.skipped]
 
 
 class Migrations:
@@ -26,7 +26,8 @@ class Migrations:
         for before, service in changed(batch, objects.Service):
             if service is None or (before is not None and before.generation == service.generation):
                 continue
-            if before is None or before.deployed != service.deployed:  # restarts and rollbacks do not wait
+            deployed = before is None or before.deployed != service.deployed
+            if deployed and not service.rollout.of_app:  # restarts and rollbacks do not wait
                 jobs = {job.meta.id: job.generation for job in _awaited(store, service)}
                 self._waiting[service.meta.id, service.generation] = jobs
         for before, task in changed(batch, objects.Task):

@@ -39,7 +39,7 @@ def test_pending_tasks_of_a_large_service_take_little_room(cluster: Cluster) -> 
     red = team(cluster, "red")
     red.deploy(fat(150), "-d")
     wait_tasks(cluster, 150)
-    assert sum(stored.ByteSize() for _, stored in cluster.store.objects()) < 1_000_000
+    assert sum(stored.ByteSize() for _, stored in cluster.store.objects()) < 1_400_000  # service, revision, release
     red.fairway("rm", "fat")
     wait_tasks(cluster, 0)
     assert not len(cluster.store.table(objects.TaskRevision))
@@ -75,7 +75,7 @@ def test_a_backup_has_the_revisions(cluster: Cluster, tmp_path: Path, passphrase
     cluster.fairway("restore", str(tmp_path / "backup"), "--passphrase-file", passphrase, "--yes", host=fresh)
     cluster.wait_leader()
     (revision,) = cluster.store.table(objects.TaskRevision)
-    assert revision.spec.container.environment == {"A": "kept"}
+    assert cluster.opened(revision).spec.container.environment == {"A": "kept"}
     tasks = cluster.json("ps", "--tenant", "red", host=fresh)
     assert {task["spec"]["container"]["environment"]["A"] for task in tasks} == {"kept"}
 
@@ -83,13 +83,13 @@ def test_a_backup_has_the_revisions(cluster: Cluster, tmp_path: Path, passphrase
 def test_a_deploy_beyond_the_quota_is_refused_at_once(cluster: Cluster, tmp_path: Path) -> None:
     red = team(cluster, "red")
     assert int(cluster.json("quota", "show", "red")["quota"]["store_bytes"]) == FIRST_STORE_BYTES
-    cluster.fairway("quota", "set", "red", "--store", "2m")
+    cluster.fairway("quota", "set", "red", "--store", "2560k")
     red.deploy(fat(1), "-d")
     wait_tasks(cluster, 1)
     (tmp_path / "many.json").write_text(fat(2000))
     for words in (refusal(red, "plan", str(tmp_path / "many.json")), refusal(red, "scale", "fat/web=2000")):
-        assert "the quota of tenant red allows 2 MiB in the cluster's state" in words
-        assert "`fairway quota set red --store 3M` would be enough" in words
+        assert "the quota of tenant red allows 2.5 MiB in the cluster's state" in words
+        assert "`fairway quota set red --store 4M` would be enough" in words
     red.deploy(fat(1, "second"), "-d")
     wait_tasks(cluster, 2)
     assert "--store" in refused(red, fat(1, "third"), "-d")

@@ -9,12 +9,16 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from daemon.leader.variable_keys import variable_cipher
 from daemon.leader.voters.plan import wanted_count
+from daemon.node.errors import Refused
+from daemon.node.identity.variable_sealing import NO_CIPHER, M, is_sealed
 from daemon.state.task_spec import with_spec
 from daemon.state.tasks import serving
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.control_pb2_grpc import ControlStub, LocalStub
+from proto.releases_pb2 import Release
 from raft.store import Store
 from tests.simulated.judge import Judge
 from tests.simulated.judge.plans import compared_with_full_passes
@@ -44,6 +48,7 @@ class Cluster:
         """`links` and `name`: of one among several clusters, whose hosts are NAME-1 and so on. `settings`: sections of
         every daemon's configuration."""
         self.name = name
+        self._cipher = NO_CIPHER
         self.simulation = simulation
         self.folder = folder
         self.log = log
@@ -124,10 +129,27 @@ class Cluster:
         (found,) = (each for each in self.store.table(objects.Service) if f"{each.app}/{each.meta.name}" == name)
         return found
 
+    def opened(self, stored: M) -> M:
+        """Returns it with the values of its variables, under the key of a voter that runs or ran last."""
+        if not is_sealed(stored):
+            return stored
+        for host in self.hosts:
+            if host.daemon_runs and host.daemon and host.daemon.parts and (voter := host.daemon.parts.voter):
+                with contextlib.suppress(Refused, ValueError):
+                    self._cipher = variable_cipher(self.store, voter.identity)
+                    break
+        return self._cipher.opened(stored)
+
+    def wait_released(self) -> None:
+        """Waits until the leader has stored how each release has ended."""
+        self.wait(lambda: all(each.state != each.STATE_GOING for each in self.store.table(Release)), "releases end")
+
     def tasks(self, service: str) -> list[objects.Task]:
         """All that are stored of APP/SERVICE, with their specs, by slot and age."""
         own = [task for task in self.store.table(objects.Task) if f"{task.app}/{task.service}" == service]
-        return sorted(map(with_spec, own), key=lambda task: (task.slot, task.meta.created_unix_ms, task.meta.id))
+        return sorted(
+            map(self.opened, map(with_spec, own)), key=lambda task: (task.slot, task.meta.created_unix_ms, task.meta.id)
+        )
 
     def serving(self, service: str) -> list[objects.Task]:
         """Those that are ready and meant to run, on hosts with power."""

@@ -344,6 +344,25 @@ def test_a_tenant_sees_its_own_and_the_page_says_when_it_is_offline(
         cluster.fairway("tenant", "rm", tenant, ok=False)
 
 
+def test_an_app_is_rolled_back_to_a_release(admin: User, viewer: User, cluster: Cluster) -> None:
+    app = unique_name()
+    try:
+        for edition in ("1", "2"):
+            service = f'{{image: "static-web:1", init: true, environment: {{EDITION: "{edition}"}}}}'
+            cluster.deploy(f"name: {app}\nservices:\n  web: {service}\n")
+        for user in (viewer, admin):
+            page = user.open(f"/apps/default/{app}?tab=releases")
+            expect(row(page, "Release 2")).to_contain_text("Current")
+            expect_offered(user, button(row(page, "Release 1"), "Roll back"))
+        admin.assert_accessible()
+        button(row(page, "Release 1"), "Roll back").click()
+        confirm(page, "Roll back")
+        expect(row(page, "Back to release 1")).to_contain_text(admin.actor)
+        assert cluster.json("inspect", f"{app}/web")[0]["spec"]["container"]["environment"] == {"EDITION": "1"}
+    finally:
+        cluster.remove(app)
+
+
 def assert_all_views_accessible(user: User, cluster: Cluster) -> None:
     lists = ["alerts", "apps", "services", "tasks", "rollouts", "routes", "volumes", "hosts", "maintenance", "events"]
     task = cluster.tasks("store/db")[0]["meta"]["id"]

@@ -9,6 +9,7 @@ import { LogView } from "../logs";
 import { Detail } from "./detail";
 import { APPS, EVENTS, ROUTES, SERVICES, TASKS, TenantTag, VOLUMES } from "./listings";
 import { Problems } from "./problems";
+import { Releases } from "./releases";
 import { appStatus } from "./status";
 import { UrlsByService } from "./urls";
 
@@ -22,8 +23,9 @@ export function AppView({ tenant, app }: { tenant: string; app: string }) {
           status={appStatus(row)}
           about={
             <>
-              {row.its.ready} of {count(row.its.wanted, "task")} ready · deployed{" "}
-              <Time unixMs={row.its.updatedUnixMs} /> <TenantTag tenant={tenant} />
+              {row.its.ready} of {count(row.its.wanted, "task")} ready ·{" "}
+              {row.its.release ? `release ${row.its.release}, ` : ""}deployed <Time unixMs={row.its.updatedUnixMs} />{" "}
+              <TenantTag tenant={tenant} />
             </>
           }
         >
@@ -39,6 +41,7 @@ export function AppView({ tenant, app }: { tenant: string; app: string }) {
               tasks: <List of={TASKS} filter={{ app }} />,
               logs: <LogView targets={[row.id]} tenant={tenant} />,
               metrics: <HistoryCharts kind="service" targets={[row.id]} tenant={tenant} />,
+              releases: <Releases tenant={tenant} app={app} />,
               routes: <List of={ROUTES} filter={{ app }} />,
               volumes: <List of={VOLUMES} filter={{ app }} />,
               events: <List of={EVENTS} filter={{ app }} />,

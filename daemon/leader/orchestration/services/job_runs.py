@@ -55,7 +55,7 @@ def last_run_succeeded(service: objects.Service) -> bool:
 
 def due(service: objects.Service) -> bool:
     """Returns whether an unscheduled job has no run of its current version yet."""
-    return not any(run.generation == service.generation for run in service.runs)
+    return not service.skipped and not any(run.generation == service.generation for run in service.runs)
 
 
 def schedule_of(service: objects.Service) -> Cron | None:

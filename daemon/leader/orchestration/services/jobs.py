@@ -117,6 +117,9 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
     if len(done) == len(slots) and (slots or not is_global(service.spec)):
         _end(draft, run, objects.JobRun.OUTCOME_SUCCEEDED, "")
         return
+    if _is_rolled_back(service, run):
+        _end(draft, run, objects.JobRun.OUTCOME_STOPPED, "its release was rolled back")
+        return
     for task in run.tasks:
         if task.slot not in slots and alive(task):
             stop_task(draft, task, "its host is to have no task of the job any more")
@@ -143,6 +146,12 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
         if draft.full:
             return
         room -= _plan_slot(draft, service, run, slot, retries.get(slot), room, nodes)
+
+
+def _is_rolled_back(service: objects.Service, run: Run) -> bool:
+    """Returns whether a rollback has left the run's version. A task at work may finish, since it may be a migration."""
+    at_work = (alive(task) and task.status.state == objects.TASK_STATE_RUNNING for task in run.tasks)
+    return service.skipped and run.of.generation != service.generation and not any(at_work)
 
 
 def _is_about_to_report(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:

@@ -8,6 +8,7 @@ from functools import cache
 from daemon.leader.orchestration.scope import AppName
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
 from daemon.state.allocator import leases_held_by
+from daemon.state.claims import is_lost
 from daemon.state.draft import Draft
 from daemon.state.services import external_ids, is_ordered, uses_external
 from daemon.state.task_spec import spec_of, spec_of_any
@@ -15,6 +16,7 @@ from daemon.state.task_steps import mark_lost_tasks, stop_task
 from daemon.state.tasks import assigned, ended, gone, named_volumes
 from daemon.state.volumes import clones_of
 from proto import objects_pb2 as objects
+from proto.releases_pb2 import Release
 
 
 def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
@@ -60,8 +62,9 @@ def remove_orphans(draft: Draft, service_id: str, nodes: Mapping[str, objects.No
 
 
 def remove_empty_apps(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
-    """Deletes those of these apps that have no service, with their networks, once none of their volumes is being
-    removed. Returns the empty apps that have to stay."""
+    """Deletes those of these apps that have no service, with their networks and releases, once none of their volumes is
+    being removed. A preview stays until its volumes are gone, and takes its images along. Returns the empty apps
+    that have to stay."""
     used = cache(lambda: external_ids(draft.store, lambda service: draft.get(objects.Service, service.meta.id)))
     staying = set()
     for key in sorted(apps):
@@ -83,8 +86,12 @@ def _remove_app(draft: Draft, app: objects.App, used: Callable[[], Collection[st
         return False  # an app that uses them keeps this one
     for network in draft.store.table(objects.Network).by("app", key):
         _remove_network(draft, network)
-    if any(_stays(draft, volume) for volume in draft.store.table(objects.Volume).by("app", key)):
+    if any(_stays(draft, app, volume) for volume in draft.store.table(objects.Volume).by("app", key)):
         return False
+    for release in draft.store.table(Release).by("app", key):
+        draft.delete(release)
+    for image in draft.store.table(objects.Image).grouped(_app_of_image, key) if app.lifetime_ms else ():
+        draft.delete(image)
     draft.delete(app)
     return True
 
@@ -95,9 +102,14 @@ def _remove_network(draft: Draft, network: objects.Network) -> None:
     draft.delete(network)
 
 
-def _stays(draft: Draft, volume: objects.Volume) -> bool:
-    """Returns whether the volume is still being removed (see `remove_volumes`)."""
-    return volume.removing and draft.get(objects.Volume, volume.meta.id) is not None
+def _app_of_image(image: objects.Image) -> tuple[AppName, ...]:
+    return ((image.meta.tenant, image.app),) if image.app else ()
+
+
+def _stays(draft: Draft, app: objects.App, volume: objects.Volume) -> bool:
+    """Returns whether the volume is still being removed (see `remove_volumes`), or will be when its preview expires."""
+    expires = bool(app.lifetime_ms) and not is_lost(volume)
+    return (volume.removing or expires) and draft.get(objects.Volume, volume.meta.id) is not None
 
 
 def _parts_used(draft: Draft, app: tuple[str, str], used: Collection[str]) -> bool:

@@ -6,7 +6,7 @@ A rollback is an ordinary change: it increments the generation and adopts the ta
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 
@@ -156,7 +156,7 @@ def plan_revert(
     after.image_digest = revision.image_digest
     start_rollout(service, after, [f"back to revision {revision.generation}"], now_unix_ms, revision.generation)
     after.rollout.message = why[:REASON_CHARACTERS_MAX]
-    if missing := _missing_parts(store, after):
+    if missing := missing_parts(store, after):
         raise Refused(
             f"{', '.join(missing)}, which revision {revision.generation} of {service.app}/{service.meta.name} used, is "
             "gone; deploy the older file instead",
@@ -184,11 +184,13 @@ def _keep_routes(present: objects.ServiceSpec, earlier: objects.ServiceSpec) -> 
                 earlier.http.backend_tls.CopyFrom(was.backend_tls)
 
 
-def _missing_parts(store: Store, service: objects.Service) -> list[str]:
-    """Returns descriptions of the networks, volumes and files that the spec names and the store lacks."""
+def missing_parts(store: Store, service: objects.Service, networks: Container[str] = ()) -> list[str]:
+    """Returns descriptions of the networks, volumes and files that the spec names and the store lacks. `networks`:
+    those of its app that are about to be created if they are missing."""
+    needed = (name for name in service.spec.networks if name not in networks or name in service.spec.external_networks)
     place = (store, service.meta.tenant, service.app, service.spec)
     return [
-        *(f"network {name}" for name in service.spec.networks if network_of(*place, name) is None),
+        *(f"network {name}" for name in needed if network_of(*place, name) is None),
         *(f"volume {name}" for name in named_volumes(service.spec) if volume_of(*place, name) is None),
         *missing_files(store, service.spec),
     ]

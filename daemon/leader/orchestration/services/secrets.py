@@ -10,6 +10,7 @@ from daemon.state.files import format_file_mount
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import gone
 from proto import objects_pb2 as objects
+from proto.releases_pb2 import Release
 from raft.store import Store
 from spec.http.files import all_files
 
@@ -29,20 +30,24 @@ def missing_files(store: Store, spec: objects.ServiceSpec) -> list[str]:
 
 
 def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
-    """Deletes those of these versions that no task mounts and no service uses or could roll back to: any that belong
-    to an app, but an operator's only once superseded. Returns those that only tasks still keep."""
+    """Deletes those of these versions that no task mounts, no service uses and no rollback needs: any that belong
+    to an app, but an operator's only once superseded. Returns those that only tasks or volumes still keep."""
     store, staying = draft.store, set[str]()
     changed = cache(lambda: {one for each in draft.changed(objects.Service).values() if each for one in files_of(each)})
 
     def remove(identifier: str) -> None:
         file = store.get(objects.TaskFile, identifier)
-        if file is None or not (file.app or _replaced(store, file)):
+        if file is None or not ((file.app and not file.outlives_app) or _replaced(store, file)):
             return
         services = store.table(objects.Service).grouped(files_of, identifier)
         if any(draft.get(objects.Service, each.meta.id) is each for each in services) or identifier in changed():
             return
+        releases = store.table(Release).grouped(files_of_release, identifier)
+        if any(each.app == file.app and draft.get(Release, each.meta.id) is not None for each in releases):
+            return
         tasks = store.table(objects.Task).grouped(_mounted, identifier)
-        if draft.full or any(_mounted(now) for each in tasks if (now := draft.get(objects.Task, each.meta.id))):
+        mounted = (_mounted(now) for each in tasks if (now := draft.get(objects.Task, each.meta.id)))
+        if draft.full or any(mounted) or _unlocks_data(draft, file):
             staying.add(identifier)
         else:
             draft.delete(file)
@@ -55,6 +60,18 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
 def files_of(service: objects.Service) -> set[str]:
     """Returns the ids of the file versions that the service uses or could roll back to."""
     return _ids(all_files(service.spec)).union(*(_ids(each.spec.container.files) for each in service.revisions))
+
+
+def files_of_release(release: Release) -> set[str]:
+    return _ids(mount for each in release.services.values() for mount in all_files(each.spec))
+
+
+def _unlocks_data(draft: Draft, file: objects.TaskFile) -> bool:
+    """Returns whether the file is a generated secret that a database in one of its app's volumes may still ask for."""
+    if not file.generated or _replaced(draft.store, file):
+        return False
+    volumes = draft.store.table(objects.Volume).ids_by("app", (file.meta.tenant, file.app))
+    return any(draft.get(objects.Volume, each) is not None for each in volumes)
 
 
 def _mounted(task: objects.Task) -> set[str]:

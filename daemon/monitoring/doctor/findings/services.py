@@ -181,6 +181,8 @@ class ServiceHealth:
         runs = self.service.runs
         if not (is_job(self.service.spec) and runs and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED):
             return None
+        if self.service.skipped and runs[-1].generation != self.service.generation:  # that version was rolled back
+            return None
         return self._failure_of(runs[-1], "its last run", "; `fairway trigger {name}` runs it again")
 
     def failure_before_run(self) -> ServiceProblem | None:

@@ -41,6 +41,17 @@ class Hook:
     def texts(self, name: str) -> list[str]:
         return [_value(each) for each in self._records(name)[1] if each["type"] == "TXT"]
 
+    def add_text(self, name: str, value: str, ttl_s: int) -> None:
+        path, present = self._records(name)
+        if not _with_text(present, value):
+            record = {"name": name, "type": "TXT", "content": f'"{value}"', "ttl": max(ttl_s, TTL_S_MIN)}
+            self._api.post(f"{path}/batch", {"posts": [record]})
+
+    def remove_text(self, name: str, value: str) -> None:
+        path, present = self._records(name)
+        if found := _with_text(present, value):
+            self._api.post(f"{path}/batch", {"deletes": [{"id": each["id"]} for each in found]})
+
     def _records(self, name: str) -> tuple[str, list[Any]]:
         for zone in possible_zones(name):
             for found in self._api.get("/zones", name=zone)["result"]:
@@ -48,6 +59,10 @@ class Hook:
                 listed = self._api.call("GET", path, params={"name.exact": name, "per_page": RECORDS_MAX})["result"]
                 return path, [each for each in listed if each["name"] == name]
         raise Failure(f"the token sees no zone for {name}; it needs the permissions Zone Read and DNS Write")
+
+
+def _with_text(records: list[Any], value: str) -> list[Any]:
+    return [each for each in records if each["type"] == "TXT" and _value(each) == value]
 
 
 def _value(record: Any) -> str:

@@ -61,6 +61,18 @@ class Hook:
         found = self._rrset(f"{rrsets}/{label}/TXT")
         return _values(found) if found is not None else []
 
+    def add_text(self, name: str, value: str, ttl_s: int) -> None:
+        rrsets, label = self._locate(name)
+        old, body = self._rrset(f"{rrsets}/{label}/TXT"), {"records": [{"value": f'"{value}"'}]}
+        if old is None or value not in _values(old):
+            ttl = {"ttl": max(ttl_s, TTL_S_MIN)} if old is None else {}
+            self._act("POST", f"{rrsets}/{label}/TXT/actions/add_records", {**body, **ttl})
+
+    def remove_text(self, name: str, value: str) -> None:
+        rrsets, label = self._locate(name)
+        if (old := self._rrset(f"{rrsets}/{label}/TXT")) is not None and value in _values(old):
+            self._act("POST", f"{rrsets}/{label}/TXT/actions/remove_records", {"records": [{"value": f'"{value}"'}]})
+
     def _server(self, host: str, host_address: str) -> int:
         for server in self._api.get("/servers", name=host)["servers"]:
             return int(server["id"])

@@ -1,4 +1,4 @@
-"""Runs a built-in hook as a process: `HOOK VERB ARGUMENT...`, as docs/addresses.md describes it."""
+"""Runs a built-in hook as a process: `HOOK VERB ARGUMENT...`, as docs/addresses.md and certificates.md say."""
 
 from __future__ import annotations
 
@@ -35,6 +35,11 @@ def run_verb(arguments: Sequence[str], variables: Mapping[str, str]) -> list[str
         return []
     provider: Provider = made
     name = subject.removesuffix(".")
+    if verb in ("present", "cleanup"):
+        challenges = importlib.import_module("daemon.network.addresses.hooks.challenges")  # slow to load
+        step = challenges.present if verb == "present" else challenges.clean_up
+        step(provider, name, values[0], getattr(made, "place", None))
+        return []
     if verb == "get-txt":
         return provider.texts(name)
     if not values:

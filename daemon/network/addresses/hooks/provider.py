@@ -21,6 +21,12 @@ class Provider(Protocol):
     def texts(self, name: str) -> list[str]:
         """Returns the name's current TXT records, bypassing all caches."""
 
+    def add_text(self, name: str, value: str, ttl_s: int) -> None:
+        """Adds one TXT record if it is missing, and leaves the name's others as they are."""
+
+    def remove_text(self, name: str, value: str) -> None:
+        """Removes one TXT record if it exists, and leaves the name's others as they are."""
+
 
 def possible_zones(name: str) -> Iterator[str]:
     """Yields the zones that could contain the name, most specific first."""

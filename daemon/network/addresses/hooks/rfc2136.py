@@ -35,14 +35,13 @@ _TSIG_ERRORS: dict[type, str] = {
 class Hook:
     def __init__(self, variables: Mapping[str, str]) -> None:
         self._server = variables["RFC2136_SERVER"]
-        self._place = _place(self._server)
+        self.place = _place(self._server)
         self._key = _key(variables["RFC2136_KEY"])
         self._zone = variables.get("RFC2136_ZONE", "")
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
         """Replaces the records in one transaction. Servers ignore a no-op update, but also one beside a CNAME."""
-        owner, zone = dns.name.from_text(name), self._zone_of(name)
-        update = dns.update.UpdateMessage(zone)
+        owner, update = dns.name.from_text(name), dns.update.UpdateMessage(self._zone_of(name))
         update.absent(owner, "CNAME")
         if all(self._has(name, kind, values, ttl_s) for kind, values in records.items()):
             return
@@ -50,11 +49,25 @@ class Hook:
             update.delete(owner, kind)
             for value in values:
                 update.add(owner, ttl_s, kind, value)
-        code = self._ask(update).rcode()
+        self._send(update, name, " and ".join(records))
+
+    def add_text(self, name: str, value: str, ttl_s: int) -> None:
+        owner, update = dns.name.from_text(name), dns.update.UpdateMessage(self._zone_of(name))
+        update.absent(owner, "CNAME")
+        update.add(owner, self._read(name, "TXT")[1] or ttl_s, "TXT", value)  # a set of records has one TTL
+        self._send(update, name, "TXT")
+
+    def remove_text(self, name: str, value: str) -> None:
+        update = dns.update.UpdateMessage(self._zone_of(name))
+        update.delete(dns.name.from_text(name), "TXT", value)
+        self._send(update, name, "TXT")
+
+    def _send(self, update: dns.update.UpdateMessage, name: str, kinds: str) -> None:
+        code, zone = self._ask(update).rcode(), update.origin
         if code == dns.rcode.YXRRSET:
             raise Failure(f"{name} has a CNAME record; remove it")
         if code != dns.rcode.NOERROR:
-            hint = f"; its policy must allow {' and '.join(records)} at {name}" if code == dns.rcode.REFUSED else ""
+            hint = f"; its policy must allow {kinds} at {name}" if code == dns.rcode.REFUSED else ""
             raise Failure(f"{self._server} answers {dns.rcode.to_text(code)} to an update of zone {zone}{hint}")
 
     def texts(self, name: str) -> list[str]:
@@ -92,7 +105,7 @@ class Hook:
     def _ask(self, message: dns.message.Message) -> dns.message.Message:
         message.use_tsig(self._key)
         try:
-            with socket.create_connection(self._place, REQUEST_S_MAX) as connection:
+            with socket.create_connection(self.place, REQUEST_S_MAX) as connection:
                 connection.setblocking(False)
                 answer = dns.query.tcp(message, connection.getpeername()[0], REQUEST_S_MAX, sock=connection)
         except (dns.exception.Timeout, OSError, EOFError) as error:

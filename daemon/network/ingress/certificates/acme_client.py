@@ -21,12 +21,13 @@ import trio
 from acme import challenges, client, crypto_util, errors, messages
 from cryptography import x509
 
-from daemon.network.addresses.hooks.runner import HookFailed, run_program
+from daemon.network.addresses.hooks.runner import HookFailed, run_hook, run_program
 from daemon.network.ingress.certificates.order_shares import RateLimited
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.keys import load_private_key, new_private_key, private_key_pem
 from proto.http_pb2 import CHALLENGE_KIND_DNS, ChallengeKind, Issuer
 from proto.process import clock
+from spec.cluster_address import SHIPPED_HOOKS, parse_env_file
 from spec.http.issuers import CHALLENGES, binding_key
 
 logger = logging.getLogger(__name__)
@@ -80,7 +81,13 @@ class _Network(client.ClientNetwork):
 
 
 def order(
-    issuer: Issuer, account_key: bytes, eab_key: bytes, host: str, publish: Publish, replaces_pem: str = ""
+    issuer: Issuer,
+    account_key: bytes,
+    eab_key: bytes,
+    host: str,
+    publish: Publish,
+    replaces_pem: str = "",
+    hook_env: bytes = b"",
 ) -> tuple[bytes, bytes]:
     """Orders a certificate; returns chain and key in PEM. `replaces_pem`: this server's last chain. Raises Refused."""
     kind = CHALLENGE_KIND_DNS if host.startswith("*") else issuer.challenge
@@ -94,7 +101,7 @@ def order(
             challenge = _offered(pending, CHALLENGES.words(kind))
             proof = f"{challenge.chall.to_partial_json()['token']}.{josepy.encode_b64jose(account.thumbprint())}"
             if kind == CHALLENGE_KIND_DNS:
-                records.enter_context(_txt_record(issuer.dns_hook, host, proof))
+                records.enter_context(_txt_record(issuer.dns_hook, hook_env, host, proof))
             else:
                 publish(kind, proof)
             server.answer_challenge(challenge, challenges.HTTP01Response(key_authorization=proof))  # {} for every kind
@@ -201,7 +208,7 @@ def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[cli
 
 
 @contextlib.contextmanager
-def _txt_record(hook: str, host: str, proof: str) -> Iterator[None]:
+def _txt_record(hook: str, env: bytes, host: str, proof: str) -> Iterator[None]:
     """Holds a DNS-01 record. A name and its wildcard share it and take turns, since many hooks keep only one value."""
     name = f"_acme-challenge.{host.removeprefix('*.')}."
     value = josepy.encode_b64jose(hashlib.sha256(proof.encode()).digest())
@@ -209,18 +216,21 @@ def _txt_record(hook: str, host: str, proof: str) -> Iterator[None]:
         turn = _record_locks.setdefault(name, threading.Lock())
     with turn:
         try:
-            if problem := _run_hook([hook, "present", name, value]):
+            if problem := _run_hook(hook, env, ["present", name, value]):
                 raise Refused(problem, Kind.NOT_POSSIBLE)
             yield
         finally:
-            if problem := _run_hook([hook, "cleanup", name, value]):
+            if problem := _run_hook(hook, env, ["cleanup", name, value]):
                 logger.warning("%s", problem)
 
 
-def _run_hook(command: list[str]) -> str:
+def _run_hook(hook: str, env: bytes, arguments: list[str]) -> str:
     """Runs the DNS hook and returns its error, or "". Tenants see the error, so it does not name the program."""
     try:
-        trio.run(run_program, command[:1], command[1:], None, HOOK_S_MAX)
+        if hook in SHIPPED_HOOKS:
+            trio.run(run_hook, hook, arguments, parse_env_file(env.decode()), HOOK_S_MAX)
+        else:
+            trio.run(run_program, [hook], arguments, None, HOOK_S_MAX)
     except HookFailed as failure:
         return f"the DNS hook failed: {failure}"
     return ""

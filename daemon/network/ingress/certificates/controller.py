@@ -191,7 +191,8 @@ class CertificateController:
                 asked = _require_issuer(issuer, certificate.issuer)
                 keys = await self._account_key(asked), unseal_field(identity, asked, "sealed_eab_key")
                 replaces = certificate.chain_pem if certificate.issued_by == origin else ""
-                chain, key = await self._with_acme(lambda acme: acme.order(asked, *keys, host, publish, replaces))
+                env = unseal_field(identity, asked, "sealed_env")
+                chain, key = await self._with_acme(lambda acme: acme.order(asked, *keys, host, publish, replaces, env))
             await self._change(certificate, issued)
             logger.info("%s has issued a certificate for %s", certificate.issuer, host)
         except Exception as error:  # of any kind: an order that is repeated at once gets the account banned

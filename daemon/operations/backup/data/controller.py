@@ -14,6 +14,7 @@ import trio
 
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
+from daemon.leader.variable_keys import open_variables
 from daemon.node.errors import Refused
 from daemon.operations.backup.cluster.target_access import host_access, operator_access
 from daemon.operations.backup.data import drills, tenant_limits, verification_plan
@@ -235,6 +236,7 @@ class BackupController:
         if run.node_id:
             return BackupJob(run=run, volume_id=volume.meta.id)
         job = job_of(store, volume)
+        open_variables(store, self._voter.identity, job)
         job.access.CopyFrom(host_access(self._voter.identity, find_target(store, run.target)))
         return job
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from daemon.access.call import Call
 from daemon.leader.orchestration.services.job_runs import last_run_succeeded
+from daemon.leader.variable_keys import variable_cipher
 from daemon.network.ingress.validation import validate_app, validation_lock
 from daemon.server.api.control import views
+from daemon.server.api.control.releases import urls_of
 from daemon.server.api.control.secrets import prepared_files
 from daemon.state import lookup
 from daemon.state.data_changes import service_data_warnings
@@ -13,9 +15,9 @@ from daemon.state.draft import Draft
 from daemon.state.services import is_job
 from daemon.workloads.commands.rollouts import plan_steer, promotion_warnings
 from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
-from daemon.workloads.deploy.plan import plan_deploy
 from daemon.workloads.deploy.project_files import check_held
 from daemon.workloads.deploy.repeated import original_reply
+from daemon.workloads.releases.request import Deployer, plan_request
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 
@@ -31,10 +33,8 @@ class ControlApps:
         files = prepared_files(request.app, call.identity)
 
         def plan(draft: Draft) -> control.PlanAppReply:
-            changes, _ = plan_deploy(
-                draft, request.app, files, _origin(request), images_to_build=request.images_to_build
-            )
-            return changes
+            by = Deployer(call.actor, variable_cipher(draft.store, call.identity), files, plan_only=True)
+            return plan_request(draft, request, by)[0]
 
         changes = await call.dry_run(plan)
         async with validation_lock(call.store, call.tenant):
@@ -50,7 +50,8 @@ class ControlApps:
         def plan(draft: Draft) -> Deployed:
             nonlocal planned_at
             planned_at = draft.store.revision
-            changes, app = plan_deploy(draft, request.app, files, _origin(request), checked)
+            by = Deployer(call.actor, variable_cipher(draft.store, call.identity), files, checked)
+            changes, app = plan_request(draft, request, by)
             check_held(draft.store, request.app)
             if changes.other_project and not request.take_over:
                 draft.discard()
@@ -66,7 +67,8 @@ class ControlApps:
         reply = control.DeployAppReply(plan=changes, revision=revision)
         reply.plan.warnings.extend(warnings or ())
         reply.app.CopyFrom(call.store.get(objects.App, app.meta.id) or app)
-        reply.app.generation = generation
+        reply.app.generation, reply.app.release = generation, app.release
+        reply.urls.extend(urls_of(call.store, app))
         return reply
 
     async def list_apps(self, _request: control.ListAppsRequest, call: Call) -> control.ListAppsReply:
@@ -122,8 +124,3 @@ class ControlApps:
     async def remove_service(self, request: control.RemoveServiceRequest, call: Call) -> control.RemoveServiceReply:
         await call.commit(lambda draft: plan_remove_service(draft, lookup.find_service(draft.store, request.service)))
         return control.RemoveServiceReply()
-
-
-def _origin(request: control.DeployAppRequest) -> objects.Origin | None:
-    """Returns the deploy's origin, or None for an older client."""
-    return request.origin if request.HasField("origin") else None

@@ -12,12 +12,13 @@ from typing import IO
 import trio
 
 from daemon.access.call import Call
-from daemon.access.images import importer_of, readable_config
+from daemon.access.images import importer_of, readable_config, storing_importer
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Receive, Send
 from daemon.node.runtime_failures import as_refusal
-from daemon.state.draft import Plan
+from daemon.state.draft import Draft, Plan
 from daemon.state.images import SHARED
+from daemon.workloads.images.builds import importer_for, stated_build
 from daemon.workloads.images.plan import (
     Arrived,
     one_matching,
@@ -66,10 +67,12 @@ class ControlImages:
         self._loaded = loaded
 
     async def load_image(self, receive: Receive, call: Call) -> control.LoadImageReply:
-        importer, limiter, node_id = importer_of(call.access), self._pulls.limiter, call.identity.node_id
+        first: control.LoadImageRequest = await receive() or control.LoadImageRequest()
+        build, limiter, node_id = stated_build(call.store, first), self._pulls.limiter, call.identity.node_id
+        importer = importer_for(call.store, storing_importer(call.access, first.app), first.name, build)
 
         def arrival(images: Sequence[LoadedImage]) -> Plan[list[objects.Image]]:
-            return lambda draft: plan_arrival(draft, importer, map(Arrived, images), node_id)
+            return lambda draft: plan_arrival(draft, importer, [Arrived(each, build=build) for each in images], node_id)
 
         async def admit(images: Sequence[LoadedImage]) -> None:
             await call.dry_run(arrival(images))
@@ -77,7 +80,7 @@ class ControlImages:
         try:
             async with limiter.slot(UPLOADS, importer) as reservation:
                 with tempfile.NamedTemporaryFile(dir=limiter.folder, prefix="load-", suffix=".tar") as file:
-                    name = await _receive_archive(receive, file, reservation)
+                    name = await _receive_archive(first, receive, file, reservation)
                     gate = Gate(reservation.grow_to, admit, by_digest=importer.scopes != (SHARED,))
                     images = await self._images.load_archive(Path(file.name), name or None, gate)
                 stored = await call.commit(arrival(images))
@@ -105,7 +108,7 @@ class ControlImages:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_send_progress, progress, send, ended)
             image, present = await self._pulls.pull(
-                importer_of(call.access), call, request.image, request.refresh, progress
+                storing_importer(call.access, request.app), call, request.image, request.refresh, progress
             )
             ended.set()
         await send(
@@ -120,7 +123,7 @@ class ControlImages:
 
     async def inspect_image(self, request: control.InspectImageRequest, call: Call) -> control.InspectImageReply:
         store = await call.current_store()
-        image = one_matching(store.table(objects.Image), request.image)
+        image = one_matching(store.table(objects.Image), request.image, request.app)
         reply = control.InspectImageReply(image=image, services=users_of(store, image))
         with contextlib.suppress(RuntimeFailure):  # where this host does not hold it yet
             reply.manifest, config = await self._images.documents(image.manifest_digest)
@@ -128,23 +131,34 @@ class ControlImages:
         return reply
 
     async def tag_image(self, request: control.TagImageRequest, call: Call) -> control.TagImageReply:
-        image = await call.commit(lambda draft: plan_tag(draft, importer_of(call.access), request))
+        if (build := stated_build(call.store, request)) is None:
+            request.ClearField("build")
+
+        def plan(draft: Draft) -> objects.Image:
+            importer = importer_for(draft.store, storing_importer(call.access, request.build.app), request.name, build)
+            return plan_tag(draft, importer, request)
+
+        image = await call.commit(plan)
         return control.TagImageReply(image=image)
 
     async def prune_images(self, request: control.PruneImagesRequest, call: Call) -> control.PruneImagesReply:
         return await call.commit(lambda draft: plan_prune(draft, importer_of(call.access), request))
 
 
-async def _receive_archive(receive: Receive, file: IO[bytes], reservation: Reservation) -> str:
+async def _receive_archive(
+    first: control.LoadImageRequest, receive: Receive, file: IO[bytes], reservation: Reservation
+) -> str:
     """Returns the name that the caller gives the image."""
     name, size_bytes = "", 0
-    while (message := await receive()) is not None:
+    message: control.LoadImageRequest | None = first
+    while message is not None:
         name = name or message.name
         size_bytes += len(message.data)
         if size_bytes > ARCHIVE_BYTES_MAX:
             raise Refused(f"the archive is larger than {ARCHIVE_BYTES_MAX >> 30} GiB", Kind.EXHAUSTED)
         reservation.grow_to(size_bytes)
         await trio.to_thread.run_sync(file.write, message.data)
+        message = await receive()
     await trio.to_thread.run_sync(file.flush)
     if size_bytes == 0:
         raise Refused("the archive is empty")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from daemon.access.call import Call
+from daemon.leader.variable_keys import variable_cipher
 from daemon.state import lookup
 from daemon.state.draft import Draft
 from daemon.workloads.commands.jobs import plan_run_once, plan_trigger
@@ -26,7 +27,12 @@ class ControlJobs:
 
     async def run_once(self, request: control.RunOnceRequest, call: Call) -> control.RunOnceReply:
         service, revision = await call.commit_with_revision(
-            lambda draft: plan_run_once(draft, lookup.find_service(draft.store, request.service), request),
+            lambda draft: plan_run_once(
+                draft,
+                lookup.find_service(draft.store, request.service),
+                request,
+                variable_cipher(draft.store, call.identity),
+            ),
             request.request_id,
         )
         return control.RunOnceReply(service=service, revision=revision)

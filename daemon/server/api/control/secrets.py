@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import secrets
+
 from daemon.access.call import Call
 from daemon.network.ingress.validation import validate_version, validation_lock
 from daemon.node.identity.file_sealing import prepare_file
@@ -10,13 +12,17 @@ from daemon.workloads.commands.secrets import check_file, list_files, plan_creat
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 
+GENERATED_BYTES = 16  # as 32 hexadecimal digits, which need no quoting in URLs, SQL or shells
+
 
 def prepared_files(app: control.AppSpec, identity: Identity) -> list[objects.TaskFile]:
     """Returns the secrets and configs that an app defines, checked and ready to store. Raises Refused."""
     found = []
     for file in app.files:
-        check_file(file.kind, file.name, file.content)
-        found.append(_prepared(identity, file.kind, app.tenant, file.name, file.content))
+        content = secrets.token_hex(GENERATED_BYTES).encode() if file.generate else file.content
+        check_file(file.kind, file.name, content)
+        found.append(_prepared(identity, file.kind, app.tenant, file.name, content))
+        found[-1].generated = file.generate
         found[-1].meta.labels.update(file.labels)
     return found
 

@@ -9,6 +9,7 @@ from daemon.state.images import ImageScope, Importer, find_image, scopes_for, te
 from daemon.state.tenants import Strictness, deployed_to, grants_in, tenant_of
 from proto import objects_pb2 as objects
 from proto.process.backoff import delay_after
+from proto.rules.roles import covers_app
 from raft.store import Store
 
 RETRY_S_MIN = 15.0
@@ -43,7 +44,8 @@ def wanted_images(store: Store) -> dict[Importer, list[str]]:
     granted = {(grant.tenant, grant.app) for grants in grants_in(store) for grant in grants if deployed_to([grant])}
     wanted: dict[Importer, set[str]] = {}
     for app, names in by_app.items():
-        scope = app if app in granted else tenant_scope(store, app.tenant)
+        is_granted = any(tenant == app.tenant and name and covers_app(name, app.app) for tenant, name in granted)
+        scope = app if is_granted else tenant_scope(store, app.tenant)
         wanted.setdefault(Importer(app.tenant, (scope,), untrusted=app.tenant in strict), set()).update(names)
     return {importer: sorted(names) for importer, names in wanted.items()}
 

@@ -13,7 +13,8 @@ from daemon.workloads.deploy.diff import spec_changes
 from proto import objects_pb2 as objects
 
 # Of tasks of `fairway run` alone, which are never changed, and of `fairway restart`, which has words of its own.
-_NEVER_COMPARED = {"attached", "restarted"}
+# Variables are opened before they are compared.
+_NEVER_COMPARED = {"attached", "restarted", "sealed_environment"}
 _VALUES: dict[int, Any] = {
     FieldDescriptor.TYPE_STRING: "x",
     FieldDescriptor.TYPE_BYTES: b"x",

@@ -9,7 +9,7 @@ from google.protobuf.descriptor import Descriptor
 from daemon.workloads.deploy.spec_resolution import LEADER_FIELDS
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from spec.app import NETWORK, VOLUME
+from spec.app import APP, NETWORK, VOLUME
 from spec.service import SERVICE
 from spec.table import Table
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
@@ -51,7 +51,8 @@ def targets(table: Table, before: str) -> Iterator[str]:
 def test_every_field_of_an_app_has_a_row_or_is_cleared() -> None:
     known = {*targets(SERVICE, "services."), *targets(NETWORK, "networks."), *targets(VOLUME, "volumes.")}
     known |= WITHOUT_A_ROW | {f"services.{path}" for path in LEADER_FIELDS}
-    fields = leaves(control.AppSpec.DESCRIPTOR)
+    known |= set(targets(APP, ""))
+    fields = (path for path in leaves(control.AppSpec.DESCRIPTOR) if not path.endswith(".sealed_environment"))  # below
     assert [path for path in fields if not any(f"{path}.".startswith(f"{each}.") for each in known)] == []
 
 
@@ -68,6 +69,7 @@ def test_ids_that_a_client_sends_are_dropped() -> None:
     )
     sent.MergeFrom(honest)
     sent.container.init_tasks[0].image_digest = "sha256:" + "a" * 64
+    sent.container.sealed_environment = sent.container.init_tasks[0].sealed_environment = b"of another tenant"
     app = app_spec("shop", ["data"], web=sent)
     model.deploy(app)
     assert model.service("web").spec == honest

@@ -137,7 +137,7 @@ def test_an_update_of_its_own_leaves_the_other_one_alone() -> None:
     model = deployed()
     before = {task.meta.id for task in model.serving("web")}
     model.deploy(app_spec(web=service_spec(2), side=changed(beside(replicas=2, processes=False), 2)))
-    assert model.service("side").rollout.reason == "environment VERSION added: 2; processes shared with web -> none"
+    assert model.service("side").rollout.reason == "processes shared with web -> none; environment VERSION added"
     course(model, lambda: check_none_is_left(model))
     check_beside(model, 2)
     assert {task.meta.id for task in model.serving("web")} == before

@@ -48,6 +48,16 @@ class Hetzner:
                 if body["ttl"] < 60 or (body["name"], body["type"]) in self.rrsets:
                     return self.refusal(400, "invalid_input")
                 self.rrsets[body["name"], body["type"]] = body
+            case "POST", "zones", "4", "rrsets", name, kind, "actions", "add_records":
+                rrset = self.rrsets.setdefault((name, kind), {"ttl": body.get("ttl"), "records": []})
+                if body.get("ttl", rrset["ttl"]) != rrset["ttl"]:
+                    return self.refusal(400, "invalid_input")
+                rrset["records"] += body["records"]
+            case "POST", "zones", "4", "rrsets", name, kind, "actions", "remove_records":
+                rrset = self.rrsets[name, kind]
+                rrset["records"] = [each for each in rrset["records"] if each not in body["records"]]
+                if not rrset["records"]:
+                    del self.rrsets[name, kind]
             case _, "zones", "4", "rrsets", name, kind, *action if (name, kind) in self.rrsets:
                 if method == "GET":
                     return 200, {"rrset": self.rrsets[name, kind]}

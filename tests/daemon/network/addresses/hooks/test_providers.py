@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from types import ModuleType
 
 import pytest
 import trio
 
-from daemon.network.addresses.hooks import hetzner
+from daemon.network.addresses.hooks import cloudflare, hetzner
 from daemon.network.addresses.hooks.main import run_verb
 from daemon.network.addresses.hooks.provider import Failure
 from daemon.network.addresses.hooks.runner import HookFailed, run_hook
@@ -97,3 +98,19 @@ def test_hetzner_reports_what_went_wrong(hooks: Hooks) -> None:
 def test_a_token_that_the_server_repeats_is_not_shown(hooks: Hooks) -> None:
     with pytest.raises(HookFailed, match=r"answers 401: cannot authenticate Bearer HCLOUD_TOKEN$"):
         trio.run(run_hook, "hetzner", ["set", NAME, "192.0.2.1"], {**hooks.variables, "HCLOUD_TOKEN": "hunter2"}, 60)
+
+
+@pytest.mark.parametrize("provider", [hetzner, cloudflare], ids=["hetzner", "cloudflare"])
+def test_a_challenge_leaves_the_other_records_of_its_name_alone(hooks: Hooks, provider: ModuleType) -> None:
+    name, kind, hook = (
+        "_acme-challenge.example.test",
+        provider.__name__.rpartition(".")[2],
+        provider.Hook(hooks.variables),
+    )
+    hooks(kind, "set-txt", name, "other", FAIRWAY_TTL="900")
+    for _ in range(2):
+        hook.add_text(name, "proof", 60)
+        assert sorted(hook.texts(name)) == ["other", "proof"]
+    for _ in range(2):
+        hook.remove_text(name, "proof")
+        assert hooks.served(kind) == [('"other"', 900)]

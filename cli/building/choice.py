@@ -1,0 +1,64 @@
+"""Chooses the image for a service with `build`, so that it gets no code from other sources unasked. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from proto.objects_pb2 import Image, ImageBuild
+
+
+@dataclass(frozen=True)
+class Known:
+    """Holds what the cluster has for one image name of an app."""
+
+    named: Image | None  # what the name stands for
+    running: Image | None  # what the app's services of this name run
+    earlier: Sequence[Image] = ()  # all that have or had the name, also for other apps
+
+
+@dataclass(frozen=True)
+class Choice:
+    """Without an image, it must be built, or else be pulled if `Known.named` is None."""
+
+    image: Image | None = None
+    warning: str = ""
+
+
+def choose(name: str, known: Known, here: ImageBuild, may_build: Callable[[], bool], no_build: bool) -> Choice:
+    """`here` describes the sources at hand. `may_build`: whether this machine has a builder. `no_build`: the user has
+    asked for what the cluster has."""
+    named, running = known.named, known.running
+    if named is not None and _is_asked_for(named.build, here, no_build):
+        return Choice(named)
+    if named is not None and not here.sources:
+        by_other = named.build.by_deploy and named.build.app != here.app and not _same(named, running)
+        warning = f"image {name} was built for app {named.build.app}, and its sources are not here to compare"
+        return Choice(named, warning if by_other else "")
+    for image in filter(None, (running, *known.earlier)):
+        if here.sources and image.build.sources == here.sources:
+            return Choice(image)
+    if named is None:
+        return Choice()
+    if not named.build.by_deploy and not _same(named, running):  # `fairway build` made it, but not from these sources
+        if may_build():
+            return Choice()
+        if not (named.build.commit and here.commit):  # a job that only deploys may lack files that the build had
+            return Choice(named, f"image {name} was built by `fairway build` from other files than those here")
+    if running is None:
+        return Choice()
+    what = "have changed since it was built" if running.build.sources else "may have changed"
+    return Choice(running, f"the app keeps its image {name}, whose sources {what}; `fairway deploy --build` builds it")
+
+
+def _is_asked_for(build: ImageBuild, here: ImageBuild, no_build: bool) -> bool:
+    """An image that was loaded, pulled or tagged has its name on purpose."""
+    if not build.app or (here.sources and build.sources == here.sources):
+        return True
+    return not build.by_deploy and (
+        no_build or not build.sources or (bool(here.commit) and build.commit == here.commit)
+    )
+
+
+def _same(one: Image, other: Image | None) -> bool:
+    return other is not None and one.manifest_digest == other.manifest_digest

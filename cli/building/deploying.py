@@ -1,0 +1,174 @@
+"""Provides the images of an app's services with `build` before a deploy: finds, pulls or builds each."""
+
+from __future__ import annotations
+
+import enum
+import os
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import cache, partial
+from typing import TextIO
+
+from cli import pulling
+from cli.building import builders
+from cli.building.choice import Choice, Known, choose
+from cli.building.project import Wishes, build, describe_build, image_of, sections
+from cli.compose.model import Model
+from cli.connection import Cluster
+from cli.failure import CommandFailed
+from cli.image_names import whole_names
+from cli.printing import output
+from cli.regions import is_not_found
+from cli.targets import list_services
+from proto import control_pb2
+from proto.objects_pb2 import Image
+
+
+class When(enum.Enum):
+    """What a deploy builds."""
+
+    MISSING = "missing"  # what the cluster lacks
+    ALWAYS = "always"
+    NEVER = "never"
+
+
+@dataclass
+class _Needs:
+    """Sorts the services with `build` by what their images need."""
+
+    images: dict[str, str]  # by service
+    forced: list[str] = field(default_factory=list)
+    missing: list[str] = field(default_factory=list)  # the cluster has no image of the name
+    foreign: list[str] = field(default_factory=list)  # it has one only from other sources
+
+
+def built_images(model: Model, app: control_pb2.AppSpec) -> dict[str, str]:
+    """Returns the image of each of the app's services with `build`."""
+    return {name: image_of(model, name, app.name) for name in sections(model) if name in app.services}
+
+
+def provide_images(
+    model: Model,
+    request: control_pb2.DeployAppRequest,
+    cluster: Cluster,
+    stream: TextIO,
+    when: When = When.MISSING,
+    builder_name: str = "",
+    pulls: bool = False,
+) -> frozenset[str]:
+    """Builds what is needed, and sets the digests in the request. An `image` beside `build` comes from its registry if
+    that has it, and if nothing can be built. Returns the images that no registry is to be asked for. `pulls`: the user
+    has asked for `--pull always`.
+
+    Raises CommandFailed if an image can come from nowhere, or the builder does not know what a section asks for."""
+    app, operation = request.app.name, f"deploy {request.app.name}"
+    pulled_from_registry = partial(_pulled, cluster, app, stream)
+    needs = _needs(model, request, cluster, when, builder_name, pulls, partial(pulled_from_registry, True))
+    own = {name for name in needs.images if not model.data["services"][name].get("image")}
+    local = {needs.images[name] for name in own} | set(request.image_digests)
+    wanted = [*needs.forced, *needs.missing, *needs.foreign]
+    builder = builders.find(operation, os.environ, builder_name) if wanted and when is not When.NEVER else None
+    if builder is not None:
+        pulled = [name for name in needs.missing if name not in own and pulled_from_registry(False, needs.images[name])]
+        wishes = Wishes(builder_name, by_deploy=True, for_preview=bool(request.lifetime_ms))
+        built = build(model, builder, [name for name in wanted if name not in pulled], cluster, stream, wishes, app)
+        request.image_digests.update(built)
+        return frozenset(local | set(built))
+    if needs.foreign:
+        how = "deploy with --build" if when is When.NEVER else f"there is no builder here: {builders.INSTALL}"
+        image = needs.images[needs.foreign[0]]
+        raise CommandFailed(operation, f"the cluster has the image {image} only from other sources than these; {how}")
+    lacking = needs.forced if when is When.ALWAYS else [name for name in wanted if name in own]
+    if when is When.NEVER:
+        for image in sorted({needs.images[name] for name in lacking}):
+            output.warn(f"image {image} is not in the cluster: build it with `fairway build`")
+    elif lacking:
+        what = f"{', '.join(lacking)} must be built, and there is no builder here"
+        raise CommandFailed(operation, f"{what}: {builders.INSTALL}, or load the image with `fairway image load`")
+    return frozenset(local)
+
+
+def plan_images(model: Model, request: control_pb2.DeployAppRequest, cluster: Cluster) -> None:
+    """Adds to a plan's request what `provide_images` would find, and what it would build or else pull."""
+    needs = _needs(model, request, cluster, When.MISSING, "", False, lambda _: True)
+    request.images_to_build.extend(needs.images[name] for name in (*needs.forced, *needs.missing, *needs.foreign))
+
+
+def _needs(
+    model: Model,
+    request: control_pb2.DeployAppRequest,
+    cluster: Cluster,
+    when: When,
+    named: str,
+    pulls: bool,
+    refresh: Callable[[str], bool],
+) -> _Needs:
+    """`refresh` pulls an image anew, and returns whether a registry has it."""
+    app, needs = request.app, _Needs(built_images(model, request.app))
+    operation, never = f"look for the images of {app.name}", when is When.NEVER
+    may_build = cache(lambda: not never and builders.find(operation, os.environ, named) is not None)
+    holdings = cache(lambda: _Holdings(cluster, operation, app.name))
+    choices: dict[str, Choice] = {}
+    for name, image in needs.images.items():
+        section = model.data["services"][name]
+        policy = str(section.get("pull_policy"))
+        if when is When.ALWAYS or (not never and policy == "build"):
+            needs.forced.append(name)
+            continue
+        known = holdings().known(image)
+        asks_registry = section.get("image") and (pulls or policy == "always")
+        if known.named is not None and asks_registry and (not known.named.build.app or refresh(image)):
+            continue  # the user has asked for what the registry has
+        if image not in choices:
+            choices[image] = choose(image, known, describe_build(model, name, app.name), may_build, never)
+            if choices[image].warning:
+                output.warn(choices[image].warning)
+        if (chosen := choices[image].image) is None:
+            (needs.missing if known.named is None else needs.foreign).append(name)
+        elif chosen.HasField("build") or chosen is not known.named:
+            request.image_digests[image] = chosen.manifest_digest
+    return needs
+
+
+class _Holdings:
+    """Reads the cluster's images, and the digests that an app runs."""
+
+    def __init__(self, cluster: Cluster, operation: str, app: str) -> None:
+        self._app = app
+        self._images = list(cluster.read(operation).ListImages(control_pb2.ListImagesRequest()).images)
+        try:
+            services = [view.service for view in list_services(cluster, operation, app)]
+        except CommandFailed as failure:
+            if not is_not_found(failure):
+                raise
+            services = []
+        self._services = [each for each in services if not each.removing and not each.spec.job.once]
+
+    def known(self, reference: str) -> Known:
+        names = whole_names(reference)
+        repositories = {name.rpartition(":")[0] for name in names}
+        # In the order in which the cluster looks a name up: the app's own, its tenant's, the shared ones.
+        usable = sorted(
+            (each for each in self._images if each.app in ("", self._app)),
+            key=lambda each: (not each.app, not each.meta.tenant),
+        )
+        digests = [each.image_digest for each in self._services if each.spec.container.image == reference]
+        running: Image | None = None
+        for digest in digests[:1]:
+            same = [each for each in usable if each.manifest_digest == digest]
+            running = next((each for each in same if each.HasField("build")), next(iter(same), None))
+        earlier = [
+            each for each in self._images if each.meta.name in names or each.meta.name.partition("@")[0] in repositories
+        ]
+        return Known(next((each for each in usable if each.meta.name in names), None), running, earlier)
+
+
+def _pulled(cluster: Cluster, app: str, stream: TextIO, refresh: bool, image: str) -> bool:
+    """Whether a registry has it, which Compose asks before it builds."""
+    try:
+        reply = pulling.pull(cluster, image, refresh, stream, app)
+    except CommandFailed:
+        print(f"No registry gives {image}: {'using its sources' if refresh else 'building it'}", file=stream)
+        return False
+    print(pulling.pulled_words(reply), file=stream)
+    return True

@@ -1,0 +1,169 @@
+"""Computes a fingerprint of what an image is built from, which is the same in every checkout of those sources."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import posixpath
+import re
+import stat
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from cli.building.options import is_remote, needed_services
+
+FILES_MAX = 500_000
+BYTES_MAX = 8 << 30
+TEXT_BYTES_MAX = 1 << 20  # of a Dockerfile or an ignore file
+_OPTIONS = ("args", "target", "labels", "platforms")  # the others do not change what is in the image
+_COPY = re.compile(r"^[ \t]*(?:COPY|ADD)[ \t]+(.*)$", re.IGNORECASE | re.MULTILINE)
+_READS_ANYTHING = re.compile(r"--mount|^\s*#\s*escape\s*=|^\s*ONBUILD\b", re.IGNORECASE | re.MULTILINE)
+_WILDCARD = re.compile(r"\*\*/|\*\*|\*|\?|\[[^]]+\]|\\.|.", re.DOTALL)
+_AS_PATTERN = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
+
+
+class _Unknown(Exception):
+    """The sources are not all here, or are too many to read at each deploy."""
+
+
+def fingerprint(
+    sections: Mapping[str, Mapping[str, Any]], service: str, check: Callable[[Path], None], left_out: Collection[Path]
+) -> str:
+    """Returns an empty string if the sources are not at hand. `check` raises OSError for a path that may not be read.
+    `left_out`: the Compose files, whose other changes need no build."""
+    try:
+        return _Sources(sections, check, {Path(os.path.realpath(each)) for each in left_out}).of(service, ())
+    except (_Unknown, OSError, re.error):
+        return ""
+
+
+class _Sources:
+    def __init__(
+        self, sections: Mapping[str, Mapping[str, Any]], check: Callable[[Path], None], left_out: Collection[Path]
+    ) -> None:
+        self._sections, self._check, self._left_out = sections, check, left_out
+        self._files, self._bytes = 0, 0
+
+    def of(self, service: str, above: Sequence[str]) -> str:
+        section = self._sections[service]
+        context = str(section.get("context", "."))
+        options = {key: section.get(key) for key in _OPTIONS}
+        options["args"] = {
+            name: os.environ.get(name) if value is None else value for name, value in (options["args"] or {}).items()
+        }
+        parts: list[Any] = [options]
+        if is_remote(context):
+            parts += [context, section.get("dockerfile"), section.get("dockerfile_inline")]
+        else:
+            parts += self._of_context(Path(os.path.realpath(context)), section)
+        for name, other in sorted((section.get("additional_contexts") or {}).items()):
+            folder = Path(os.path.realpath(other)) if Path(other).is_absolute() else None
+            parts += [name, self._tree(folder, _Ignored(""), None) if folder else other]
+        parts += [
+            self.of(each, (*above, service))
+            for each in needed_services(section)
+            if each in self._sections.keys() - {*above, service}
+        ]
+        return hashlib.sha256(json.dumps(parts, sort_keys=True, default=str).encode()).hexdigest()
+
+    def _of_context(self, context: Path, section: Mapping[str, Any]) -> list[str]:
+        names = [section["dockerfile"]] if section.get("dockerfile") else ["Dockerfile", "Containerfile"]
+        file = next((context / name for name in names if (context / name).is_file()), None)
+        if file is None and not section.get("dockerfile_inline"):
+            raise _Unknown
+        dockerfile = str(section.get("dockerfile_inline") or self._text(file))
+        lists = [
+            *([Path(f"{file}.dockerignore")] if file else []),
+            context / ".dockerignore",
+            context / ".containerignore",
+        ]
+        ignored = _Ignored(self._text(next((each for each in lists if each.is_file()), None)))
+        return [dockerfile, self._tree(context, ignored, copied_paths(dockerfile))]
+
+    def _text(self, path: Path | None) -> str:
+        if path is None:
+            return ""
+        self._check(path)
+        with path.open("rb") as file:
+            return file.read(TEXT_BYTES_MAX).decode("utf-8-sig", "replace").replace("\r\n", "\n")
+
+    def _tree(self, top: Path, ignored: _Ignored, copied: Collection[str] | None) -> str:
+        self._check(top)
+        if not all(os.path.lexists(top / each) for each in copied or ()):
+            raise _Unknown  # such as what an earlier job of a pipeline has compiled
+        if any(os.path.realpath(top / each) != str(top / each) for each in copied or ()):
+            copied = None  # it leads elsewhere in the context
+        digest = hashlib.sha256()
+        for name, entry in self._walk(top, "", ignored, copied):
+            found = entry.stat(follow_symlinks=False)
+            self._files, self._bytes = self._files + 1, self._bytes + found.st_size
+            if self._files > FILES_MAX or self._bytes > BYTES_MAX:
+                raise _Unknown
+            if stat.S_ISREG(found.st_mode):
+                with Path(entry.path).open("rb") as file:
+                    content = f"{bool(found.st_mode & stat.S_IXUSR)} {hashlib.file_digest(file, 'sha256').hexdigest()}"
+            else:
+                content = str(Path(entry.path).readlink()) if stat.S_ISLNK(found.st_mode) else ""
+            digest.update(json.dumps([name, content]).encode())
+        return digest.hexdigest()
+
+    def _walk(
+        self, top: Path, within: str, ignored: _Ignored, copied: Collection[str] | None
+    ) -> Iterator[tuple[str, os.DirEntry[str]]]:
+        """Yields no folders, since Git does not keep empty ones."""
+        with os.scandir(top / within) as listing:
+            entries = sorted(listing, key=lambda entry: entry.name)
+        for entry in entries:
+            name = posixpath.join(within, entry.name)
+            related = (
+                each for each in copied or () if f"{name}/".startswith(f"{each}/") or each.startswith(f"{name}/")
+            )
+            if entry.name == ".git" or Path(entry.path) in self._left_out or not (copied is None or any(related)):
+                continue
+            if entry.is_dir(follow_symlinks=False):
+                if ignored.has_exceptions or name not in ignored:
+                    yield from self._walk(top, name, ignored, copied)
+            elif name not in ignored:
+                yield name, entry
+
+
+def copied_paths(dockerfile: str) -> set[str] | None:
+    """Returns the paths that a Dockerfile reads from its context, or None if it may read any."""
+    if _READS_ANYTHING.search(dockerfile):
+        return None
+    found = set()
+    for arguments in _COPY.findall(re.sub(r"\\[ \t]*\n", " ", re.sub(r"(?m)^[ \t]*#.*\n", "", dockerfile))):
+        words = arguments.split()
+        if any(word.startswith("--from=") for word in words):
+            continue
+        for source in [word for word in words if not word.startswith("--")][:-1]:
+            path = posixpath.normpath(f"/{source}").lstrip("/")
+            if not path or re.search(r"""[$*?\["'<\\]""", source):
+                return None
+            if not is_remote(source):
+                found.add(path)
+    return found
+
+
+class _Ignored:
+    """Contains the paths that a .dockerignore file leaves out (https://docs.docker.com/build/concepts/context/)."""
+
+    def __init__(self, text: str) -> None:
+        lines = [line.strip() for line in text.splitlines() if line.strip() and not line.startswith("#")]
+        self._rules = [(line.startswith("!"), _pattern(line.removeprefix("!").strip())) for line in reversed(lines)]
+        self.has_exceptions = any(is_exception for is_exception, _ in self._rules)
+
+    def __contains__(self, name: str) -> bool:
+        return next((not is_exception for is_exception, rule in self._rules if rule.fullmatch(name)), False)
+
+
+def _pattern(line: str) -> re.Pattern[str]:
+    """A rule also matches all that is in a folder."""
+
+    def translated(part: str) -> str:
+        return _AS_PATTERN.get(part) or (part if part.startswith("[") and len(part) > 1 else re.escape(part[-1]))
+
+    parts = _WILDCARD.findall(posixpath.normpath(line).lstrip("/"))
+    return re.compile("".join(map(translated, parts)) + "(?:/.*)?", re.DOTALL)

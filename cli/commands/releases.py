@@ -1,0 +1,113 @@
+"""`history` and `rollback`, and `show` for an app."""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+import sys
+import time
+
+from cli.commands.deploy import counts, render_plan
+from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.feature_level import require_level
+from cli.ownership import removed
+from cli.printing import output, words
+from cli.printing.plain_text import harmless
+from cli.printing.releases import change_words, commit_words, rollback_notes, running_words, state_words
+from cli.progress.releases import follow_rollback, list_releases
+from cli.targets import or_app_here, release_number
+from proto.releases_pb2 import CompareReleasesRequest, ListReleasesReply, RollBackAppRequest
+from proto.rules.levels import RELEASES_LEVEL
+
+
+def history(options: argparse.Namespace) -> int:
+    cluster = connect(options)
+    app = _app_of(cluster, "history", options.app)
+    if options.diff:
+        return _compare(options, cluster, app)
+    listing, now = list_releases(cluster, app), time.time_ns() // 1_000_000
+    if options.output == "json":
+        output.print_json(output.plain(listing))
+        return EXIT_OK
+    rows = [
+        (
+            str(each.number),
+            words.age(each.meta.created_unix_ms, now),
+            state_words(each, listing.app.release),
+            each.actor or "-",
+            commit_words(each) or "-",
+            change_words(each),
+        )
+        for each in listing.releases
+    ]
+    output.print_table(("RELEASE", "AGE", "STATE", "BY", "COMMIT", "CHANGE"), rows)
+    for line in _remarks(listing):
+        output.warn(line)
+    return EXIT_OK
+
+
+def _remarks(listing: ListReleasesReply) -> list[str]:
+    if not listing.releases:
+        return [f"{listing.app.meta.name} has no releases yet; its next deploy records the first"]
+    failed = [
+        each for each in listing.releases[:2] if each.message and (each is listing.releases[0] or each.rolled_back)
+    ]
+    lines = [f"release {each.number} has failed: {each.message}" for each in failed[:1]]
+    if any(list(each.numbers) != [listing.app.release] for each in listing.services):
+        lines += running_words(listing)
+    return lines
+
+
+def _compare(options: argparse.Namespace, cluster: Cluster, app: str) -> int:
+    if len(options.diff) > 2:
+        raise CommandFailed("--diff", "it takes one or two releases; name the app before it", EXIT_USAGE)
+    before, after, *_ = (*(release_number("--diff", each) for each in options.diff), 0)
+    request = CompareReleasesRequest(app=app, before=before, after=after)
+    reply = cluster.read(f"compare releases of {app}").CompareReleases(request)
+    return output.print_result(
+        options, reply, "\n".join(render_plan(app, reply, output.colours(sys.stdout))[:-1]) or "No differences."
+    )
+
+
+def rollback(options: argparse.Namespace) -> int:
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
+    number = release_number("--to", options.to) if options.to else 0
+    cluster = connect(options)
+    app = _app_of(cluster, "rollback", options.app)
+    request = RollBackAppRequest(
+        app=app, to_release=number, run_jobs=options.run_jobs, request_id=secrets.token_hex(13)
+    )
+    reply = cluster.ask(f"rollback {app}", repeatable=True).RollBackApp(request)
+    heading = f"Rolling back {app} to release {reply.back_to}, as release {reply.app.release}: {counts(reply.plan)}"
+    output.print_result(options, reply, "\n".join([heading, *removed(reply.plan), *rollback_notes(reply)]))
+    for warning in reply.plan.warnings:
+        output.warn(warning)
+    if options.detach:
+        return EXIT_OK
+    return follow_rollback(cluster, reply, timeout_ms, sys.stderr if options.output == "json" else sys.stdout)
+
+
+def _app_of(cluster: Cluster, command: str, named: str) -> str:
+    if "/" in named:
+        message = f"it is for whole apps; for one service, run: fairway service {command} {named}"
+        raise CommandFailed(f"{command} {named}", message, EXIT_USAGE)
+    require_level(cluster, command, RELEASES_LEVEL, "releases")
+    return or_app_here(cluster, command, [named] if named else [])[0]
+
+
+def describe_app(listing: ListReleasesReply) -> list[tuple[str, str]]:
+    """Returns the labels and texts that `show` prints of an app."""
+    app, now = listing.app, time.time_ns() // 1_000_000
+    rows = [("App", app.meta.name)]
+    for release in listing.releases[:1]:
+        by = f" by {release.actor}" * bool(release.actor)
+        age = words.age(release.meta.created_unix_ms, now)
+        rows.append(("Release", f"{release.number} ({state_words(release, app.release)}), {age} ago{by}"))
+        rows += [("Commit", f"{commit_words(release)} {release.commit.subject}".strip()), ("Failure", release.message)]
+    if app.expires_unix_ms:
+        left = words.duration(app.expires_unix_ms - now)
+        rows.append(("Expires", f"in {left}, with its volumes, unless it is deployed again"))
+    rows += [*(("Services", each) for each in running_words(listing)), *(("URL", url) for url in listing.urls)]
+    return [(label, harmless(text)) for label, text in rows]

@@ -1,0 +1,52 @@
+"""Formats releases for people. Pure."""
+
+from __future__ import annotations
+
+from proto import control_pb2
+from proto.releases_pb2 import ListReleasesReply, Release
+from spec.words import names_text
+
+COMMIT_CHARACTERS = 7
+_STATES = {
+    Release.STATE_GOING: "rolling out",
+    Release.STATE_FAILED: "failed",
+    Release.STATE_UNFINISHED: "unfinished",
+}
+
+
+def state_words(release: Release, current: int) -> str:
+    """Returns such as "current", "replaced", "current, failed" or "failed, rolled back"."""
+    parts = ["current" * (release.number == current), _STATES.get(release.state), "rolled back" * release.rolled_back]
+    return ", ".join(filter(None, parts)) or "replaced"
+
+
+def commit_words(release: Release) -> str:
+    commit = release.commit
+    return commit.id[:COMMIT_CHARACTERS] + " (modified)" * commit.modified
+
+
+def change_words(release: Release) -> str:
+    source = release.images_from
+    origin = (
+        f"back to {release.back_to}" if release.back_to else f"from {source.app}:{source.number}" * bool(source.app)
+    )
+    return ": ".join(filter(None, (origin, release.commit.subject))) or ", ".join(release.changed)
+
+
+def running_words(listing: ListReleasesReply) -> list[str]:
+    """Returns a sentence for each release that tasks run, newest first."""
+    services: dict[int, list[str]] = {}
+    for each in listing.services:
+        for number in each.numbers:
+            services.setdefault(number, []).append(each.service)
+    return [
+        f"on {f'release {number}' if number else 'a version that no release has'}: {names_text(names, 'services')}"
+        for number, names in sorted(services.items(), reverse=True)
+    ]
+
+
+def rollback_notes(reply: control_pb2.DeployAppReply) -> list[str]:
+    notes = ["Data are not rolled back: volumes stay as they are."]
+    if skipped := list(reply.plan.services_skipped):
+        notes.append(f"Not run again: {names_text(skipped, 'services')}.")
+    return notes

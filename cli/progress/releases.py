@@ -1,0 +1,138 @@
+"""Follows a release to its end, and says what runs if it has failed."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from dataclasses import replace
+from typing import TextIO
+
+from cli.connection import Cluster
+from cli.failure import (
+    EXIT_INTERRUPTED,
+    EXIT_OK,
+    EXIT_OVERTAKEN,
+    EXIT_REMOVED,
+    EXIT_ROLLED_BACK,
+    EXIT_TASKS_FAILED,
+    EXIT_TIMED_OUT,
+    CommandFailed,
+)
+from cli.printing.plain_text import harmless
+from cli.printing.releases import rollback_notes, running_words
+from cli.progress.live import Live
+from cli.progress.rollouts import Following, ServicesFailed
+from proto import control_pb2
+from proto.releases_pb2 import ListReleasesReply, ListReleasesRequest, Release, RollBackAppRequest
+
+POLL_S = 0.25
+_FAILURES = (EXIT_TASKS_FAILED, EXIT_ROLLED_BACK)
+
+
+def list_releases(cluster: Cluster, app: str) -> ListReleasesReply:
+    reply: ListReleasesReply = cluster.read(f"list the releases of {app}").ListReleases(ListReleasesRequest(app=app))
+    return reply
+
+
+def follow_deploy(
+    cluster: Cluster,
+    following: Following,
+    reply: control_pb2.DeployAppReply,
+    timeout_ms: int,
+    stream: TextIO,
+    done: str,
+    rolls_back: bool,
+) -> int:
+    """Does what `Following.follow` does, and ends with the app's URLs. `rolls_back`: the app has `on_failure:
+    rollback`, so the deploy is done only when the cluster has judged its release."""
+    app, number = reply.app.meta.name, reply.app.release
+    rolls_back = rolls_back and bool(following.changed)
+    if rolls_back:
+        following = replace(following, confirm=lambda deadline_s: _wait_judged(cluster, following, number, deadline_s))
+    try:
+        code = following.follow(cluster, timeout_ms, Live(stream), done)
+    except CommandFailed as failure:
+        if rolls_back and failure.exit_code == EXIT_TIMED_OUT:
+            message = f"{failure.message}\nThe cluster goes on, and rolls release {number} back if it fails."
+            raise CommandFailed(failure.operation, message, EXIT_TIMED_OUT) from None
+        if not number or failure.exit_code not in (*_FAILURES, EXIT_OVERTAKEN, EXIT_REMOVED):
+            raise
+        try:
+            listing = list_releases(cluster, app)
+        except CommandFailed:
+            raise failure from None
+        ours = next((each for each in listing.releases if each.number == number), Release())
+        if (
+            rolls_back
+            and ours.rolled_back
+            and ours.state == Release.STATE_FAILED
+            and failure.exit_code not in _FAILURES
+        ):
+            failure = CommandFailed(failure.operation, ours.message, EXIT_TASKS_FAILED)  # the cluster saw it first
+        if failure.exit_code not in _FAILURES or _failed_before(failure, ours):
+            raise
+        if rolls_back and (listing.previous or ours.rolled_back):
+            return _take_back(cluster, app, number, failure, timeout_ms, stream)
+        raise _with_versions(failure, listing) from None
+    if code == EXIT_OK:
+        for url in reply.urls:
+            print(f"  {harmless(url)}", file=stream)
+    return code
+
+
+def follow_rollback(cluster: Cluster, reply: control_pb2.DeployAppReply, timeout_ms: int, stream: TextIO) -> int:
+    """Does what `Following.follow` does."""
+    app = reply.app.meta.name
+    tasks = control_pb2.ListTasksRequest(app=app, all=True)
+    changed = {each.service for each in reply.plan.changes if each.action != control_pb2.ServiceChange.UNCHANGED}
+    following = Following(f"rollback {app}", tasks, reply.revision, changed, generation=reply.app.generation)
+    return following.follow(cluster, timeout_ms, Live(stream), f"Rolled back {app} to release {reply.back_to}")
+
+
+def _failed_before(failure: CommandFailed, release: Release) -> bool:
+    """Returns whether only services fail that the release has left alone, so that a rollback would not help."""
+    is_elsewhere = isinstance(failure, ServicesFailed) and not set(release.changed).intersection(failure.services)
+    return is_elsewhere and release.state != Release.STATE_FAILED
+
+
+def _wait_judged(cluster: Cluster, following: Following, number: int, deadline_s: float) -> None:
+    """Raises CommandFailed unless the release works."""
+    app = following.request.app
+    while time.monotonic() < deadline_s:
+        ours = next((each for each in list_releases(cluster, app).releases if each.number == number), Release())
+        if ours.state == Release.STATE_DONE:
+            return
+        if ours.state == Release.STATE_FAILED:
+            raise CommandFailed(following.operation, harmless(ours.message), EXIT_TASKS_FAILED)
+        if ours.state != Release.STATE_GOING:
+            raise CommandFailed(following.operation, f"{app} was changed in the meantime", EXIT_OVERTAKEN)
+        time.sleep(POLL_S)
+    raise CommandFailed(following.operation, f"not done in time; see: fairway history {app}", EXIT_TIMED_OUT)
+
+
+def _take_back(cluster: Cluster, app: str, number: int, failure: CommandFailed, timeout_ms: int, stream: TextIO) -> int:
+    """Raises CommandFailed, unless it is interrupted. The cluster may have begun the rollback already."""
+    request = RollBackAppRequest(app=app, failed_release=number, failure=failure.message)
+    request.request_id = secrets.token_hex(13)
+    try:
+        reply = cluster.ask(f"rollback {app}", repeatable=True).RollBackApp(request)
+        print(f"Release {number} has failed. Rolling back {app} to release {reply.back_to}.", file=stream)
+        print("\n".join(rollback_notes(reply)), file=stream)
+        if follow_rollback(cluster, reply, timeout_ms, stream) != EXIT_OK:
+            return EXIT_INTERRUPTED
+    except CommandFailed as second:
+        message = f"{failure.message}\nThe rollback did not succeed: {second.message}"
+        raise CommandFailed(failure.operation, message, EXIT_TASKS_FAILED) from None
+    message = f"{failure.message}\nAll services are back on release {reply.back_to}."
+    raise CommandFailed(failure.operation, message, EXIT_ROLLED_BACK)
+
+
+def _with_versions(failure: CommandFailed, listing: ListReleasesReply) -> CommandFailed:
+    if len(listing.releases) < 2:
+        return failure
+    lines = [failure.message, *(f"{each[0].upper()}{each[1:]}." for each in running_words(listing))]
+    if listing.previous:
+        lines.append(
+            f"To take all services back to release {listing.previous}: fairway rollback {listing.app.meta.name}"
+        )
+    return CommandFailed(failure.operation, "\n".join(lines), failure.exit_code)

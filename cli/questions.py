@@ -1,0 +1,35 @@
+"""Asks the person at a terminal before something is lost. Scripts are never asked."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Sequence
+
+from cli.failure import CommandFailed
+from cli.printing import words
+from cli.printing.plain_text import harmless
+from proto.objects_pb2 import Volume
+
+
+def has_terminal() -> bool:
+    return sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def asks_first(options: argparse.Namespace) -> bool:
+    return not options.yes and has_terminal()
+
+
+def agrees(question: str) -> bool:
+    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+def confirm_deleting(operation: str, volumes: Sequence[Volume]) -> None:
+    """Raises CommandFailed unless the person agrees, or there are no volumes."""
+    if not volumes:
+        return
+    names = sorted(harmless("/".join(filter(None, (each.app, each.meta.name)))) for each in volumes)
+    heading = f"This deletes {words.plural(len(names), 'volume')} with all data:"
+    if not agrees("\n  ".join([heading, *names]) + "\nDelete?"):
+        raise CommandFailed(operation, "nothing was removed")

@@ -1,0 +1,112 @@
+"""Sets and removes the TXT record of a DNS-01 challenge (RFC 8555, section 8.4) through a provider.
+
+A CA follows CNAME records and may ask any name server of the zone. So the record goes where the aliases end, and is
+awaited on all of those servers. They are asked directly, since a resolver would cache that the record is missing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import socket
+import time
+from collections.abc import Sequence
+
+import dns.exception
+import dns.message
+import dns.name
+import dns.query
+import dns.rcode
+import dns.rdatatype
+import dns.resolver
+import dns.rrset
+
+from daemon.network.addresses.hooks.provider import Failure, Provider
+from proto.process import clock
+
+TTL_S = 60
+ALIASES_MAX = 8
+QUERY_S_MAX = 3.0
+POLL_S = 2.0
+SILENT_S_MAX = 60.0  # for name servers that do not answer this host, as behind a firewall
+VISIBLE_S_MAX = 480.0
+Server = tuple[str, int]
+
+
+def present(provider: Provider, name: str, value: str, primary: Server | None) -> None:
+    """Returns when the record is visible. `primary` is asked before the host's resolver. Raises Failure."""
+    lookup = _Lookup(primary)
+    name = lookup.canonical(name)
+    provider.add_text(name, value, TTL_S)
+    servers, began_s = lookup.name_servers(name), clock.monotonic_s()
+    while True:
+        answers = {server: _texts_at(addresses, name) for server, addresses in servers.items()}
+        behind = sorted(server for server, texts in answers.items() if texts is not None and value not in texts)
+        waited_s = clock.monotonic_s() - began_s
+        if not behind and (waited_s >= SILENT_S_MAX or (answers and None not in answers.values())):
+            return
+        if waited_s >= VISIBLE_S_MAX:
+            raise Failure(f"the TXT record of {name} has not reached {', '.join(behind)} in {VISIBLE_S_MAX:g} s")
+        time.sleep(POLL_S)
+
+
+def clean_up(provider: Provider, name: str, value: str, primary: Server | None) -> None:
+    """Leaves other values, which may be those of another cluster. Raises Failure."""
+    provider.remove_text(_Lookup(primary).canonical(name), value)
+
+
+def _texts_at(servers: Sequence[Server], name: str) -> list[str] | None:
+    """Returns None if none of a name server's addresses answers."""
+    for server in servers:
+        if (answer := _ask(server, name, "TXT")) is not None:
+            return [each.to_text().strip('"') for each in _records(answer, name, "TXT")]
+    return None
+
+
+def _ask(server: Server, name: str, kind: str) -> dns.message.Message | None:
+    with contextlib.suppress(dns.exception.DNSException, OSError, EOFError):
+        query = dns.message.make_query(name, kind)
+        answer, _ = dns.query.udp_with_fallback(query, server[0], QUERY_S_MAX, server[1])
+        if answer.rcode() in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
+            return answer
+    return None
+
+
+def _records(answer: dns.message.Message | None, name: str, kind: str) -> list[dns.rdata.Rdata]:
+    wanted = dns.name.from_text(name), dns.rdatatype.from_text(kind)
+    sets: list[dns.rrset.RRset] = answer.answer if answer is not None else []
+    return [record for each in sets if (each.name, each.rdtype) == wanted for record in each]
+
+
+class _Lookup:
+    def __init__(self, primary: Server | None) -> None:
+        self._primaries: list[Server] = []
+        if primary is not None:
+            with contextlib.suppress(OSError):  # the provider says what is wrong with it
+                found = socket.getaddrinfo(*primary, type=socket.SOCK_DGRAM)
+                self._primaries = [(str(each[4][0]), primary[1]) for each in found]
+        self._servers = list(self._primaries)
+        with contextlib.suppress(dns.exception.DNSException, OSError):
+            self._servers += [(str(each), 53) for each in dns.resolver.Resolver().nameservers]
+
+    def canonical(self, name: str) -> str:
+        """Ignores the CNAME of a wildcard, which no longer covers a name once that has a record."""
+        for _ in range(ALIASES_MAX):
+            sibling = f"_{secrets.token_hex(8)}.{name.partition('.')[2]}"
+            if not (aliases := self._find(name, "CNAME")) or aliases == self._find(sibling, "CNAME"):
+                return name
+            name = aliases[0]
+        raise Failure(f"{name} is at the end of more than {ALIASES_MAX} CNAME records")
+
+    def name_servers(self, name: str) -> dict[str, list[Server]]:
+        """Returns the addresses of the servers of the name's zone, by their names."""
+        labels, ports = name.split("."), dict(self._primaries)
+        zones = (self._find(".".join(labels[first:]), "NS") for first in range(len(labels) - 1))
+        return {
+            server: [(each, ports.get(each, 53)) for kind in ("A", "AAAA") for each in self._find(server, kind)]
+            for server in next(filter(None, zones), [])
+        }
+
+    def _find(self, name: str, kind: str) -> list[str]:
+        answer = next((found for each in self._servers if (found := _ask(each, name, kind)) is not None), None)
+        return [each.to_text().removesuffix(".") for each in _records(answer, name, kind)]

@@ -1,0 +1,137 @@
+"""Seals the values of `environment`, wherever a message has them.
+
+A sealed message keeps the names of its variables, and has their values in `sealed_environment`. Equal values of one app
+give equal bytes under one key, so planners compare specs without opening them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import json
+from collections.abc import Iterator, Sequence
+from copy import deepcopy
+from functools import cache
+from typing import Any, TypeVar
+
+from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.message import Message
+
+from daemon.node.identity.sealing import NONCE_BYTES, SealBroken, keys_in, seal, unseal
+from proto.containers_pb2 import StringList
+from spec.templates import LABELS
+
+M = TypeVar("M", bound=Message)
+
+CACHED_BYTES_MAX = 4 << 20  # of opened values
+UNREADABLE = "(encrypted)"
+_CONTEXT = "fairway/environment"
+_FIELD = "sealed_environment"
+_READS_LABELS = f"{{{{{LABELS}}}}}"  # stands in for a template, so that the leader gives its tasks the labels
+
+
+class VariableCipher:
+    """Seals and opens under `key`, which may be several keys (sealing.py). Without a key it changes nothing."""
+
+    def __init__(self, key: bytes = b"") -> None:
+        self._key = key
+        self._opened: dict[tuple[bytes, str], Sequence[str]] = {}
+        self._cached_bytes = 0
+
+    def seal(self, message: Message, owner: str) -> None:
+        """Seals in place all values that are in the clear. Those of different owners cannot be compared."""
+        for holder in holders_in(message) if self._key else ():
+            if holder.environment and not holder.sealed_environment:
+                variables = holder.environment
+                names = sorted(variables)
+                plain = StringList(values=[variables[name] for name in names]).SerializeToString()
+                holder.sealed_environment = seal(self._key, plain, _context_of(names), self._nonce(owner, names, plain))
+                variables.update({name: _READS_LABELS if LABELS in variables[name] else "" for name in names})
+
+    def open(self, message: Message) -> None:
+        """Opens in place. Values that no key opens stay sealed."""
+        for holder in holders_in(message):
+            names = sorted(holder.environment) if holder.sealed_environment else []
+            if names and (values := self._values(holder.sealed_environment, _context_of(names))) is not None:
+                holder.environment.update(zip(names, values, strict=True))
+                holder.sealed_environment = b""
+
+    def opened(self, message: M) -> M:
+        """Returns an opened copy, or the message itself if nothing in it is sealed."""
+        if is_sealed(message):
+            self.open(message := deepcopy(message))
+        return message
+
+    def resealed(self, message: M, owner: str) -> M:
+        """Returns a copy that is sealed under the first key."""
+        self.open(message := deepcopy(message))
+        self.seal(message, owner)
+        return message
+
+    def _nonce(self, owner: str, names: Sequence[str], plain: bytes) -> bytes:
+        """Derives the nonce from the content, as SIV does (RFC 5297): only equal contents share one."""
+        key = hmac.digest(keys_in(self._key)[0], f"{_CONTEXT}/nonce".encode(), "sha256")
+        heading = StringList(values=[owner, *names]).SerializeToString()
+        return hmac.digest(key, b"%d:%b%b" % (len(heading), heading, plain), "sha256")[:NONCE_BYTES]
+
+    def _values(self, sealed: bytes, context: str) -> Sequence[str] | None:
+        if (sealed, context) not in self._opened:
+            try:
+                values = tuple(StringList.FromString(unseal(self._key, sealed, context)).values)
+            except SealBroken:
+                return None
+            if self._cached_bytes > CACHED_BYTES_MAX:
+                self._opened, self._cached_bytes = {}, 0
+            self._opened[sealed, context] = values
+            self._cached_bytes += len(sealed)
+        return self._opened[sealed, context]
+
+
+NO_CIPHER = VariableCipher()
+
+
+def _context_of(names: Sequence[str]) -> str:
+    """Binds the values to their names, so that none is opened under another name."""
+    return f"{_CONTEXT}/{hashlib.sha256(json.dumps(names).encode()).hexdigest()}"
+
+
+def is_sealed(message: Message) -> bool:
+    return any(holder.sealed_environment for holder in holders_in(message))
+
+
+def mark_unreadable(message: Message) -> None:
+    """Replaces in place what is still sealed with a text for people."""
+    for holder in holders_in(message):
+        if holder.sealed_environment:
+            holder.environment.update(dict.fromkeys(holder.environment, UNREADABLE))
+            holder.sealed_environment = b""
+
+
+def holders_in(message: Any) -> Iterator[Any]:
+    """Yields the message and those of its parts that can have variables."""
+    if _FIELD in message.DESCRIPTOR.fields_by_name:
+        yield message
+    for field in _fields_with_holders(message.DESCRIPTOR):
+        if field.is_repeated:
+            parts = getattr(message, field.name)
+            for part in [parts[key] for key in sorted(parts)] if _is_map(field) else parts:
+                yield from holders_in(part)
+        elif message.HasField(field.name):
+            yield from holders_in(getattr(message, field.name))
+
+
+@cache
+def _fields_with_holders(descriptor: Descriptor) -> tuple[FieldDescriptor, ...]:
+    return tuple(each for each in descriptor.fields if each.message_type and _leads_to_holder(each.message_type, set()))
+
+
+def _leads_to_holder(descriptor: Descriptor, seen: set[Descriptor]) -> bool:
+    seen.add(descriptor)
+    parts = (each.message_type for each in descriptor.fields if each.message_type is not None)
+    return _FIELD in descriptor.fields_by_name or any(
+        _leads_to_holder(each, seen) for each in parts if each not in seen
+    )
+
+
+def _is_map(field: FieldDescriptor) -> bool:
+    return field.message_type is not None and bool(field.message_type.GetOptions().map_entry)

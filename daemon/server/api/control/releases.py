@@ -1,0 +1,86 @@
+"""Implements the control API's methods for the releases of apps."""
+
+from __future__ import annotations
+
+from daemon.access.call import Call
+from daemon.leader.variable_keys import variable_cipher
+from daemon.monitoring.summaries.urls import Urls
+from daemon.network.ingress.validation import validation_lock
+from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
+from daemon.state.lookup import find_app
+from daemon.state.releases import find_release, require_specs, services_of
+from daemon.workloads.releases.listing import list_releases, release_changes
+from daemon.workloads.releases.plan import plan_failure
+from daemon.workloads.releases.rollback import Rollback, plan_rollback
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto import releases_pb2 as releases
+from proto.process import clock
+from raft.store import Store
+from raft.view import caller_view
+
+
+class ControlReleases:
+    """Lists on any voter, and rolls back on the leader."""
+
+    async def list_releases(self, request: releases.ListReleasesRequest, call: Call) -> releases.ListReleasesReply:
+        store = await call.current_store()
+        app = _find_app(store, request.app, "history")
+        reply = list_releases(store, app, clock.unix_ms())
+        reply.urls.extend(urls_of(store, app))
+        return reply
+
+    async def compare_releases(self, request: releases.CompareReleasesRequest, call: Call) -> control.PlanAppReply:
+        store = await call.current_store()
+        app, cipher = find_app(store, request.app), variable_cipher(store, call.identity)
+        pair = (require_specs(find_release(store, app, number)) for number in (request.before, request.after))
+        return release_changes(*map(cipher.opened, pair))
+
+    async def roll_back_app(self, request: releases.RollBackAppRequest, call: Call) -> control.DeployAppReply:
+        asked = Rollback(request.to_release, request.run_jobs, call.actor)
+
+        def plan(draft: Draft) -> tuple[control.PlanAppReply, objects.App]:
+            app, cipher = _find_app(draft.store, request.app, "rollback"), variable_cipher(draft.store, call.identity)
+            if call.has_committed(request.request_id) or _is_taken_back(draft.store, app, request.failed_release):
+                return control.PlanAppReply(services_skipped=_skipped(draft.store, app)), app
+            if request.failed_release:
+                return plan_failure(draft, app, request.failure, asked, cipher)
+            return plan_rollback(draft, app, asked, cipher)
+
+        async with validation_lock(call.store, call.tenant):
+            (changes, app), revision = await call.commit_with_revision(plan, request.request_id)
+        reply = control.DeployAppReply(plan=changes, app=app, revision=revision, urls=urls_of(call.store, app))
+        reply.back_to = find_release(call.store, app).back_to
+        return reply
+
+
+def _find_app(store: Store, name: str, command: str) -> objects.App:
+    """Raises Refused, with the command for one service if that is what has the name."""
+    try:
+        return find_app(store, name)
+    except Refused as refused:
+        if refused.kind is Kind.NOT_FOUND and any(
+            each.meta.name == name for each in caller_view(store).table(objects.Service)
+        ):
+            raise Refused(
+                f"{name} is a service, not an app; run: fairway service {command} {name}", refused.kind
+            ) from None
+        raise
+
+
+def urls_of(store: Store, app: objects.App) -> list[str]:
+    return [each.url for each in Urls(store).of(services_of(store, app).values())]
+
+
+def _is_taken_back(store: Store, app: objects.App, failed: int) -> bool:
+    """Returns whether a failed release is named and was rolled back. Raises Refused if a deploy followed."""
+    if failed in (0, app.release):
+        return False
+    if app.release != failed + 1 or not find_release(store, app).back_to:
+        raise Refused(f"{app.meta.name} has been deployed again since release {failed}", Kind.CONFLICT)
+    return True
+
+
+def _skipped(store: Store, app: objects.App) -> list[str]:
+    return sorted(name for name, service in services_of(store, app).items() if service.skipped)

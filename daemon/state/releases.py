@@ -1,0 +1,84 @@
+"""Finds the releases of an app, and the release that a version of a service belongs to. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from daemon.node.errors import Kind, Refused
+from proto import objects_pb2 as objects
+from proto.releases_pb2 import Release
+from raft.store import Store
+
+
+def key_of(app: objects.App) -> tuple[str, str]:
+    return app.meta.tenant, app.meta.name
+
+
+def releases_of(store: Store, app: objects.App) -> list[Release]:
+    """Returns the app's releases, newest first."""
+    return sorted(store.table(Release).by("app", key_of(app)), key=lambda each: -each.number)
+
+
+def services_of(store: Store, app: objects.App) -> dict[str, objects.Service]:
+    """Returns by name the services that belong in a release: not one-off jobs, nor those being removed."""
+    stored = store.table(objects.Service).by("app", key_of(app))
+    return {each.meta.name: each for each in stored if is_released(each)}
+
+
+def is_released(service: objects.Service) -> bool:
+    return not service.removing and not service.spec.job.once
+
+
+def find_release(store: Store, app: objects.App, number: int = 0) -> Release:
+    """Returns the release with this number, or the current one. Raises Refused."""
+    name = app.meta.name
+    if not app.release:
+        raise Refused(f"{name} has no releases yet; its next deploy records the first", Kind.NOT_FOUND)
+    found = store.table(Release).unique("name", (*key_of(app), str(number or app.release)))
+    if found is None:
+        raise Refused(f"{name} has no release {number}; `fairway history {name}` lists them", Kind.NOT_FOUND)
+    return found
+
+
+def require_specs(release: Release) -> Release:
+    if release.too_large:
+        raise Refused(f"release {release.number} of {release.app} was too large to be kept", Kind.NOT_POSSIBLE)
+    return release
+
+
+def first_number(release: Release) -> int:
+    """Returns the number under which a deploy first made this version, which a rollback only repeats."""
+    return release.back_to or release.number
+
+
+def previous_release(releases: Sequence[Release]) -> Release | None:
+    """Returns the newest release that worked, was not rolled back, and is of an older version than the first of
+    `releases`. A second rollback therefore goes further back."""
+    older = (each for each in releases[1:] if first_number(each) < first_number(releases[0]))
+    return next((each for each in older if each.state == Release.STATE_DONE and not each.rolled_back), None)
+
+
+def failed_and_taken_back(store: Store, tenant: str, app: str) -> tuple[Release, Release] | None:
+    """Returns a failed release and the current one, if that is its rollback."""
+    number = (store.table(objects.App).unique("name", (tenant, app)) or objects.App()).release
+    current = store.table(Release).unique("name", (tenant, app, str(number)))
+    if current is None or not current.back_to:
+        return None
+    left = store.table(Release).unique("name", (tenant, app, str(number - 1)))
+    return (left, current) if left is not None and left.state == Release.STATE_FAILED else None
+
+
+def release_number_of(releases: Sequence[Release], service: objects.Service, generation: int) -> int:
+    """Returns the newest release with this version of the service, or 0. A restart or a new version of a secret stays
+    in its release, and a rollback of the service alone returns to an earlier one."""
+    name = service.meta.name
+    numbers = {
+        each.services[name].generation: each.number
+        for each in reversed(releases)
+        if name in each.services and each.services[name].service_id == service.meta.id
+    }
+    back_to = {each.generation: each.back_to for each in service.revisions}
+    back_to[service.rollout.generation] = service.rollout.back_to
+    while generation > min(numbers, default=generation) and generation not in numbers:
+        generation = min(back_to.get(generation) or generation, generation - 1)
+    return numbers.get(generation, 0)

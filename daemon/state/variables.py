@@ -1,0 +1,40 @@
+"""Names the owner for which variables are sealed, and describes their changes without values. Pure."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from typing import Any
+
+from daemon.node.identity.variable_sealing import holders_in
+from daemon.state.tenants import app_of, tenant_of
+from proto import objects_pb2 as objects
+
+
+def owner_of_variables(stored: Any) -> str:
+    return f"{tenant_of(stored)}/{app_of(stored)}"
+
+
+def without_variables(spec: objects.ServiceSpec) -> objects.ServiceSpec:
+    bare = deepcopy(spec)
+    for holder in holders_in(bare):
+        holder.ClearField("environment")
+        holder.ClearField("sealed_environment")
+    return bare
+
+
+def variable_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
+    """Describes the changes to the variables of two opened containers, by name only."""
+    was, now = _values_by_name(before), _values_by_name(after)
+    return [
+        f"environment {name} {'added' if name not in was else 'removed' if name not in now else 'changed'}"
+        for name in sorted(was.keys() | now.keys())
+        if was.get(name) != now.get(name)
+    ]
+
+
+def _values_by_name(spec: objects.ServiceSpec) -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
+    for holder in holders_in(spec.container):
+        for name, value in holder.environment.items():
+            found.setdefault(name, []).append(value)
+    return found

@@ -1,0 +1,46 @@
+"""Creates and updates the networks of an app, for a deploy or a rollback. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from daemon.state.draft import Draft
+from daemon.state.services import external_ids
+from daemon.workloads.deploy.external import check_shared_name
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from spec.app import DEFAULT_TENANT
+
+
+def plan_networks(draft: Draft, app: control.AppSpec, reply: control.PlanAppReply) -> None:
+    """Plans the networks in use. Unused ones are only reported: the orchestrator deletes each when its last task is
+    gone."""
+    tenant, table = app.tenant or DEFAULT_TENANT, draft.store.table(objects.Network)
+    used = {name for spec in app.services.values() for name in spec.networks if name not in spec.external_networks}
+    known = {network.meta.name: network for network in table.by("app", (tenant, app.name))}
+    for name in sorted(used):
+        spec = app.networks[name] if name in app.networks else control.NetworkSpec()
+        check_shared_name(table, tenant, app.name, name, spec.shared_name)
+        if name in known:
+            network = draft.edit(known[name])
+        else:
+            network = objects.Network(meta=new_meta(draft, tenant, name), app=app.name)
+            lease, network.ordinal = draft.leases.network_ordinal(network.meta.id)
+            draft.create(lease)
+            draft.create(network)
+            reply.networks_created.append(name)
+        network.internal, network.ipv6_disabled = spec.internal, spec.ipv6_disabled
+        network.closed, network.shared_name = spec.closed, spec.shared_name
+        set_labels(network.meta, spec.labels)
+    if leaving := known.keys() - used:
+        elsewhere = external_ids(draft.store)
+        reply.networks_removed.extend(name for name in sorted(leaving) if known[name].meta.id not in elsewhere)
+
+
+def new_meta(draft: Draft, tenant: str, name: str, labels: Mapping[str, str] | None = None) -> objects.Meta:
+    return objects.Meta(id=draft.new_id(), name=name, tenant=tenant, labels=labels or {}, format=1)
+
+
+def set_labels(meta: objects.Meta, labels: Mapping[str, str]) -> None:
+    meta.labels.clear()
+    meta.labels.update(labels)

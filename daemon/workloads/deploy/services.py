@@ -1,0 +1,179 @@
+"""Creates, updates and removes the services of an app, for a deploy or a rollback. Pure.
+
+Unchanged services are left untouched. A change that needs new tasks increments the service's generation; changes of
+replicas, labels, balancing and floating addresses do not. Services that are no longer in the app are marked as being
+removed; the orchestrator stops their tasks and deletes them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from copy import deepcopy
+from dataclasses import dataclass
+
+from daemon.leader.orchestration.services.revisions import start_rollout
+from daemon.node.identity.variable_sealing import VariableCipher
+from daemon.state.draft import Draft
+from daemon.state.host_listeners import check_listeners
+from daemon.state.ports import PortLeases, settle_vip
+from daemon.state.releases import key_of
+from daemon.state.services import is_global, is_job, slots_of
+from daemon.state.variables import owner_of_variables, variable_changes, without_variables
+from daemon.workloads.commands.jobs import completion_changes, rerun_reasons, settle_runs
+from daemon.workloads.commands.restart import dependencies_first, restarted_with, with_restart
+from daemon.workloads.commands.services import mark_removing
+from daemon.workloads.deploy.diff import image_change, spec_changes
+from daemon.workloads.deploy.networks import new_meta, set_labels
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.rules.levels import WORKLOADS_LEVEL
+from spec.kinds import Pairs
+from spec.levels import levels_needed
+
+Change = control.ServiceChange
+
+
+@dataclass
+class ServiceChanges:
+    """Drafts the changes that make the stored services those of `app`, whose references are resolved, and describes
+    them in `reply`. A rollback overrides the public methods but `plan`."""
+
+    draft: Draft
+    app: control.AppSpec
+    stored_app: objects.App
+    reply: control.PlanAppReply
+    cipher: VariableCipher
+    find_image: Callable[[str], objects.Image | None] = lambda _: None
+
+    def __post_init__(self) -> None:
+        self.store = self.draft.store
+        self._replaced: set[str] = set()  # names of services whose tasks are replaced
+        self._ports = PortLeases(self.store, self.draft.leases)
+
+    def plan(self) -> None:
+        self.draft.needs(max([WORKLOADS_LEVEL, *(level for level, _ in levels_needed(self.app))]))
+        stored = self.store.table(objects.Service).by("app", key_of(self.stored_app))
+        known = {service.meta.name: service for service in stored}
+        removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
+        removed = [service for service in removed if not service.spec.job.once]  # one-off jobs are never in the file
+        for name in dependencies_first(self.app.services):
+            if name in known:
+                self._update(self.cipher.opened(known[name]))
+            else:
+                self._create(name)
+        self.reply.changes.sort(key=lambda change: change.service)
+        for service in removed:
+            if not service.removing:
+                marked = mark_removing(service)
+                marked.deployed = self.stored_app.generation
+                self.draft.update(marked)
+                self.reply.changes.add(
+                    action=Change.REMOVE, service=service.meta.name, replicas_before=self._count(service.spec)
+                )
+        self._ports.settle(self.draft, {service.meta.id for service in removed})
+        check_listeners(self.store, self.app, {service.meta.id for service in stored})
+
+    def digest(self, name: str, before: objects.Service | None) -> str:
+        """Returns the digest that the image's name resolves to now, or the previous one if it is unknown."""
+        reference = self.app.services[name].container.image
+        if (image := self.find_image(reference)) is not None:
+            return image.manifest_digest
+        return before.image_digest if before is not None and before.spec.container.image == reference else ""
+
+    def is_skipped(self, name: str) -> bool:
+        return False
+
+    def further_reasons(self, before: objects.Service, after: objects.Service) -> list[str]:
+        """Returns why a service whose tasks would be the same gets new ones."""
+        tasks = self.store.table(objects.Task).by("service", before.meta.id)
+        if before.skipped:
+            return ["a rollback has skipped it"]
+        if not before.removing and (reasons := rerun_reasons(before, tasks)):
+            return reasons
+        if other := restarted_with(after.spec, self._replaced):
+            after.spec.restarted = before.generation + 1
+            return [f"restarted with {other}, which it depends on"]
+        return []
+
+    def start_rollout(self, before: objects.Service, after: objects.Service, reasons: list[str]) -> None:
+        start_rollout(before, after, reasons, self.draft.now_unix_ms, together=len(self.app.services))
+
+    def _create(self, name: str) -> None:
+        meta, spec = (
+            new_meta(self.draft, self.stored_app.meta.tenant, name, self._labels(name)),
+            self.app.services[name],
+        )
+        service = objects.Service(meta=meta, app=self.app.name, spec=spec, generation=1)
+        service.deployed, service.skipped = self.stored_app.generation, self.is_skipped(name)
+        service.image_digest = self.digest(name, None)
+        settle_vip(self.store, self.draft.leases, self.draft, service)
+        self._ports.want(service)
+        self.cipher.seal(service, owner_of_variables(service))
+        self.draft.create(service)
+        self.reply.changes.add(action=Change.CREATE, service=name, replicas_after=self._count(spec))
+
+    def _update(self, before: objects.Service) -> None:
+        name = before.meta.name
+        spec = with_restart(before.spec, self.app.services[name])
+        after = deepcopy(before)
+        after.spec.CopyFrom(spec)
+        after.removing, after.skipped = False, self.is_skipped(name)
+        of_spec, quiet_reasons = spec_changes(before.spec, spec)
+        if (labels := self._labels(name)) or before.meta.labels:
+            set_labels(after.meta, labels)
+            quiet_reasons[:0] = Pairs().changes("label", before.meta.labels, labels)
+        settle_runs(before, after)
+        after.image_digest = self.digest(name, before)
+        others = completion_changes(before.spec, spec)
+        others += image_change(before.spec, before.image_digest, spec, after.image_digest)
+        if not of_spec and not others:
+            others = self.further_reasons(before, after)
+        if reasons := [*of_spec, *others]:
+            self._replaced.add(name)
+        replaced = 0
+        if reasons or before.removing:
+            if before.removing or is_job(spec) or is_job(before.spec):
+                after.generation += 1
+                after.ClearField("rollout")
+                after.ClearField("traffic")
+            else:
+                self.start_rollout(before, after, [*(_without_values(before.spec, spec) if of_spec else ()), *others])
+            replaced = min(self._count(before.spec), self._count(spec))
+        settle_vip(self.store, self.draft.leases, self.draft, after)
+        self._ports.want(after)
+        self._describe(before, spec, replaced, [*reasons, *quiet_reasons])
+        if reasons or after != before:
+            after.deployed = self.stored_app.generation
+            self.cipher.seal(after, owner_of_variables(after))
+            self.draft.update(after)
+
+    def _describe(self, before: objects.Service, spec: objects.ServiceSpec, replaced: int, reasons: list[str]) -> None:
+        change = self.reply.changes.add(
+            service=before.meta.name,
+            action=Change.UNCHANGED,
+            replicas_before=self._count(before.spec),
+            replicas_after=self._count(spec),
+            tasks_replaced=replaced,
+            reasons=reasons,
+        )
+        if before.removing:
+            change.action = Change.CREATE
+            change.reasons[:] = ["it was being removed"]
+        elif reasons:
+            change.action = Change.UPDATE
+        elif before.spec.replicas != spec.replicas:
+            change.action = Change.SCALE
+
+    def _count(self, spec: objects.ServiceSpec) -> int:
+        """Returns how many tasks the service has with the current hosts."""
+        if not is_global(spec):
+            return spec.replicas  # the common case, which avoids copying the spec
+        return len(slots_of(objects.Service(spec=spec), self.store.table(objects.Node).by_id()))
+
+    def _labels(self, name: str) -> Mapping[str, str]:
+        return self.app.service_labels[name].values if name in self.app.service_labels else {}
+
+
+def _without_values(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
+    """Returns the reasons for new tasks as they are stored, which is without the values of variables."""
+    return [*spec_changes(without_variables(before), without_variables(after))[0], *variable_changes(before, after)]

@@ -1,0 +1,54 @@
+"""Decides who gets the name of an image that a deploy has built. Pure.
+
+The image is the app's own. It also takes the name that the whole tenant shares, unless that is another app's or the app
+is a preview. So a branch that is deployed under another name never changes what other apps find.
+"""
+
+from __future__ import annotations
+
+from daemon.node.errors import Refused
+from daemon.state.images import ImageScope, Importer, image_named
+from daemon.workloads.images.plan import users_of, valid_reference
+from proto import objects_pb2 as objects
+from proto.control_pb2 import LoadImageRequest, TagImageRequest
+from proto.rules.levels import RELEASES_LEVEL
+from raft.cluster_level import feature_level_of
+from raft.store import Store
+from raft.view import unfiltered
+from spec.app import app_name_problem
+
+FIELD_CHARACTERS_MAX = 128
+
+
+def stated_build(store: Store, request: LoadImageRequest | TagImageRequest) -> objects.ImageBuild | None:
+    """Returns what the request says of the image's build, if the cluster keeps that. Raises Refused."""
+    if not request.HasField("build") or feature_level_of(store) < RELEASES_LEVEL:
+        return None
+    build = request.build
+    if problem := app_name_problem(build.app):
+        raise Refused(f"{build.app[:64]!r} cannot be the name of an app: {problem}")
+    if max(len(build.sources), len(build.commit)) > FIELD_CHARACTERS_MAX:
+        raise Refused(f"the sources and the commit of a build have at most {FIELD_CHARACTERS_MAX} characters")
+    return build
+
+
+def importer_for(store: Store, importer: Importer, name: str, build: objects.ImageBuild | None) -> Importer:
+    """Returns the importer with the scopes for an image of this name. Raises Refused."""
+    if build is None or not build.by_deploy:
+        return importer
+    store, scope = unfiltered(store), importer.scopes[0]
+    app = store.table(objects.App).unique("name", (importer.tenant, build.app))
+    is_preview = build.for_preview or (app is not None and bool(app.lifetime_ms))
+    if not scope.app and not is_preview and _may_take(store, scope, name, build.app):
+        return importer
+    return importer._replace(scopes=(ImageScope(importer.tenant, build.app),))
+
+
+def _may_take(store: Store, scope: ImageScope, name: str, app: str) -> bool:
+    shared = image_named(store, scope, valid_reference(name))
+    if shared is None:
+        return True
+    if shared.build.by_deploy:
+        return shared.build.app == app
+    users = {user.partition("/")[0] for user in users_of(store, shared)}
+    return app in users or shared.build.app == app or not (users or shared.build.app)

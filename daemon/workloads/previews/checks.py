@@ -1,0 +1,97 @@
+"""Refuses what would let a preview touch the data, secrets, ports or backups of another app. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.routes import routed_services
+from daemon.workloads.deploy.checks import refuse_problems
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from raft.store import Store
+from raft.view import unfiltered
+from spec.http.files import all_files
+from spec.volumes.mounts import FILE_WORDS
+
+
+def check_preview(store: Store, app: control.AppSpec) -> None:
+    """Raises Refused with all that the app's files must leave out."""
+    problems = [*_of_shared_parts(app)]
+    taken = {
+        host
+        for service in routed_services(unfiltered(store))
+        if (service.meta.tenant, service.app) != (app.tenant, app.name) and not service.removing
+        for route in service.spec.http.routes
+        for host in route.hosts
+    }
+    for name in sorted(app.services):
+        spec = app.services[name]
+        found = (*_of_hosts(spec), *_of_files(app, spec), *_of_routes(spec, taken))
+        problems += [f"service {name} {each}" for each in dict.fromkeys(found)]
+    if problems:
+        heading = "a preview cannot share anything with other apps; leave these out, for example in an override file:"
+        refuse_problems([f"  {each}" for each in problems], heading)
+
+
+def check_not_using_previews(store: Store, services: Iterable[objects.Service]) -> None:
+    """Raises Refused if one of the services uses a network or volume of a preview, which would then never expire."""
+    for service in services:
+        parts = [
+            *(store.get(objects.Network, each) for each in service.spec.external_networks.values()),
+            *(store.get(objects.Volume, each) for each in service.spec.external_volumes.values()),
+        ]
+        for part in filter(None, parts):
+            owner = store.table(objects.App).unique("name", (part.meta.tenant, part.app))
+            if owner is not None and owner.lifetime_ms:
+                raise Refused(
+                    f"service {service.meta.name} cannot use {part.meta.name} of {part.app}, which is a preview",
+                    Kind.NOT_POSSIBLE,
+                )
+
+
+def _of_shared_parts(app: control.AppSpec) -> Iterator[str]:
+    for word, parts in (("network", app.networks), ("volume", app.volumes)):
+        for name in sorted(parts):
+            if parts[name].external or parts[name].shared_name:
+                yield f"{word} {name} {'is external' if parts[name].external else 'has a fixed name'}"
+    for name in sorted(app.volumes):
+        volume = app.volumes[name]
+        if volume.HasField("backup"):
+            yield f"volume {name} is backed up"
+        if volume.driver_options and volume.driver_options.get("type") != "tmpfs":
+            yield f"volume {name} is mounted from elsewhere"
+
+
+def _of_hosts(spec: objects.ServiceSpec) -> Iterator[str]:
+    container = spec.container
+    for port in spec.ports:
+        if port.published and not port.published_last:
+            yield f"publishes port {port.published}"
+    for mount in container.mounts:
+        if mount.kind == objects.Mount.KIND_REMOTE or (mount.kind == objects.Mount.KIND_BIND and not mount.read_only):
+            yield f"writes to {mount.source}"
+    if container.host_network:
+        yield "uses the network of its host"
+    if spec.floating_addresses:
+        yield "has floating addresses"
+    if spec.HasField("export"):
+        yield "is exported to other regions"
+    if any(link.external for link in spec.links):
+        yield "has external links"
+
+
+def _of_files(app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[str]:
+    own = {(file.kind, file.name) for file in app.files}
+    for mount in all_files(spec):
+        if (mount.kind, mount.name) not in own:
+            yield f"uses the external {FILE_WORDS[mount.kind]} {mount.name}"
+        elif not mount.name.startswith(f"{app.name}_"):
+            yield f"uses the {FILE_WORDS[mount.kind]} {mount.name}, which has a fixed name"
+
+
+def _of_routes(spec: objects.ServiceSpec, taken: set[str]) -> Iterator[str]:
+    for route in spec.http.routes:
+        if not route.hosts or any(host.startswith("*") for host in route.hosts):
+            yield "has a route for more than its own host names"
+        yield from (f"has a route for {host}, as another app does" for host in route.hosts if host in taken)

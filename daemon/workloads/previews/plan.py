@@ -1,0 +1,55 @@
+"""Sets when a preview expires, and removes those that have, with their volumes. Pure.
+
+The orchestrator deletes a preview's images with the app (daemon/leader/orchestration/services/removal.py).
+"""
+
+from __future__ import annotations
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
+from daemon.state.level import require_level
+from daemon.workloads.commands.services import plan_remove_app
+from daemon.workloads.previews.checks import check_preview
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.rules.levels import RELEASES_LEVEL
+from raft.store import Store
+
+LIFETIME_MS_MIN, LIFETIME_MS_MAX = 60_000, 366 * 86_400_000
+
+
+def lifetime_of(store: Store, app: control.AppSpec, asked_ms: int) -> int:
+    """Returns how long the app lives after this deploy, or 0 if it is no preview. Raises Refused."""
+    key = app.tenant, app.name
+    before = store.table(objects.App).unique("name", key)
+    if asked_ms:
+        require_level(store, RELEASES_LEVEL, "previews")
+        if not LIFETIME_MS_MIN <= asked_ms <= LIFETIME_MS_MAX:
+            raise Refused("a preview lives for at least a minute, and at most a year")
+        exists = before is not None or store.table(objects.Volume).by("app", key)
+        if exists and not (before is not None and before.lifetime_ms):
+            what = f"app {app.name} exists" if before is not None else f"there are volumes of an app {app.name}"
+            raise Refused(
+                f"{what}, and it is no preview: --expires would delete its data. Give the preview its own --name",
+                Kind.CONFLICT,
+            )
+    if lifetime_ms := asked_ms or (before.lifetime_ms if before is not None else 0):
+        check_preview(store, app)
+    return lifetime_ms
+
+
+def renew(draft: Draft, app: objects.App, lifetime_ms: int) -> None:
+    """Lets the app, which is the draft's own, live that long from now."""
+    if lifetime_ms:
+        app.lifetime_ms, app.expires_unix_ms = lifetime_ms, draft.now_unix_ms + lifetime_ms
+
+
+def is_preview(app: objects.App) -> bool:
+    return bool(app.lifetime_ms)
+
+
+def plan_expiry(draft: Draft) -> None:
+    for app in draft.store.table(objects.App).where(is_preview):
+        if app.expires_unix_ms <= draft.now_unix_ms and not draft.full:
+            request = control.RemoveAppRequest(app=app.meta.id, volumes=True)
+            draft.isolate(app.meta.id, plan_remove_app, draft, request)

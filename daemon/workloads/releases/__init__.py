@@ -1,0 +1,1 @@
+"""Records the releases of apps, judges their outcome, and rolls them back."""

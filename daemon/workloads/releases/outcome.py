@@ -1,0 +1,174 @@
+"""Judges whether a release has worked, has failed or is still under way. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from daemon.leader.orchestration.services.rollout import rollout_unfinished
+from daemon.state.dependencies import is_awaited, waits_for
+from daemon.state.draft import Draft
+from daemon.state.releases import services_of
+from daemon.state.services import is_global, is_job
+from daemon.state.tasks import age_key, done_well, end_reason, ended, kept, next_restart, serving, wanted
+from proto import objects_pb2 as objects
+from proto.releases_pb2 import Release
+from proto.rules.deploy_outcome import settle_s, tries_max
+from raft.store import Store
+from spec.words import duration_text
+
+PROGRESS_MS_MAX = 600_000  # for which a new task may stay as it is without being ready, besides its start period
+RECOVERY_MS = 60_000  # for which a task that has failed too often must stay ready
+MESSAGE_CHARACTERS_MAX = 500
+Rollout = objects.Rollout
+
+
+@dataclass(frozen=True)
+class Outcome:
+    state: Release.State.ValueType
+    message: str = ""  # why it failed, or what it has waited for too long
+
+
+GOING, DONE, UNFINISHED = map(Outcome, (Release.STATE_GOING, Release.STATE_DONE, Release.STATE_UNFINISHED))
+
+
+def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: int, *, settle: bool = True) -> Outcome:
+    """Judges the app's current release. Without `settle`, a task that is ready at its first try counts at once."""
+    services = services_of(store, app)
+    if not services:
+        return UNFINISHED
+    judge = _Judge(store, services, release, now_unix_ms, settle)
+    found = {name: judge.service(services[name]) for name in sorted(release.changed) if name in services}
+    for name, outcome in found.items():
+        if outcome.state == Release.STATE_FAILED:
+            return _failed(f"{name}: {outcome.message}")
+    if GOING in found.values():  # which may be what the others wait for
+        return GOING
+    stalled = (_failed(f"{name} {outcome.message}") for name, outcome in found.items() if outcome != DONE)
+    return next(stalled, DONE)
+
+
+def record_outcome(draft: Draft, app: objects.App, before: Release, outcome: Outcome) -> Release:
+    """Stores the end of the current release, with what was not known at its deploy, and returns the release. One that
+    has failed changes only if it works after all."""
+    is_news = outcome == DONE if before.state == Release.STATE_FAILED else outcome != GOING
+    if not is_news or before.state not in (Release.STATE_GOING, Release.STATE_FAILED):
+        return before
+    release = draft.edit(before)
+    release.state, release.message = outcome.state, outcome.message
+    note_results(draft.store, app, release)
+    return release
+
+
+def note_results(store: Store, app: objects.App, release: Release) -> None:
+    """Notes in place the images that were pulled after the deploy, and which services ran to their end."""
+    for name, service in services_of(store, app).items():
+        released = release.services.get(name)
+        if released is None or (released.service_id, released.generation) != (service.meta.id, service.generation):
+            continue
+        released.image_digest = released.image_digest or service.image_digest
+        for init, resolved in zip(released.spec.container.init_tasks, service.spec.container.init_tasks, strict=False):
+            init.image_digest = init.image_digest or resolved.image_digest
+        tasks = _current_tasks(store, service)
+        released.completed |= bool(tasks) and all(map(done_well, tasks))
+
+
+def _failed(message: str) -> Outcome:
+    return Outcome(Release.STATE_FAILED, message[:MESSAGE_CHARACTERS_MAX])
+
+
+def _current_tasks(store: Store, service: objects.Service) -> list[objects.Task]:
+    tasks = store.table(objects.Task).by("service", service.meta.id)
+    return [task for task in tasks if wanted(task) and task.generation == service.generation]
+
+
+@dataclass(frozen=True)
+class _Judge:
+    store: Store
+    services: Mapping[str, objects.Service]
+    release: Release
+    now_unix_ms: int
+    settle: bool
+
+    def service(self, service: objects.Service) -> Outcome:
+        if service.skipped or service.spec.HasField("schedule"):
+            return DONE
+        tasks_of = partial(self.store.table(objects.Task).by, "service")
+        rollout = service.rollout if service.rollout.generation == service.generation else Rollout()
+        released = self.release.services.get(service.meta.name)
+        if rollout.back_to and released is not None and service.generation > released.generation:
+            return _failed(f"it was rolled back: {rollout.message or 'by an operator'}")
+        if rollout.state == Rollout.STATE_FAILED:
+            return _failed(rollout.message)
+        tasks = _current_tasks(self.store, service)
+        if rollout.state == Rollout.STATE_WAITING and (
+            failed := self._failure(service, tasks, tasks_of(service.meta.id))
+        ):
+            return _failed(failed)
+        if rollout.state in (Rollout.STATE_PAUSED, Rollout.STATE_WAITING):
+            return GOING
+        since_unix_ms = self._could_start_at(service)
+        if waiting := waits_for(service, self.services.get, tasks_of):
+            return (
+                Outcome(Release.STATE_GOING, waiting) if self.now_unix_ms - since_unix_ms > PROGRESS_MS_MAX else GOING
+            )
+        if late := next(filter(partial(self._is_late, service, since_unix_ms), tasks), None):
+            why = f": {late.status.message}" if late.status.message else ""
+            return _failed(f"{late.meta.name} is not ready after {duration_text(PROGRESS_MS_MAX)}{why}")
+        if is_job(service.spec):
+            return _of_job(service)
+        if rollout_unfinished(service) and service.spec.update.failure_action:
+            return GOING  # its own settings decide what a failure is
+        tasks = [task for task in tasks if task.slot not in rollout.failed_slots]
+        if failed := self._failure(service, tasks, tasks_of(service.meta.id)):
+            return _failed(failed)
+        slots = {task.slot for task in tasks if self._has_started(service, task)}
+        missing = not is_global(service.spec) and not rollout.generation and len(slots) < service.spec.replicas
+        return GOING if rollout_unfinished(service) or missing or slots != {task.slot for task in tasks} else DONE
+
+    def _could_start_at(self, service: objects.Service) -> int:
+        """Returns when the release was made, or when the last dependency completed or became ready."""
+        others = filter(None, (self.services.get(each.service) for each in service.spec.depends_on))
+        met = (
+            task for other in others for task in _current_tasks(self.store, other) if done_well(task) or serving(task)
+        )
+        made_unix_ms = self.release.meta.created_unix_ms or self.now_unix_ms
+        return max([made_unix_ms, *(task.meta.updated_unix_ms for task in met)])
+
+    def _is_late(self, service: objects.Service, since_unix_ms: int, task: objects.Task) -> bool:
+        """A task that runs to its end may take as long as it needs, once it runs."""
+        at_work = task.status.state == objects.TASK_STATE_RUNNING and is_job(service.spec)
+        limit_ms = PROGRESS_MS_MAX + service.spec.container.healthcheck.start_period_ms
+        idle_ms = self.now_unix_ms - max(task.meta.updated_unix_ms, since_unix_ms)
+        return not (at_work or ended(task) or serving(task)) and idle_ms > limit_ms
+
+    def _failure(self, service: objects.Service, tasks: Sequence[objects.Task], history: Sequence[objects.Task]) -> str:
+        over = [each for each in history if ended(each) and each.generation == service.generation]
+        unhealthy = {each.slot for each in over if each.status.health == objects.HEALTH_UNHEALTHY}
+        for task in tasks:
+            if serving(task) or done_well(task) or kept(task):
+                continue
+            given_up = ended(task) and next_restart(task, 0) is None
+            if given_up or task.attempt >= tries_max(service.spec, task.slot in unhealthy):
+                last = max((each for each in over if each.slot == task.slot), key=age_key, default=task)
+                return f"{task.meta.name}: {end_reason(last)}"
+        return ""
+
+    def _has_started(self, service: objects.Service, task: objects.Task) -> bool:
+        if done_well(task) or kept(task):
+            return True
+        if not serving(task) or is_awaited(service.meta.name, (each.spec for each in self.services.values())):
+            return False
+        is_adopted = task.meta.created_unix_ms < self.release.meta.created_unix_ms  # as by a rollback
+        needed_ms = 1000 * settle_s(task, service.spec) if (self.settle and not is_adopted) or task.attempt else 0
+        if task.attempt >= tries_max(service.spec):
+            needed_ms = RECOVERY_MS
+        return self.now_unix_ms - task.meta.updated_unix_ms >= needed_ms
+
+
+def _of_job(service: objects.Service) -> Outcome:
+    runs = [run for run in service.runs if run.generation == service.generation]
+    if any(run.outcome == objects.JobRun.OUTCOME_SUCCEEDED for run in runs):
+        return DONE
+    return _failed(runs[-1].message) if runs and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED else GOING

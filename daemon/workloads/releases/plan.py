@@ -1,0 +1,58 @@
+"""Records how the current releases end, and takes back those that fail and ask for it. Pure."""
+
+from __future__ import annotations
+
+from daemon.node.errors import Refused
+from daemon.node.identity.variable_sealing import VariableCipher
+from daemon.state.draft import Draft
+from daemon.state.releases import find_release
+from daemon.workloads.releases.outcome import MESSAGE_CHARACTERS_MAX, Outcome, outcome_of, record_outcome
+from daemon.workloads.releases.rollback import Rollback, plan_rollback
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.releases_pb2 import Release
+from raft.store import Store
+
+
+def is_undecided(release: Release) -> bool:
+    """Returns whether the release is under way, or has failed and may work after all."""
+    return release.state in (Release.STATE_GOING, Release.STATE_FAILED) and not release.rolled_back
+
+
+def undecided_releases(store: Store) -> list[tuple[objects.App, Release]]:
+    """Returns those that are the current release of their app."""
+    apps = store.table(objects.App)
+    found = (
+        (apps.unique("name", (each.meta.tenant, each.app)), each) for each in store.table(Release).where(is_undecided)
+    )
+    return [(app, each) for app, each in found if app is not None and app.release == each.number]
+
+
+def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher) -> None:
+    """Judges one release. A rollback is tried once, when the release fails."""
+    release = draft.store.get(Release, release_id) or Release()
+    app = draft.store.table(objects.App).unique("name", (release.meta.tenant, release.app))
+    if app is None or app.release != release.number:
+        return
+    outcome = outcome_of(draft.store, app, release, draft.now_unix_ms)
+    fails = outcome.state == Release.STATE_FAILED and release.state == Release.STATE_GOING
+    if fails and release.roll_back_on_failure:
+        asked = Rollback()
+        try:
+            plan_failure(draft.scratch(), app, outcome.message, asked, cipher)
+        except Refused as refused:
+            outcome = Outcome(outcome.state, f"{outcome.message}; it was not rolled back: {refused.message}")
+        else:
+            plan_failure(draft, app, outcome.message, asked, cipher)
+            return
+    record_outcome(draft, app, release, outcome)
+
+
+def plan_failure(
+    draft: Draft, app: objects.App, message: str, asked: Rollback, cipher: VariableCipher
+) -> tuple[control.PlanAppReply, objects.App]:
+    """Marks the current release as failed, and rolls it back. Raises Refused."""
+    release = draft.edit(find_release(draft.store, app))
+    if release.state != Release.STATE_FAILED:
+        release.state, release.message = Release.STATE_FAILED, message[:MESSAGE_CHARACTERS_MAX]
+    return plan_rollback(draft, app, asked, cipher)

@@ -1,0 +1,83 @@
+"""Gives a deploy the images of another app's release. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from copy import deepcopy
+from dataclasses import dataclass, field
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.lookup import find_app
+from daemon.state.releases import find_release, require_specs
+from daemon.state.tasks import named_volumes
+from daemon.workloads.releases.outcome import DONE, outcome_of
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.releases_pb2 import Release, ReleasedService, ReleaseName
+from raft.store import Store
+
+
+@dataclass
+class Promotion:
+    """Holds the app with the release's images, and their digests by name."""
+
+    app: control.AppSpec
+    release: Release
+    digests: dict[str, str] = field(default_factory=dict)
+
+
+def promote(
+    store: Store, asked: control.AppSpec, source: ReleaseName, built: Collection[str], now_unix_ms: int
+) -> Promotion:
+    """Matches services by name. `built`: the images that the app's files say how to build. Raises Refused."""
+    promotion = Promotion(deepcopy(asked), _release(store, asked.tenant, source, now_unix_ms))
+    release, of_release = promotion.release, f"release {promotion.release.number} of {promotion.release.app}"
+    if not set(asked.services).intersection(release.services):
+        raise Refused(f"{of_release} has none of these services", Kind.NOT_POSSIBLE)
+    for name in sorted(asked.services):
+        if name in release.services:
+            _take_images(promotion, name, release.services[name], built, of_release)
+    for name in sorted(asked.services):
+        if (image := asked.services[name].container.image) in built and image not in promotion.digests:
+            raise Refused(f"service {name} is built from sources, and is not in {of_release}", Kind.NOT_POSSIBLE)
+    return promotion
+
+
+def _release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -> Release:
+    app = find_app(store, source.app)
+    if app.meta.tenant != tenant:
+        raise Refused(f"app {source.app} is in another tenant", Kind.NOT_POSSIBLE)
+    release = require_specs(find_release(store, app, source.number))
+    if source.number or release.state == Release.STATE_DONE:
+        return release
+    if outcome_of(store, app, release, now_unix_ms, settle=False) != DONE:
+        how = "has failed" if release.state == Release.STATE_FAILED else "has not finished"
+        raise Refused(
+            f"release {release.number} of {release.app} {how}; see `fairway history {release.app}`, and name a release "
+            f"as {release.app}:NUMBER",
+            Kind.NOT_POSSIBLE,
+        )
+    return release
+
+
+def _take_images(promotion: Promotion, name: str, tested: ReleasedService, built: Collection[str], source: str) -> None:
+    spec = promotion.app.services[name]
+    ours, theirs = spec.container, tested.spec.container
+    if ours.image not in built and ours.image != theirs.image and named_volumes(spec):
+        raise Refused(  # such as another major version of a database
+            f"service {name} keeps data, and has the image {ours.image} here but {theirs.image} in {source}; "
+            "name the same image in both",
+            Kind.NOT_POSSIBLE,
+        )
+    images: list[tuple[objects.ContainerSpec | objects.InitTask, str, str]] = [
+        (ours, theirs.image, tested.image_digest)
+    ]
+    if len(ours.init_tasks) == len(theirs.init_tasks):
+        pairs = zip(ours.init_tasks, theirs.init_tasks, strict=True)
+        images += [(init, other.image, other.image_digest) for init, other in pairs if init.image and other.image]
+    for user, image, digest in images:
+        if not digest:
+            raise Refused(f"{source} never got the image {image}", Kind.NOT_POSSIBLE)
+        user.image = user.image if user.image in built else image
+        if promotion.digests.setdefault(user.image, digest) != digest:
+            raise Refused(f"the services that share {user.image} here have different images in {source}", Kind.CONFLICT)

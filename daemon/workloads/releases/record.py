@@ -1,0 +1,161 @@
+"""Records a release in the transaction of its deploy, and deletes the oldest ones. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from daemon.node.identity.variable_sealing import VariableCipher
+from daemon.state.draft import Draft
+from daemon.state.releases import (
+    is_released,
+    key_of,
+    previous_release,
+    release_number_of,
+    releases_of,
+    services_of,
+)
+from daemon.state.variables import owner_of_variables
+from daemon.workloads.releases.outcome import GOING, UNFINISHED, note_results, outcome_of, record_outcome
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.releases_pb2 import Release
+from proto.rules.levels import RELEASES_LEVEL
+from raft.cluster_level import feature_level_of
+from raft.settings import RaftSettings
+
+RELEASES_MAX = 10  # of an app, besides the last one that worked
+RELEASES_BYTES_MAX = 1 << 20  # the same
+COMMIT_CHARACTERS_MAX = 200  # of its id, and of its subject
+_TRANSACTION_BYTES_MAX = RaftSettings.transaction_bytes_max * 7 // 8  # leaves room for leases and the audit record
+
+
+def plan_release(
+    draft: Draft, app: objects.App, reply: control.PlanAppReply, release: Release, cipher: VariableCipher
+) -> None:
+    """Completes and stores `release` for the changes that the draft has and `reply` describes, unless the app stays at
+    its current release. `app` is the draft's own."""
+    store = draft.store
+    if feature_level_of(store) < RELEASES_LEVEL:
+        return
+    changed = {each.service for each in reply.changes if each.action != control.ServiceChange.UNCHANGED}
+    stored, releases = services_of(store, app), releases_of(store, app)
+    services = _drafted_services(draft, app)
+    networks = _networks_of(draft, app, services, earlier=False)
+    if releases and not changed and not release.back_to and _is_unchanged(releases, stored, networks):
+        return
+    draft.needs(RELEASES_LEVEL)
+    if not releases and stored and changed:
+        releases = [_record_earlier_state(draft, app, stored, cipher)]
+    elif releases:
+        releases[0] = _close(draft, app, releases[0])
+    if not releases:
+        changed.update(services)
+    elif releases[0].state != Release.STATE_DONE and not release.back_to:
+        changed.update(releases[0].changed)  # they have yet to prove that they work
+    release.changed.extend(sorted(changed & services.keys()))
+    _store(draft, app, release, services, cipher)
+    if release.too_large:
+        reply.warnings.append(f"release {release.number} is too large to be kept, so no rollback can return to it")
+    for name in services.keys() - changed if releases else ():
+        earlier = releases[0].services.get(name)
+        release.services[name].completed = earlier is not None and earlier.completed
+    _delete_oldest(draft, [release, *releases])
+
+
+def _is_unchanged(
+    releases: Sequence[Release], services: Mapping[str, objects.Service], networks: Mapping[str, objects.NetworkSpec]
+) -> bool:
+    numbers = {release_number_of(releases, each, each.generation) for each in services.values()}
+    same_parts = services.keys() == set(releases[0].services) and networks == dict(releases[0].networks)
+    return numbers == {releases[0].number} and same_parts
+
+
+def _close(draft: Draft, app: objects.App, release: Release) -> Release:
+    """Judges the release that another one follows, for the last time."""
+    if release.state not in (Release.STATE_GOING, Release.STATE_FAILED):
+        note_results(draft.store, app, release := draft.edit(release))  # a service may have completed since
+        return release
+    if (edited := draft.changed(Release).get(release.meta.id)) is not None and edited.state == Release.STATE_FAILED:
+        return edited
+    outcome = outcome_of(draft.store, app, release, draft.now_unix_ms, settle=False)
+    return record_outcome(draft, app, release, UNFINISHED if outcome == GOING else outcome)
+
+
+def _record_earlier_state(
+    draft: Draft, app: objects.App, services: Mapping[str, objects.Service], cipher: VariableCipher
+) -> Release:
+    """Makes a release of an app that was deployed before the cluster had releases, so that a rollback finds it."""
+    release = Release(changed=sorted(services))
+    _store(draft, app, release, services, cipher, earlier=True)
+    outcome = outcome_of(draft.store, app, release, draft.now_unix_ms, settle=False)
+    release.state, release.message = (UNFINISHED if outcome == GOING else outcome).state, outcome.message
+    note_results(draft.store, app, release)
+    return release
+
+
+def _drafted_services(draft: Draft, app: objects.App) -> dict[str, objects.Service]:
+    stored = {each.meta.id: each for each in draft.store.table(objects.Service).by("app", key_of(app))}
+    drafted = filter(None, (stored | draft.changed(objects.Service)).values())
+    return {each.meta.name: each for each in drafted if is_released(each)}
+
+
+def _store(
+    draft: Draft,
+    app: objects.App,
+    release: Release,
+    services: Mapping[str, objects.Service],
+    cipher: VariableCipher,
+    *,
+    earlier: bool = False,
+) -> None:
+    app.release += 1
+    release.meta.CopyFrom(objects.Meta(id=draft.new_id(), name=str(app.release), tenant=app.meta.tenant, format=1))
+    release.app, release.number, release.state = app.meta.name, app.release, Release.STATE_GOING
+    if release.HasField("commit"):
+        commit = release.commit
+        commit.id, commit.subject = commit.id[:COMMIT_CHARACTERS_MAX], commit.subject[:COMMIT_CHARACTERS_MAX]
+    for name, service in services.items():
+        released = release.services[name]
+        if not released.HasField("spec"):
+            released.spec.CopyFrom(service.spec)
+        released.spec.restarted = 0
+        released.labels.update(service.meta.labels)
+        released.image_digest, released.service_id = service.image_digest, service.meta.id
+        released.generation = service.generation
+    for name, network in _networks_of(draft, app, services, earlier).items():
+        release.networks[name].CopyFrom(network)
+    cipher.open(release)  # a spec may be sealed under a key that a rotation is about to drop
+    cipher.seal(release, owner_of_variables(release))
+    if draft.size_bytes + release.ByteSize() > _TRANSACTION_BYTES_MAX:
+        release.too_large = True
+        for released in release.services.values():
+            released.ClearField("spec")
+            released.ClearField("labels")
+    draft.create(release)
+
+
+def _networks_of(
+    draft: Draft, app: objects.App, services: Mapping[str, objects.Service], earlier: bool
+) -> dict[str, objects.NetworkSpec]:
+    """Returns the app's own networks that the services use. `earlier`: as they were before the draft."""
+    used = {name for each in services.values() for name in each.spec.networks}
+    stored = {each.meta.id: each for each in draft.store.table(objects.Network).by("app", key_of(app))}
+    return {
+        each.meta.name: objects.NetworkSpec(
+            internal=each.internal,
+            ipv6_disabled=each.ipv6_disabled,
+            closed=each.closed,
+            shared_name=each.shared_name,
+            labels=each.meta.labels,
+        )
+        for each in filter(None, (stored if earlier else stored | draft.changed(objects.Network)).values())
+        if each.meta.name in used
+    }
+
+
+def _delete_oldest(draft: Draft, releases: Sequence[Release]) -> None:
+    previous, size_bytes = previous_release(releases), 0
+    for count, release in enumerate(releases, start=1):
+        size_bytes += release.ByteSize()
+        if count > 1 and release is not previous and (count > RELEASES_MAX or size_bytes > RELEASES_BYTES_MAX):
+            draft.delete(release)

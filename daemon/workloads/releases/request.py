@@ -1,0 +1,59 @@
+"""Plans all that a request to deploy asks for: the app's changes, its release and its expiry. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from daemon.node.identity.variable_sealing import VariableCipher
+from daemon.state.draft import Draft
+from daemon.state.level import require_level
+from daemon.workloads.deploy.images import Pins
+from daemon.workloads.deploy.plan import plan_deploy
+from daemon.workloads.previews.checks import check_not_using_previews
+from daemon.workloads.previews.plan import lifetime_of, renew
+from daemon.workloads.releases.promotion import promote
+from daemon.workloads.releases.record import plan_release
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.releases_pb2 import Release
+from proto.rules.levels import RELEASES_LEVEL
+
+
+@dataclass(frozen=True)
+class Deployer:
+    """Holds what the leader adds to a request. `files` and `checked` are as for `plan_deploy`."""
+
+    actor: str
+    cipher: VariableCipher
+    files: Sequence[objects.TaskFile] = ()
+    checked: bool = False
+    plan_only: bool = False
+
+
+def plan_request(
+    draft: Draft, request: control.DeployAppRequest, by: Deployer
+) -> tuple[control.PlanAppReply, objects.App]:
+    """Returns what `plan_deploy` does. Raises Refused."""
+    store, app, pins = draft.store, request.app, Pins(request.image_digests)
+    lifetime_ms = lifetime_of(store, app, request.lifetime_ms)
+    release = Release(actor=by.actor, roll_back_on_failure=app.roll_back_on_failure)
+    if request.HasField("commit"):
+        release.commit.CopyFrom(request.commit)
+    to_build: Sequence[str] = request.images_to_build
+    if request.HasField("from_release"):
+        require_level(store, RELEASES_LEVEL, "releases")
+        promotion = promote(store, app, request.from_release, to_build, draft.now_unix_ms)
+        app, pins, to_build = promotion.app, Pins(promotion.digests, renames=True, own=to_build), ()
+        release.images_from.app, release.images_from.number = promotion.release.app, promotion.release.number
+        release.ClearField("commit")  # the code is that of the images
+        if promotion.release.HasField("commit"):
+            release.commit.CopyFrom(promotion.release.commit)
+    origin = request.origin if request.HasField("origin") else None  # an older client has none
+    reply, stored = plan_deploy(
+        draft, app, by.files, origin, by.checked, to_build if by.plan_only else None, cipher=by.cipher, pins=pins
+    )
+    check_not_using_previews(store, filter(None, draft.changed(objects.Service).values()))
+    renew(draft, stored, lifetime_ms)
+    plan_release(draft, stored, reply, release, by.cipher)
+    return reply, stored

@@ -1,0 +1,217 @@
+"""Takes all services of an app back to an earlier release, in one transaction. Pure.
+
+Volumes stay as they are. So does what has changed since without a deploy: the replicas of a service that was scaled,
+and the versions of secrets that the app's files do not contain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+
+from daemon.leader.orchestration.services.revisions import missing_parts, start_rollout
+from daemon.leader.orchestration.services.secrets import newest_of
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.variable_sealing import VariableCipher
+from daemon.state.dependencies import is_awaited
+from daemon.state.draft import Draft
+from daemon.state.files import format_file_kind
+from daemon.state.images import app_scopes, digests_of, image_of_digest, project_file_digests
+from daemon.state.network_grants import check_address_grants
+from daemon.state.releases import (
+    find_release,
+    first_number,
+    previous_release,
+    releases_of,
+    require_specs,
+    services_of,
+)
+from daemon.state.routes import check_routes
+from daemon.state.services import is_global, is_job
+from daemon.workloads.commands.restart import with_restart
+from daemon.workloads.deploy.diff import spec_changes
+from daemon.workloads.deploy.exports import check_exports
+from daemon.workloads.deploy.external_addresses import check_fixed_addresses, check_floating
+from daemon.workloads.deploy.networks import plan_networks
+from daemon.workloads.deploy.services import ServiceChanges
+from daemon.workloads.deploy.spec_resolution import resolve_replicas
+from daemon.workloads.deploy.zones import settle_slots
+from daemon.workloads.images.allowed_registries import check_origin, origin_of
+from daemon.workloads.releases.record import plan_release
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.http_pb2 import Route
+from proto.releases_pb2 import Release, ReleasedService
+from raft.store import Store
+from spec.http.files import all_files
+
+_PROTECTIONS = ("tls", "allow_from", "basic_auth", "jwt_auth", "external_auth")  # of a route
+
+
+@dataclass(frozen=True)
+class Rollback:
+    """Describes a request for a rollback. `actor` is empty if the cluster asks for it."""
+
+    to_release: int = 0
+    run_jobs: bool = False
+    actor: str = ""
+
+
+def plan_rollback(
+    draft: Draft, stored: objects.App, asked: Rollback, cipher: VariableCipher
+) -> tuple[control.PlanAppReply, objects.App]:
+    """Drafts the rollback as a new release, and returns its changes and the app. Raises Refused."""
+    store, reply = draft.store, control.PlanAppReply()
+    current = find_release(store, stored)
+    target = cipher.opened(require_specs(_target(store, stored, asked.to_release)))
+    running = {name: cipher.opened(each) for name, each in services_of(store, stored).items()}
+    app = _app_of(target)
+    for name in sorted(app.services):
+        reply.warnings.extend(_settle_files(store, target, app.services[name], running.get(name)))
+        _settle_replicas(store, name, app.services[name], running.get(name), current.services.get(name))
+        reply.warnings.extend(_lost_protections(name, app.services[name], running.get(name)))
+    _check(store, app, target, running)
+    after = draft.edit(stored)
+    after.generation += 1
+    release = Release(actor=asked.actor, back_to=first_number(target))
+    if target.HasField("commit"):
+        release.commit.CopyFrom(target.commit)
+    skipped = set() if asked.run_jobs else {name for name in app.services if _would_rerun(app, name, target, running)}
+    for name in sorted(app.services):
+        release.services[name].completed = target.services[name].completed
+        if name in skipped and not is_job(spec := app.services[name]):
+            release.services[name].spec.CopyFrom(spec)
+            spec.replicas = 0
+    plan_networks(draft, app, reply)
+    _WayBack(draft, app, after, reply, cipher, target=target, skipped=skipped).plan()
+    reply.services_skipped.extend(sorted(skipped))
+    reply.warnings[:] = dict.fromkeys(reply.warnings)
+    plan_release(draft, after, reply, release, cipher)
+    if (left := draft.get(Release, current.meta.id)) is not None:
+        draft.edit(left).rolled_back = True
+    return reply, after
+
+
+def _target(store: Store, app: objects.App, number: int) -> Release:
+    if number:
+        return find_release(store, app, number)
+    releases, name = releases_of(store, app), app.meta.name
+    if (previous := previous_release(releases)) is None:
+        hint = f"; choose one from `fairway history {name}` with --to" if releases[1:] else ""
+        raise Refused(f"{name} has no earlier release that worked{hint}", Kind.NOT_POSSIBLE)
+    return previous
+
+
+def _app_of(release: Release) -> control.AppSpec:
+    app = control.AppSpec(name=release.app, tenant=release.meta.tenant, networks=release.networks)
+    for name, released in release.services.items():
+        app.services[name].CopyFrom(released.spec)
+        app.service_labels[name].values.update(released.labels)
+    return app
+
+
+def _settle_files(
+    store: Store, release: Release, spec: objects.ServiceSpec, running: objects.Service | None
+) -> Iterator[str]:
+    """Keeps operators' and generated secrets at their present versions, in place, since an old password no longer
+    works. Yields a warning for each secret of the app's own files that goes back."""
+    present = {(each.kind, each.name): each for each in all_files(running.spec)} if running is not None else {}
+    for mount in all_files(spec):
+        file, now = store.get(objects.TaskFile, mount.file_id), present.get((mount.kind, mount.name))
+        if file is not None and file.app == release.app and not file.generated:
+            if mount.kind == objects.FILE_KIND_SECRET and now is not None and now.version != mount.version:
+                yield f"{format_file_kind(mount.kind)} {mount.name} goes back to version {mount.version}"
+        elif now is not None:
+            mount.file_id, mount.version = now.file_id, now.version
+        elif (newest := newest_of(store, release.meta.tenant, mount.kind, mount.name)) is not None:
+            mount.file_id, mount.version = newest.meta.id, newest.version
+
+
+def _settle_replicas(
+    store: Store, name: str, spec: objects.ServiceSpec, running: objects.Service | None, left: ReleasedService | None
+) -> None:
+    scaled = running is not None and left is not None and running.spec.replicas != left.spec.replicas
+    counted = not (is_job(spec) or is_global(spec) or spec.zones.counts)
+    if running is not None and scaled and counted and running.spec.kind == spec.kind and not running.skipped:
+        spec.replicas = running.spec.replicas
+    resolve_replicas(running, spec)
+    if spec.zones.slots:
+        spec.zones.ClearField("slots")
+    settle_slots(store, name, running, spec)
+
+
+def _lost_protections(name: str, spec: objects.ServiceSpec, running: objects.Service | None) -> Iterator[str]:
+    def protections(route: Route) -> set[str]:
+        return {each.name for each, _ in route.ListFields()}.intersection(_PROTECTIONS)
+
+    for now in running.spec.http.routes if running is not None else ():
+        for earlier in spec.http.routes:
+            same_requests = (earlier.hosts, earlier.path) == (now.hosts, now.path)
+            if same_requests and protections(now) - protections(earlier):
+                where = ", ".join(now.hosts) + now.path or "all names"
+                yield f"the route of {name} for {where} loses the TLS, login or address limit that it has now"
+
+
+def _check(store: Store, app: control.AppSpec, target: Release, running: Mapping[str, objects.Service]) -> None:
+    """Raises Refused if something that the release needs is gone, or is no longer allowed."""
+    if any(each.removing for each in store.table(objects.Volume).by("app", (app.tenant, app.name))):
+        raise Refused(f"volumes of {app.name} are being removed; try again when they are gone", Kind.NOT_POSSIBLE)
+    scopes = app_scopes(store, app.tenant, app.name)
+    in_use = {digest for service in running.values() for digest in digests_of(service)}
+    for name in sorted(app.services):
+        spec = app.services[name]
+        service = objects.Service(app=app.name, spec=spec, image_digest=target.services[name].image_digest)
+        service.meta.tenant = app.tenant
+        missing = missing_parts(store, service, networks=app.networks)
+        for digest in sorted(digests_of(service) - in_use):
+            is_files = digest in project_file_digests(spec.container)
+            if (image := image_of_digest(store, scopes, digest)) is None:
+                missing.append("its project files" if is_files else f"image {digest}")
+            elif not is_files:
+                check_origin(store, app.tenant, f"image {image.meta.name} of release {target.number}", origin_of(image))
+        if missing:
+            raise Refused(
+                f"service {name} of release {target.number} needs what is no longer in the cluster: "
+                f"{', '.join(missing)}; deploy the older files instead",
+                Kind.NOT_POSSIBLE,
+            )
+    check_routes(store, app.tenant, app.name, app.services)
+    check_address_grants(store, app.tenant, app.services)
+    check_floating(store, app, app.tenant)
+    check_fixed_addresses(store, app)
+    check_exports(store, app, app.tenant)
+
+
+def _would_rerun(app: control.AppSpec, name: str, target: Release, running: Mapping[str, objects.Service]) -> bool:
+    """Returns whether the service runs once for each version, as a migration does, and would now run again."""
+    spec, released, now = app.services[name], target.services[name], running.get(name)
+    if is_job(spec):
+        runs_once = not spec.HasField("schedule")
+    else:
+        runs_once = not is_global(spec) and (released.completed or is_awaited(name, app.services.values()))
+    if not runs_once or now is None or now.skipped or now.image_digest != released.image_digest:
+        return runs_once
+    return bool(spec_changes(now.spec, with_restart(now.spec, spec))[0]) or now.spec.replicas != spec.replicas
+
+
+@dataclass(kw_only=True)
+class _WayBack(ServiceChanges):
+    target: Release
+    skipped: set[str] = field(default_factory=set)
+
+    def digest(self, name: str, before: objects.Service | None) -> str:
+        spec, released = self.app.services[name], self.target.services[name]
+        if released.image_digest or before is None or before.spec.container.image != spec.container.image:
+            return released.image_digest
+        return before.image_digest
+
+    def is_skipped(self, name: str) -> bool:
+        return name in self.skipped
+
+    def further_reasons(self, before: objects.Service, after: objects.Service) -> list[str]:
+        return []
+
+    def start_rollout(self, before: objects.Service, after: objects.Service, reasons: list[str]) -> None:
+        back_to, reason = self.target.services[after.meta.name].generation, f"back to release {self.target.number}"
+        start_rollout(before, after, [reason], self.draft.now_unix_ms, back_to, len(self.app.services))
+        after.rollout.of_app = True

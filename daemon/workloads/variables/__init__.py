@@ -1,0 +1,1 @@
+"""Keeps the values of `environment` encrypted in the store."""

@@ -1,0 +1,70 @@
+"""Seals the variables that an earlier release stored in the clear, and seals them again under a new cluster key. Pure.
+
+Hosts get the same specs as before, so no task is replaced.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.variable_sealing import VariableCipher, holders_in
+from daemon.state.draft import Draft
+from daemon.state.task_revisions import replace_revision
+from daemon.state.variables import owner_of_variables
+from proto import objects_pb2 as objects
+from proto.releases_pb2 import Release
+from proto.rules.levels import RELEASES_LEVEL
+from raft.cluster_level import feature_level_of
+from raft.store import Store
+
+# The reasons of earlier releases quote values, and nothing marks where a value ends.
+_QUOTED_VALUE = re.compile(r"(\benvironment \S+?)(?: added)?: .*", re.DOTALL)
+
+
+def has_clear_variables(store: Store) -> bool:
+    """Returns whether the cluster can seal its variables, and has not finished that yet."""
+    clusters = store.table(objects.Cluster)
+    return feature_level_of(store) >= RELEASES_LEVEL and not any(each.variables_encrypted for each in clusters)
+
+
+def plan_upgrade(draft: Draft, cipher: VariableCipher) -> None:
+    """Seals the next batch. After the last one, it has every voter erase earlier states from its files."""
+    if not has_clear_variables(draft.store):
+        return
+    draft.needs(RELEASES_LEVEL)
+    plan_sealing(draft, cipher, without_quotes=True)
+    if not draft.change_count:
+        cluster = draft.edit(cluster_of(draft.store))
+        cluster.variables_encrypted, cluster.erase_before_revision = True, draft.store.revision + 1
+
+
+def plan_sealing(draft: Draft, cipher: VariableCipher, *, without_quotes: bool = False) -> None:
+    """Seals the next batch of objects under the cipher's first key, and changes nothing if none is left."""
+    for before in _objects_with_specs(draft.store):
+        if draft.full:
+            return
+        after = cipher.resealed(before, owner_of_variables(before))
+        if without_quotes and isinstance(after, objects.Service):
+            versions: list[objects.Rollout | objects.Revision] = [after.rollout, *after.revisions]
+            for each in versions:
+                if (reason := _QUOTED_VALUE.sub(r"\1 changed", each.reason)) != each.reason:
+                    each.reason = reason
+        if after == before:
+            continue
+        if not draft.has_room(after.ByteSize()):
+            return
+        if isinstance(after, objects.TaskRevision):
+            replace_revision(draft, before, after)
+        else:
+            draft.update(after)
+
+
+def _objects_with_specs(store: Store) -> Iterator[Any]:
+    """Yields services first, since new tasks copy their specs."""
+    yield from store.table(objects.Service)
+    yield from store.table(Release)
+    yield from store.table(objects.TaskRevision)
+    yield from (task for task in store.table(objects.Task) if any(each.environment for each in holders_in(task)))

@@ -1,0 +1,66 @@
+"""Erases from a member's files what its state held before a revision, such as values that are encrypted now.
+
+Deleted rows live on in the log, in free pages and in the write-ahead log. The driver drops the log's entries, and this
+module rewrites the rest.
+"""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import sqlite3
+from collections.abc import Callable
+from math import inf
+from pathlib import Path
+
+from proto.objects_pb2 import Cluster
+from raft.reserve import AMPLE_BYTES
+from raft.store import Store
+
+log = logging.getLogger(__name__)
+
+RETRY_SECONDS = 60.0
+SPREAD_SECONDS = 20.0  # a member answers nothing while it erases, so each picks its own time
+
+
+class Eraser:
+    """Erases once for each `Cluster.erase_before_revision`, also across restarts."""
+
+    def __init__(self, database: sqlite3.Connection, random: Callable[[], float]) -> None:
+        self._database, self._random = database, random
+        self._done_revision = 0
+        self._due_at = inf
+        if database.execute("select 1 from sqlite_master where name = 'erased'").fetchall():
+            self._done_revision = database.execute("select max(revision) from erased").fetchall()[0][0] or 0
+
+    def due_at(self, store: Store, now: float) -> float:
+        """Returns when to call `erase`; infinity if there is nothing to erase."""
+        if self._due_at == inf and wanted_revision(store) > self._done_revision:
+            self._due_at = now + self._random() * SPREAD_SECONDS
+        return self._due_at
+
+    def erase(self, revision: int, now: float) -> None:
+        """Call it between transactions, once the log on disk begins at `revision` or later."""
+        database = self._database
+        try:
+            self._check_room()
+            database.execute("create table if not exists erased (revision integer not null) strict")
+            database.execute("vacuum")
+            if database.execute("pragma wal_checkpoint(truncate)").fetchall()[0][0]:
+                raise sqlite3.OperationalError("another program reads the file")
+            database.execute("insert into erased values (?)", (revision,))
+            self._done_revision, self._due_at = revision, inf
+        except (sqlite3.Error, OSError) as error:
+            log.warning("earlier states cannot be erased from the cluster's database yet: %s", error)
+            self._due_at = now + RETRY_SECONDS
+
+    def _check_room(self) -> None:
+        """Raises OSError unless there is room for two copies, and to rebuild the reserve that a vacuum gives up."""
+        if path := self._database.execute("pragma database_list").fetchall()[0][2]:
+            needed_bytes = 2 * Path(path).stat().st_size + 2 * AMPLE_BYTES
+            if shutil.disk_usage(path).free < needed_bytes:
+                raise OSError(f"it needs {needed_bytes >> 20} MiB of free space")
+
+
+def wanted_revision(store: Store) -> int:
+    return max((each.erase_before_revision for each in store.table(Cluster)), default=0)

@@ -1,0 +1,54 @@
+"""Variables whose values come from secrets: `x-fairway.secret_environment`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from proto import objects_pb2 as objects
+from spec.container import variable_problem, variable_value_problem
+from spec.kinds import Own, Pairs, pairs
+from spec.problems import At
+from spec.table import Field
+
+
+def variable_from(content: bytes) -> str:
+    """Returns a secret as a value, without the BOM and the final line break that editors add. Raises ValueError, which
+    never shows the content."""
+    try:
+        text = content.decode("utf-8-sig").removesuffix("\n").removesuffix("\r")
+    except UnicodeDecodeError:
+        raise ValueError("it is not text in UTF-8") from None
+    if problem := variable_value_problem(text):
+        raise ValueError(f"it {problem}")
+    return text
+
+
+def _fill(value: Any, spec: objects.ServiceSpec, at: At) -> None:
+    for place, variable, secret in pairs(value, at):
+        if not variable or not secret:
+            place.refuse("needs the name of a variable and that of a secret")
+            continue
+        file = spec.container.files.add(kind=objects.FILE_KIND_SECRET, name=secret, variable=variable)
+        at.findings.files.append((place.path, file))
+
+
+def check_secret_variables(container: objects.ContainerSpec, service: At) -> None:
+    at, seen = service.below(SECRET_VARIABLES.path), set()
+    for file in container.files:
+        if not (variable := file.variable):
+            continue
+        if problem := variable_problem(variable):
+            at[variable].refuse(problem)
+        elif file.kind != objects.FILE_KIND_SECRET or file.target:
+            at[variable].refuse("must name a secret, without a target")
+        elif variable in container.environment or variable in seen:
+            at[variable].refuse("is also set in environment or an env_file; keep one of the two")
+        seen.add(variable)
+
+
+SECRET_VARIABLES = Field(
+    "x-fairway.secret_environment",
+    "",
+    Own(_fill, schema=Pairs.schema),
+    "Variables, each with the [secret](secrets.md#secrets-as-variables) that has its value",
+)

@@ -1,0 +1,1 @@
+"""Releases, builds, previews and variables in a simulated cluster."""

@@ -1,0 +1,136 @@
+"""A service with `build` runs the code of the sources at hand, or what was asked for."""
+
+from __future__ import annotations
+
+import pytest
+
+from cli.failure import EXIT_USAGE
+from tests.simulated.releases.checkouts import COMPOSE, Checkout, FakeBuilder
+from tests.simulated.world.cluster import Cluster
+
+USER = "name: tool\nservices:\n  web: {image: shop-app, init: true, pull_policy: never}\n"
+
+
+@pytest.mark.parametrize("preview", [(), ("--expires", "1d")], ids=["by name", "expiring"])
+@pytest.mark.parametrize("first", ["shop", "pr-7"])
+def test_a_branch_never_reaches_production(
+    cluster: Cluster, builder: FakeBuilder, monkeypatch: pytest.MonkeyPatch, first: str, preview: tuple[str, ...]
+) -> None:
+    checkout = Checkout(cluster)
+    if first == "shop":
+        checkout.deploy("--build")
+    checkout.switch("branch")
+    checkout.deploy("--build", "--name", "pr-7", *preview)
+    checkout.switch("main")
+    monkeypatch.setenv("LEVEL", "debug")
+    assert "warning" not in checkout.deploy().stderr
+    assert (builder.running(cluster), builder.running(cluster, "pr-7/web")) == (["main"], ["branch"])
+    assert sorted(builder.built) == ["branch", "main"]
+
+
+def test_a_deploy_says_that_the_sources_have_changed(cluster: Cluster, builder: FakeBuilder) -> None:
+    checkout = Checkout(cluster)
+    checkout.deploy()
+    checkout.write("notes.txt", "not copied")
+    assert "warning" not in checkout.deploy().stderr
+    checkout.switch("edited")
+    for command in ("plan", "deploy"):
+        assert "have changed since it was built; `fairway deploy --build`" in checkout.fairway(command).stderr
+    assert builder.running(cluster) == ["main"]
+    checkout.deploy("--build")
+    assert builder.running(cluster) == ["edited"]
+
+
+def test_a_build_of_a_colleagues_branch_is_not_deployed_unasked(cluster: Cluster, builder: FakeBuilder) -> None:
+    checkout = Checkout(cluster)
+    checkout.deploy()
+    Checkout(cluster, "colleague", version="branch").fairway("build")
+    checkout.deploy()
+    assert builder.running(cluster) == ["main"]
+    checkout.deploy("--no-build")
+    assert builder.running(cluster) == ["branch"]
+
+
+@pytest.mark.parametrize("second_job", ["the same sources", "no sources", "no artifacts"])
+def test_one_job_builds_and_the_next_deploys(cluster: Cluster, builder: FakeBuilder, second_job: str) -> None:
+    building, deploying = Checkout(cluster, "one"), Checkout(cluster, "two")
+    building.write("Dockerfile", "FROM scratch\nCOPY . /www\n")
+    deploying.write("Dockerfile", "FROM scratch\nCOPY . /www\n")
+    if second_job == "no sources":
+        (deploying.folder / "Dockerfile").unlink()
+    elif second_job == "no artifacts":
+        building.write("bundle.js", "compiled")
+    for version in ("1", "2"):
+        building.switch(version)
+        deploying.switch(version)
+        builder.installed = True
+        building.fairway("build")
+        builder.installed = False
+        deploying.deploy("--name", "production")
+        assert builder.running(cluster, "production/web") == [version]
+
+
+def test_an_app_without_build_follows_the_app_that_first_built_the_name(cluster: Cluster, builder: FakeBuilder) -> None:
+    checkout = Checkout(cluster)
+    for version, name, expected in (("1", "shop", "1"), ("branch", "pr-7", "1"), ("2", "shop", "2")):
+        checkout.switch(version)
+        checkout.deploy("--build", "--name", name)
+        cluster.deploy(USER)
+        assert builder.running(cluster, "tool/web") == [expected]
+    checkout.switch("branch")
+    assert "2 unchanged" not in checkout.deploy("--name", "pr-7").stdout
+    assert builder.running(cluster, "pr-7/web") == ["branch"]
+
+
+def test_without_a_builder_an_image_from_other_sources_is_refused(cluster: Cluster, builder: FakeBuilder) -> None:
+    Checkout(cluster, "colleague", version="branch").deploy("--name", "pr-7")
+    builder.installed = False
+    assert "only from other sources" in Checkout(cluster).deploy(ok=False).stderr
+
+
+@pytest.mark.parametrize("compose", [COMPOSE, COMPOSE.replace("    image: shop-app\n", "")], ids=["named", "unnamed"])
+def test_production_gets_the_images_of_staging_with_its_own_settings(
+    cluster: Cluster, builder: FakeBuilder, monkeypatch: pytest.MonkeyPatch, compose: str
+) -> None:
+    checkout = Checkout(cluster, compose=compose)
+    checkout.deploy()
+    checkout.switch("tested")
+    commit = checkout.commit("Add a basket")
+    checkout.deploy("--build", "--name", "shop-staging")
+    checkout.switch("untested")
+    checkout.commit("Go on")
+    monkeypatch.setenv("LEVEL", "quiet")
+    assert "image content changed" in checkout.fairway("plan", "--from-release", "shop-staging").stdout
+    checkout.deploy("--from-release", "shop-staging")
+    assert (builder.running(cluster), builder.built) == (["tested"], ["main", "tested"])
+    assert cluster.container(cluster.serving("shop/web")[0]).request.spec.environment["LEVEL"] == "quiet"
+    release = cluster.json("history", "shop")["releases"][0]
+    assert (release["commit"]["id"], release["images_from"]) == (commit, {"app": "shop-staging", "number": 1})
+
+    cluster.fairway("rm", "shop-staging")
+    cluster.wait_stored(lambda: not cluster.tasks("shop-staging/web"), "staging is gone")
+    cluster.fairway("image", "prune")
+    (checkout.folder / "Dockerfile").unlink()
+    checkout.deploy()
+    assert builder.running(cluster) == ["tested"]
+    cluster.fairway("rollback", "shop")
+    assert builder.running(cluster) == ["main"]
+
+
+def test_what_cannot_be_promoted_is_refused(cluster: Cluster, builder: FakeBuilder) -> None:
+    database = "  db: {{image: '{}', init: true, volumes: ['data:/data']}}\nvolumes: {{data: {{}}}}\n"
+    cluster.load_image("static-web:2", "2")
+    checkout = Checkout(cluster, compose=COMPOSE + database.format("static-web:2"))
+    checkout.deploy("--name", "staging")
+
+    def refusal(text: str, source: str = "staging") -> str:
+        checkout.write("compose.yaml", text)
+        return checkout.deploy("--from-release", source, ok=False).stderr
+
+    assert "service db keeps data" in refusal(COMPOSE + database.format("static-web:1"))
+    assert "service api is built from sources" in refusal(COMPOSE + "  api: {build: .}\n")
+    assert "has no release 7" in refusal(COMPOSE, "staging:7")
+    assert checkout.deploy("--from-release", "staging", "--build", ok=False).returncode == EXIT_USAGE
+    checkout.write("compose.yaml", COMPOSE + "    command: [sh, -c, exit 3]\n")
+    checkout.deploy("--name", "staging", ok=False)
+    assert "release 2 of staging has" in refusal(COMPOSE)

@@ -1,0 +1,260 @@
+"""History and rollbacks of whole apps, by hand and after a failure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from cli.failure import EXIT_ROLLED_BACK, EXIT_TASKS_FAILED, EXIT_USAGE
+from daemon.workloads.releases.outcome import PROGRESS_MS_MAX
+from daemon.workloads.releases.record import RELEASES_MAX
+from proto.objects_pb2 import TaskFile
+from proto.releases_pb2 import Release
+from tests.simulated.access.accounts import add_account, grant
+from tests.simulated.releases.apps import compose, running, service, shop, states, task_ids, variables
+from tests.simulated.releases.checkouts import Checkout
+from tests.simulated.world.cluster import Cluster
+
+CRASH = "exit 3"
+AFTER_MIGRATION = {"depends_on": {"migrate": {"condition": "service_completed_successfully"}}}
+KINDS = {"job": {"deploy": {"mode": "replicated-job"}, "restart": "no"}, "service": {"restart": "no"}}
+
+
+def migrating(release: int, kind: str, migration: str = "true", web: str | None = None, **more: bool) -> str:
+    own = service(release, **AFTER_MIGRATION) if web is None else service(release, web, **AFTER_MIGRATION)
+    return compose({"migrate": service(release, migration, **KINDS[kind]), "web": own}, **more)
+
+
+def migrations_run(cluster: Cluster) -> list[str]:
+    seen: list[str] = []
+
+    def note(event: str, container: object) -> None:
+        if event == "started" and container.request.labels["fairway.service"] == "migrate":
+            seen.append(container.request.spec.environment["RELEASE"])
+
+    for host in cluster.hosts:
+        host.containerd.observers.append(note)
+    return seen
+
+
+def test_a_failed_deploy_names_what_runs_and_one_command_takes_it_all_back(cluster: Cluster) -> None:
+    alone = {"deploy": {"update_config": {"failure_action": "rollback"}}}
+    cluster.deploy(shop(1, **alone))
+    failed = cluster.deploy(shop(2, CRASH, **alone), ok=False)
+    assert failed.returncode == EXIT_ROLLED_BACK
+    assert "On release 2: worker.\nOn release 1: web.\n" in failed.stderr
+    assert running(cluster) == ["1", "2"]
+    web = task_ids(cluster, "shop/web")
+
+    done = cluster.fairway(*failed.stderr.splitlines()[-1].partition("fairway ")[2].split())
+    assert "Data are not rolled back" in done.stdout
+    assert running(cluster) == ["1", "1"]
+    assert task_ids(cluster, "shop/web") == web
+    assert states(cluster) == [(3, "done", 1), (2, "failed", 0), (1, "done", 0)]
+
+
+def test_each_rollback_goes_further_back_and_to_goes_anywhere(cluster: Cluster) -> None:
+    for release in (1, 2, 3):
+        cluster.deploy(shop(release))
+    for wanted in ("2", "1"):
+        cluster.fairway("rollback", "shop")
+        assert running(cluster) == [wanted] * 2
+    assert "no earlier release that worked" in cluster.fairway("rollback", "shop", ok=False).stderr
+    cluster.fairway("rollback", "shop", "--to", "3")
+    assert running(cluster) == ["3", "3"]
+    assert "has no release 9" in cluster.fairway("rollback", "shop", "--to", "9", ok=False).stderr
+    wrong = cluster.fairway("rollback", "shop/web", ok=False)
+    assert wrong.returncode == EXIT_USAGE and "fairway service rollback shop/web" in wrong.stderr
+    for command in ("rollback", "history"):
+        assert f"run: fairway service {command} web" in cluster.fairway(command, "web", ok=False).stderr
+
+
+def test_a_rollback_restores_services_networks_and_routes_and_keeps_a_scale(cluster: Cluster) -> None:
+    old = {"web": service(1), "old": service(1, networks=["back"], depends_on=["web"])}
+    cluster.deploy(compose(old, networks={"back": {"internal": True}}))
+    cluster.deploy(compose({"web": service(2), "new": service(2)}))
+    cluster.fairway("scale", "shop/web=3")
+    cluster.wait_serving("shop/web", 3)
+    cluster.wait(lambda: len(cluster.store.table(Release)) and not cluster.tasks("shop/old"), "old is gone")
+    cluster.fairway("rollback", "shop")
+    assert running(cluster, "web", "old", "new") == ["1"] * 4
+    assert [each["internal"] for each in cluster.json("network", "ls") if each["meta"]["name"] == "back"] == [True]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_an_old_migration_runs_only_when_asked(cluster: Cluster, kind: str) -> None:
+    ran = migrations_run(cluster)
+    cluster.deploy(migrating(1, kind))
+    cluster.deploy(migrating(2, kind))
+    assert "Not run again: migrate." in cluster.fairway("rollback", "shop").stdout
+    cluster.fairway("restart", "shop/web")
+    cluster.simulation.sleep(400)
+    assert (running(cluster, "web"), ran) == (["1"], ["1", "2"])
+    assert cluster.json("ls")[0]["state"] == "healthy"
+
+    cluster.deploy(migrating(3, kind))
+    cluster.fairway("rollback", "shop", "--run-jobs")
+    assert (running(cluster, "web"), ran) == (["1"], ["1", "2", "3", "1"])
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("fault", [{"migration": CRASH}, {"web": CRASH}], ids=["migration", "web"])
+def test_a_release_that_fails_anywhere_is_taken_back(cluster: Cluster, kind: str, fault: dict[str, str]) -> None:
+    ran = migrations_run(cluster)
+    cluster.deploy(migrating(1, kind, rolls_back=True))
+    web = task_ids(cluster, "shop/web")
+    failed = cluster.deploy(migrating(2, kind, rolls_back=True, **fault), ok=False)
+    assert failed.returncode == EXIT_ROLLED_BACK, failed.stderr
+    assert "All services are back on release 1." in failed.stderr
+    assert (task_ids(cluster, "shop/web"), ran) == (web, ["1", "2"])
+    assert states(cluster) == [(3, "done", 1), (2, "failed", 0), (1, "done", 0)]
+    assert cluster.json("ls")[0]["state"] in ("healthy", "warning")
+    cluster.deploy(migrating(3, kind, rolls_back=True))
+    assert running(cluster, "web") == ["3"]
+
+
+def test_the_next_leader_takes_back_a_release_that_nobody_waits_for(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster()
+    cluster.load_image()
+    cluster.deploy(shop(1, rolls_back=True))
+    cluster.deploy(shop(2, f"sleep 2; {CRASH}", rolls_back=True, expose=["8000"]), "--detach")
+    cluster.leader().kill_daemon()
+    cluster.wait_stored(lambda: len(cluster.store.table(Release)) == 3, "it is taken back", 120)
+    cluster.make_whole()
+    cluster.poll(lambda: states(cluster)[0] == (3, "done", 1), "the rollback has ended", 120)
+    assert running(cluster) == ["1", "1"]
+    cluster.poll(lambda: [each["meta"]["name"] for each in cluster.json("alert", "ls")] == ["rolled-back"], "one alert")
+
+
+def test_a_release_that_never_gets_ready_is_taken_back(cluster: Cluster) -> None:
+    cluster.deploy(shop(1, rolls_back=True))
+    cluster.deploy(shop(2, rolls_back=True, image="mistyped:1", pull_policy="never"), "--detach")
+    waited_s = cluster.wait_stored(lambda: len(cluster.store.table(Release)) == 3, "it is taken back", 700)
+    assert waited_s >= PROGRESS_MS_MAX / 1000 - 5
+    assert "web.1 is not ready after 10" in cluster.fairway("history", "shop").stderr
+
+
+def test_a_first_release_that_fails_stays(cluster: Cluster) -> None:
+    failed = cluster.deploy(shop(1, CRASH, rolls_back=True), ok=False)
+    assert failed.returncode == EXIT_TASKS_FAILED and "fairway rollback" not in failed.stderr
+    cluster.poll(lambda: states(cluster) == [(1, "failed", 0)], "it is judged")
+
+
+def test_the_last_release_that_worked_outlasts_any_number_of_failures(cluster: Cluster) -> None:
+    cluster.deploy(shop(1))
+    for release in range(2, RELEASES_MAX + 4):
+        cluster.deploy(shop(release, CRASH), ok=False)
+    assert [number for number, _, _ in states(cluster)] == [*range(RELEASES_MAX + 3, 3, -1), 1]
+    cluster.fairway("rollback", "shop")
+    assert running(cluster) == ["1", "1"]
+
+
+def test_secrets_of_the_files_go_back_and_a_rotated_one_does_not(cluster: Cluster) -> None:
+    def deploy(release: int) -> None:
+        (cluster.folder / "own").write_text(f"own-{release}")
+        web = service(release, **{"x-fairway": {"secret_environment": {"OWN": "own", "DB": "db"}}})
+        cluster.deploy(compose({"web": web}, secrets={"own": {"file": "own"}, "db": {"external": True}}))
+
+    cluster.fairway("secret", "create", "db", "-", stdin="first")
+    deploy(1)
+    deploy(2)
+    cluster.fairway("secret", "rotate", "db", "-", stdin="second")
+    assert "secret shop_own goes back to version 1" in cluster.fairway("rollback", "shop").stderr
+    assert [(each["OWN"], each["DB"]) for each in variables(cluster, "shop/web")] == [("own-1", "second")]
+    cluster.fairway("rm", "shop")
+    cluster.wait_stored(lambda: {each.meta.name for each in cluster.store.table(TaskFile)} == {"db"}, "its own go")
+    assert not len(cluster.store.table(Release))
+
+
+def test_history_names_commits_authors_and_changes(cluster: Cluster) -> None:
+    checkout = Checkout(cluster, compose=shop(1, ports=["8080:8000"]))
+    commit = checkout.commit("Open the shop")
+    assert checkout.deploy().stdout.splitlines()[-1] == f"  http://{cluster.hosts[0].address}:8080"
+    checkout.deploy()
+    checkout.write("compose.yaml", shop(2, ports=["8080:8000"]))
+    checkout.deploy()
+    _, second, first = cluster.fairway("history", "shop").stdout.splitlines()
+    assert first.split()[2:] == ["replaced", "local/root", commit[:7], "Open", "the", "shop"]
+    assert second.split()[2:6] == ["current", "local/root", commit[:7], "(modified)"]
+    assert "environment RELEASE: 1 -> 2" in cluster.fairway("history", "shop", "--diff", "1", "2").stdout
+    assert "Release:  2 (current)" in cluster.fairway("show", "shop").stdout
+    assert "Release:      2" in cluster.fairway("show", "shop/web").stdout
+    events = [each for each in cluster.fairway("events").stdout.splitlines() if " release " in each]
+    assert "shop/1" in events[0] and "Open the shop" in events[0]
+
+    viewer = add_account(cluster, "vera", grant("viewer", "default"))
+    assert "RELEASE" not in viewer.fairway("history", "shop", "--diff", "1").stdout
+    assert "lacks the right 'deploy'" in viewer.fairway("rollback", "shop", ok=False).stderr
+
+
+def test_history_shows_a_service_that_was_rolled_back_alone(cluster: Cluster) -> None:
+    cluster.deploy(shop(1))
+    cluster.deploy(shop(2))
+    cluster.fairway("restart", "shop/worker")
+    assert not cluster.fairway("history", "shop").stderr
+    cluster.fairway("service", "rollback", "shop/web")
+    cluster.fairway("restart", "shop/web")
+    assert "on release 1: web" in cluster.fairway("history", "shop").stderr
+
+
+def test_a_deploy_that_only_scales_works_after_a_rollback(cluster: Cluster) -> None:
+    cluster.deploy(shop(1))
+    cluster.deploy(shop(2))
+    cluster.fairway("rollback", "shop")
+    cluster.deploy(shop(1, deploy={"replicas": 2}))
+    assert running(cluster) == ["1"] * 3
+
+
+def test_a_service_that_was_broken_before_takes_no_release_back(cluster: Cluster) -> None:
+    def files(release: int) -> str:
+        return compose({"web": service(release), "worker": service(1, f"sleep 20; {CRASH}")}, rolls_back=True)
+
+    cluster.deploy(files(1))
+    cluster.simulation.sleep(300)
+    cluster.deploy(files(2), "--settle", "30s", ok=False)
+    cluster.simulation.sleep(120)
+    assert (states(cluster), running(cluster, "web")) == ([(2, "done", 0), (1, "done", 0)], ["2"])
+
+
+def test_a_migration_that_has_not_begun_does_not_run_after_a_rollback(cluster: Cluster) -> None:
+    ran = migrations_run(cluster)
+    cluster.deploy(migrating(1, "job"))
+    late = service(2, "true", image="late:1", pull_policy="never", **KINDS["job"])
+    cluster.deploy(compose({"migrate": late, "web": service(2, **AFTER_MIGRATION)}), "--detach")
+    cluster.fairway("rollback", "shop")
+    cluster.fairway("image", "tag", "static-web:1", "late:1")
+    cluster.simulation.sleep(120)
+    assert ran == ["1"]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_long_migration_makes_no_task_late(cluster: Cluster, kind: str) -> None:
+    cluster.deploy(migrating(1, kind, rolls_back=True))
+    cluster.deploy(migrating(2, kind, f"sleep {PROGRESS_MS_MAX // 500}", rolls_back=True), "--detach")
+    cluster.simulation.sleep(PROGRESS_MS_MAX // 500 + 60)
+    assert states(cluster) == [(2, "done", 0), (1, "done", 0)]
+
+
+def test_a_release_whose_job_alone_has_failed_raises_the_alert(cluster: Cluster) -> None:
+    for release, script in ((1, "true"), (2, CRASH)):
+        services = {"migrate": service(release, script, **KINDS["job"]), "web": service(1)}
+        cluster.deploy(compose(services, rolls_back=True), "--detach")
+        cluster.simulation.sleep(60)
+    assert states(cluster)[0] == (3, "done", 1)
+    cluster.poll(lambda: [each["meta"]["name"] for each in cluster.json("alert", "ls")] == ["rolled-back"], "one alert")
+
+
+def test_a_change_of_a_network_alone_is_a_release(cluster: Cluster) -> None:
+    for team in ("one", "two"):
+        networks = {"back": {"labels": {"team": team}}}
+        cluster.deploy(compose({"web": service(1, networks=["back"])}, networks=networks))
+    assert [number for number, _, _ in states(cluster)] == [2, 1]
+
+
+@pytest.mark.parametrize("policy", ["never", "missing"])
+def test_the_pull_option_of_one_deploy_is_no_change_for_the_next(cluster: Cluster, policy: str) -> None:
+    cluster.deploy(shop(1), "--pull", policy)
+    assert "2 unchanged" in cluster.fairway("plan", str(cluster.folder / "compose.yaml")).stdout
+    cluster.deploy(shop(1))
+    assert states(cluster) == [(1, "done", 0)]

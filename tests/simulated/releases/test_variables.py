@@ -1,0 +1,187 @@
+"""Variables are encrypted wherever they are stored, and can come from secrets."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from daemon.node.identity.authority import cluster_of
+from daemon.operations.join import initialise
+from proto.objects_pb2 import TaskFile
+from proto.rules.levels import FEATURE_LEVEL, RELEASES_LEVEL
+from tests.simulated.access.accounts import add_account, grant
+from tests.simulated.releases.apps import compose, service, states, task_ids, variables
+from tests.simulated.rotation.rotating import rotate
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.kernel import system
+
+MARKER = "marker-5f3a9c"
+WEB = "shop/web"
+
+
+def marked(version: int) -> str:
+    own = {"environment": {"PLAIN": f"{MARKER}-{version}"}}
+    return compose({"web": service(1, "sleep infinity", **own, post_start=[{"command": ["true"], **own}])})
+
+
+def places_with_marker(cluster: Cluster) -> Iterator[str]:
+    cluster.simulation.sleep(15)  # for the hosts to write their files
+    yield from (table for table, stored in cluster.store.objects() if MARKER.encode() in stored.SerializeToString())
+    for host in cluster.hosts:
+        files = (each for each in host.config.host.state_folder.rglob("*") if each.is_file())
+        yield from (f"{host.name}: {each.name}" for each in files if MARKER.encode() in each.read_bytes())
+
+
+def test_a_value_is_stored_nowhere_and_reaches_tasks_and_deployers(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    cluster.load_image()
+    cluster.deploy(marked(1))
+    cluster.deploy(marked(2))
+    assert "1 unchanged" in cluster.deploy(marked(2)).stdout
+    cluster.fairway("run", "-d", "-e", f"MORE={MARKER}", WEB, "--", "sleep", "100")
+    wanted = {f"MORE={MARKER}", f"PLAIN={MARKER}-2"}
+    cluster.wait(
+        lambda: any(wanted <= set(each.process["env"]) for host in cluster.hosts for each in host.containerd.running()),
+        "the one-off task has both variables",
+    )
+    assert not list(places_with_marker(cluster))
+    assert variables(cluster, WEB)[0]["PLAIN"] == f"{MARKER}-2"
+    for command in (("inspect", WEB), ("ps", "-o", "json"), ("service", "history", WEB, "-o", "json")):
+        assert MARKER in cluster.fairway(*command).stdout
+        assert MARKER not in add_account(cluster, f"v{len(command)}", grant("viewer")).fairway(*command).stdout
+    assert "environment PLAIN changed" in cluster.fairway("service", "history", WEB).stdout
+
+
+def test_a_host_that_restarts_alone_still_knows_the_variables(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    voter, worker = cluster.hosts
+    cluster.load_image()
+    keys = {"deploy": {"placement": {"constraints": [f"node.hostname == {worker.name}"]}}}
+    cluster.deploy(compose({"web": service(MARKER, **keys, **{"x-fairway": {"on_disconnect": "keep"}})}))
+    cluster.simulation.sleep(5)
+    voter.cut_power()
+    worker.cut_power()
+    worker.power_on()
+    cluster.wait(worker.containerd.running, "its task starts without a leader", 120)
+    assert f"RELEASE={MARKER}" in worker.containerd.running()[0].process["env"]
+
+
+def test_a_new_cluster_key_replaces_no_task_and_keeps_the_releases(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster()
+    cluster.load_image()
+    cluster.deploy(marked(1))
+    cluster.deploy(marked(2))
+    tasks, sealed = task_ids(cluster, WEB), cluster.service(WEB).spec.container.sealed_environment
+    rotate(cluster, key=True)
+    assert not any(sealed in stored.SerializeToString() for _, stored in cluster.store.objects())
+    assert "1 unchanged" in cluster.deploy(marked(2)).stdout
+    assert task_ids(cluster, WEB) == tasks
+    cluster.fairway("rollback", "shop")
+    assert variables(cluster, WEB)[0]["PLAIN"] == f"{MARKER}-1"
+
+
+def test_an_upgrade_encrypts_what_is_stored_and_replaces_no_task(
+    make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (system, initialise):
+        monkeypatch.setattr(module, "FEATURE_LEVEL", RELEASES_LEVEL - 1)
+    cluster = make_cluster()
+    cluster.load_image()
+    cluster.deploy(marked(1))
+    cluster.deploy(marked(2))
+    assert {"services", "task_revisions"} < set(places_with_marker(cluster))
+    assert "need feature level" in cluster.fairway("rollback", "shop", ok=False).stderr
+    tasks = task_ids(cluster, WEB)
+
+    for host in cluster.hosts:
+        host.kernel.system.feature_level = FEATURE_LEVEL
+    cluster.wait_stored(lambda: cluster_of(cluster.store).variables_encrypted, "the variables are sealed", 180)
+    assert not list(places_with_marker(cluster))
+    assert task_ids(cluster, WEB) == tasks
+    cluster.deploy(marked(3))
+    assert states(cluster) == [(2, "done", 0), (1, "done", 0)]
+    cluster.fairway("rollback", "shop")
+    assert variables(cluster, WEB)[0]["PLAIN"] == f"{MARKER}-2"
+
+
+def from_secret(secret: dict[str, object], release: int = 1) -> str:
+    web = service(release, volumes=["data:/data"], **{"x-fairway": {"secret_environment": {"PASSWORD": "db"}}})
+    return compose({"web": web}, volumes={"data": {}}, secrets={"db": secret})
+
+
+def password(cluster: Cluster) -> str:
+    return variables(cluster, WEB)[0]["PASSWORD"]
+
+
+@pytest.mark.parametrize("saved", ["{}", "{}\n", "\ufeff{}\r\n"], ids=["bare", "line", "windows"])
+def test_a_variable_from_a_secret_is_shown_nowhere(cluster: Cluster, saved: str) -> None:
+    (file := cluster.folder / "db.txt").write_text(saved.format(MARKER), newline="")
+    cluster.deploy(from_secret({"file": "db.txt"}))
+    assert password(cluster) == MARKER
+    assert "1 unchanged" in cluster.deploy(from_secret({"file": "db.txt"})).stdout
+    file.write_text(f"{MARKER}-2")
+    plan = cluster.fairway("plan", str(cluster.folder / "compose.yaml")).stdout
+    assert "secret shop_db: version 1 -> 2" in plan
+    others = (("inspect", WEB), ("ps", "-o", "json"), ("events",), ("audit",), ("history", "shop", "-o", "json"))
+    assert MARKER not in plan + "".join(cluster.fairway(*each).stdout for each in others)
+    assert not list(places_with_marker(cluster))
+
+
+def test_a_secret_that_is_no_text_fails_the_task_with_the_reason(cluster: Cluster) -> None:
+    (cluster.folder / "db.txt").write_bytes(MARKER.encode("utf-16"))
+    failed = cluster.deploy(from_secret({"file": "db.txt"}), ok=False)
+    assert "cannot be the value of PASSWORD: it is not text in UTF-8" in failed.stderr
+
+
+def test_a_generated_secret_lives_as_long_as_the_volumes(cluster: Cluster) -> None:
+    generated = {"x-fairway": {"generate": True}}
+    cluster.deploy(from_secret(generated))
+    first = password(cluster)
+    assert len(first) == 32 and "1 unchanged" in cluster.deploy(from_secret(generated)).stdout
+    cluster.fairway("down", str(cluster.folder / "compose.yaml"))
+    cluster.simulation.sleep(60)
+    cluster.deploy(from_secret(generated, 2))
+    assert password(cluster) == first
+
+    cluster.fairway("secret", "rotate", "shop_db", "-", stdin="chosen")
+    cluster.deploy(from_secret(generated, 3))
+    cluster.fairway("rollback", "shop")
+    assert password(cluster) == "chosen"
+    cluster.fairway("down", str(cluster.folder / "compose.yaml"))
+    cluster.fairway("volume", "rm", "shop/data")
+    cluster.wait_stored(lambda: not len(cluster.store.table(TaskFile)), "it goes with the last volume")
+
+
+def test_a_secret_that_is_generated_from_now_on_keeps_its_value(cluster: Cluster) -> None:
+    (cluster.folder / "db.txt").write_text("known to the database")
+    cluster.deploy(from_secret({"file": "db.txt"}))
+    assert "1 unchanged" in cluster.deploy(from_secret({"x-fairway": {"generate": True}})).stdout
+    assert [each.generated for each in cluster.store.table(TaskFile)] == [True]
+
+
+def test_a_file_cannot_replace_a_generated_value_unnoticed(cluster: Cluster) -> None:
+    cluster.deploy(from_secret({"x-fairway": {"generate": True}}))
+    (cluster.folder / "db.txt").write_text("chosen")
+    assert "its value would be lost" in cluster.deploy(from_secret({"file": "db.txt"}), ok=False).stderr
+    cluster.fairway("secret", "rotate", "shop_db", str(cluster.folder / "db.txt"))
+    cluster.deploy(from_secret({"file": "db.txt"}))
+    assert password(cluster) == "chosen"
+
+
+def test_a_generated_secret_outlives_an_app_with_an_external_volume(cluster: Cluster) -> None:
+    cluster.fairway("volume", "create", "shared")
+    app = json.loads(from_secret({"x-fairway": {"generate": True}})) | {
+        "volumes": {"data": {"external": True, "name": "shared"}}
+    }
+    cluster.deploy(json.dumps(app))
+    first = password(cluster)
+    cluster.fairway("rm", "shop")
+    cluster.simulation.sleep(60)
+    cluster.deploy(json.dumps(app))
+    assert password(cluster) == first
+    cluster.fairway("rm", "shop")
+    cluster.simulation.sleep(60)
+    cluster.fairway("secret", "rm", "shop_db")
+    assert not len(cluster.store.table(TaskFile))
