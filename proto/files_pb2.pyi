@@ -54,6 +54,8 @@ class FileMount(_message.Message):
     FILE_ID_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     VARIABLE_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    SUFFIX_FIELD_NUMBER: _builtins.int
     kind: Global___FileKind.ValueType
     name: _builtins.str
     """TaskFile's, within the tenant"""
@@ -68,6 +70,9 @@ class FileMount(_message.Message):
     version: _builtins.int
     variable: _builtins.str
     """it is the value of this variable, and no file; needs feature level 10"""
+    prefix: _builtins.str
+    """of the variable's value, before the secret"""
+    suffix: _builtins.str
     def __init__(
         self,
         *,
@@ -80,10 +85,12 @@ class FileMount(_message.Message):
         file_id: _builtins.str = ...,
         version: _builtins.int = ...,
         variable: _builtins.str = ...,
+        prefix: _builtins.str = ...,
+        suffix: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["file_id", b"file_id", "gid", b"gid", "kind", b"kind", "mode", b"mode", "name", b"name", "target", b"target", "uid", b"uid", "variable", b"variable", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["file_id", b"file_id", "gid", b"gid", "kind", b"kind", "mode", b"mode", "name", b"name", "prefix", b"prefix", "suffix", b"suffix", "target", b"target", "uid", b"uid", "variable", b"variable", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

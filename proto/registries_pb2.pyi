@@ -495,6 +495,7 @@ class ImageBuild(_message.Message):
     COMMIT_FIELD_NUMBER: _builtins.int
     BY_DEPLOY_FIELD_NUMBER: _builtins.int
     FOR_PREVIEW_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     """whose files describe the build"""
     sources: _builtins.str
@@ -504,6 +505,8 @@ class ImageBuild(_message.Message):
     by_deploy: _builtins.bool
     """else `fairway build` made it, for whoever deploys next"""
     for_preview: _builtins.bool
+    options: _builtins.str
+    """a fingerprint of its arguments and its target"""
     def __init__(
         self,
         *,
@@ -512,10 +515,11 @@ class ImageBuild(_message.Message):
         commit: _builtins.str = ...,
         by_deploy: _builtins.bool = ...,
         for_preview: _builtins.bool = ...,
+        options: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "by_deploy", b"by_deploy", "commit", b"commit", "for_preview", b"for_preview", "sources", b"sources"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "by_deploy", b"by_deploy", "commit", b"commit", "for_preview", b"for_preview", "options", b"options", "sources", b"sources"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -235,20 +235,24 @@ class GitCommit(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     SUBJECT_FIELD_NUMBER: _builtins.int
     MODIFIED_FIELD_NUMBER: _builtins.int
+    NOT_BUILT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     subject: _builtins.str
     modified: _builtins.bool
     """tracked files differed from it"""
+    not_built: _builtins.bool
+    """the deploy kept an image from other sources"""
     def __init__(
         self,
         *,
         id: _builtins.str = ...,
         subject: _builtins.str = ...,
         modified: _builtins.bool = ...,
+        not_built: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "modified", b"modified", "subject", b"subject"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "modified", b"modified", "not_built", b"not_built", "subject", b"subject"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

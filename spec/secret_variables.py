@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
+from urllib.parse import quote
 
 from proto import objects_pb2 as objects
 from spec.container import variable_problem, variable_value_problem
@@ -10,25 +12,34 @@ from spec.kinds import Own, Pairs, pairs
 from spec.problems import At
 from spec.table import Field
 
+PLACEHOLDER = re.compile(r"\{([A-Za-z0-9][\w.-]*)\}")  # the name of a secret within a longer value
+_IN_URL = re.compile(r"://\S*\Z")
 
-def variable_from(content: bytes) -> str:
-    """Returns a secret as a value, without the BOM and the final line break that editors add. Raises ValueError, which
-    never shows the content."""
+
+def variable_from(mount: objects.FileMount, content: bytes) -> str:
+    """Returns the variable's value. The secret loses the BOM and the final line break that editors add. Raises
+    ValueError, which never shows the content."""
     try:
         text = content.decode("utf-8-sig").removesuffix("\n").removesuffix("\r")
     except UnicodeDecodeError:
         raise ValueError("it is not text in UTF-8") from None
+    text = mount.prefix + (quote(text, safe="") if _IN_URL.search(mount.prefix) else text) + mount.suffix
     if problem := variable_value_problem(text):
         raise ValueError(f"it {problem}")
     return text
 
 
 def _fill(value: Any, spec: objects.ServiceSpec, at: At) -> None:
-    for place, variable, secret in pairs(value, at):
-        if not variable or not secret:
+    for place, variable, text in pairs(value, at):
+        if not variable or not text:
             place.refuse("needs the name of a variable and that of a secret")
             continue
-        file = spec.container.files.add(kind=objects.FILE_KIND_SECRET, name=secret, variable=variable)
+        parts = PLACEHOLDER.split(text)
+        if len(parts) > 3:
+            place.refuse("names several secrets; a variable can have one")
+            continue
+        file = spec.container.files.add(kind=objects.FILE_KIND_SECRET, variable=variable)
+        file.prefix, file.name, file.suffix = parts if len(parts) == 3 else ("", text, "")
         at.findings.files.append((place.path, file))
 
 
@@ -41,6 +52,8 @@ def check_secret_variables(container: objects.ContainerSpec, service: At) -> Non
             at[variable].refuse(problem)
         elif file.kind != objects.FILE_KIND_SECRET or file.target:
             at[variable].refuse("must name a secret, without a target")
+        elif problem := variable_value_problem(file.prefix + file.suffix):
+            at[variable].refuse(problem)
         elif variable in container.environment or variable in seen:
             at[variable].refuse("is also set in environment or an env_file; keep one of the two")
         seen.add(variable)

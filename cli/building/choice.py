@@ -51,6 +51,12 @@ def choose(name: str, known: Known, here: ImageBuild, may_build: Callable[[], bo
     return Choice(running, f"the app keeps its image {name}, whose sources {what}; `fairway deploy --build` builds it")
 
 
+def is_from_other_sources(build: ImageBuild, here: ImageBuild) -> bool:
+    """Returns False where that is not known."""
+    known = [pair for pair in ((build.sources, here.sources), (build.commit, here.commit)) if all(pair)]
+    return bool(known) and all(built != at_hand for built, at_hand in known)
+
+
 def _is_asked_for(build: ImageBuild, here: ImageBuild, no_build: bool) -> bool:
     """An image that was loaded, pulled or tagged has its name on purpose."""
     if not build.app or (here.sources and build.sources == here.sources):

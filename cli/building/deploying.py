@@ -11,13 +11,15 @@ from typing import TextIO
 
 from cli import pulling
 from cli.building import builders
-from cli.building.choice import Choice, Known, choose
+from cli.building.choice import Choice, Known, choose, is_from_other_sources
 from cli.building.project import Wishes, build, describe_build, image_of, sections
+from cli.building.sources import options_fingerprint
 from cli.compose.model import Model
 from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.image_names import whole_names
 from cli.printing import output
+from cli.progress.releases import list_releases
 from cli.regions import is_not_found
 from cli.targets import list_services
 from proto import control_pb2
@@ -94,6 +96,24 @@ def plan_images(model: Model, request: control_pb2.DeployAppRequest, cluster: Cl
     request.images_to_build.extend(needs.images[name] for name in (*needs.forced, *needs.missing, *needs.foreign))
 
 
+def warn_of_other_options(model: Model, request: control_pb2.DeployAppRequest, cluster: Cluster) -> None:
+    """Names the services whose `args` or `target` have no effect, since their images come from another app."""
+    source, services = request.from_release, built_images(model, request.app)
+    if not services:
+        return
+    listing = list_releases(cluster, source.app)
+    images = cluster.read(f"look for the images of {source.app}").ListImages(control_pb2.ListImagesRequest()).images
+    for release in (each for each in listing.releases if each.number == (source.number or listing.app.release)):
+        for name in sorted(services.keys() & set(release.services)):
+            digest = release.services[name].image_digest
+            options = {each.build.options for each in images if each.manifest_digest == digest} - {""}
+            if options and options_fingerprint(sections(model)[name]) not in options:
+                output.warn(
+                    f"{name} gets the image of {source.app}, which was built with other `args` or another `target` "
+                    "than these files have; put what differs into `environment`"
+                )
+
+
 def _needs(
     model: Model,
     request: control_pb2.DeployAppRequest,
@@ -120,9 +140,12 @@ def _needs(
         if known.named is not None and asks_registry and (not known.named.build.app or refresh(image)):
             continue  # the user has asked for what the registry has
         if image not in choices:
-            choices[image] = choose(image, known, describe_build(model, name, app.name), may_build, never)
-            if choices[image].warning:
-                output.warn(choices[image].warning)
+            here = describe_build(model, name, app.name)
+            choice = choices[image] = choose(image, known, here, may_build, never)
+            if choice.warning:
+                output.warn(choice.warning)
+            if request.HasField("commit") and choice.image and is_from_other_sources(choice.image.build, here):
+                request.commit.not_built = True
         if (chosen := choices[image].image) is None:
             (needs.missing if known.named is None else needs.foreign).append(name)
         elif chosen.HasField("build") or chosen is not known.named:

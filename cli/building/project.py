@@ -12,7 +12,7 @@ from cli.boundary import Forbidden
 from cli.building import images
 from cli.building.builders import Builder
 from cli.building.options import NotSupported, Surroundings, is_remote, local_paths, needed_services, options_of
-from cli.building.sources import fingerprint
+from cli.building.sources import fingerprint, options_fingerprint
 from cli.compose.model import Model
 from cli.compose.problems import ComposeRefused
 from cli.connection import Cluster
@@ -58,7 +58,8 @@ def describe_build(model: Model, service: str, app: str) -> ImageBuild:
 
     commit = commit_of(Path(model.folder)) or GitCommit()
     sources = fingerprint(sections(model), service, check, [Path(file.name) for file in model.files])
-    return ImageBuild(app=app, sources=sources, commit="" if commit.modified else commit.id)
+    options = options_fingerprint(sections(model)[service])
+    return ImageBuild(app=app, sources=sources, options=options, commit="" if commit.modified else commit.id)
 
 
 def build(

@@ -17,7 +17,7 @@ from cli.building.options import is_remote, needed_services
 FILES_MAX = 500_000
 BYTES_MAX = 8 << 30
 TEXT_BYTES_MAX = 1 << 20  # of a Dockerfile or an ignore file
-_OPTIONS = ("args", "target", "labels", "platforms")  # the others do not change what is in the image
+_OPTIONS = ("target", "labels", "platforms")  # but for args, the others do not change what is in the image
 _COPY = re.compile(r"^[ \t]*(?:COPY|ADD)[ \t]+(.*)$", re.IGNORECASE | re.MULTILINE)
 _READS_ANYTHING = re.compile(r"--mount|^\s*#\s*escape\s*=|^\s*ONBUILD\b", re.IGNORECASE | re.MULTILINE)
 _WILDCARD = re.compile(r"\*\*/|\*\*|\*|\?|\[[^]]+\]|\\.|.", re.DOTALL)
@@ -39,6 +39,20 @@ def fingerprint(
         return ""
 
 
+def options_fingerprint(section: Mapping[str, Any]) -> str:
+    """Covers the options in which the builds of two environments usually differ."""
+    return _digest([_arguments(section), section.get("target")])
+
+
+def _arguments(section: Mapping[str, Any]) -> dict[str, Any]:
+    given = section.get("args") or {}
+    return {name: os.environ.get(name) if value is None else value for name, value in given.items()}
+
+
+def _digest(parts: Sequence[Any]) -> str:
+    return hashlib.sha256(json.dumps(parts, sort_keys=True, default=str).encode()).hexdigest()
+
+
 class _Sources:
     def __init__(
         self, sections: Mapping[str, Mapping[str, Any]], check: Callable[[Path], None], left_out: Collection[Path]
@@ -49,11 +63,7 @@ class _Sources:
     def of(self, service: str, above: Sequence[str]) -> str:
         section = self._sections[service]
         context = str(section.get("context", "."))
-        options = {key: section.get(key) for key in _OPTIONS}
-        options["args"] = {
-            name: os.environ.get(name) if value is None else value for name, value in (options["args"] or {}).items()
-        }
-        parts: list[Any] = [options]
+        parts: list[Any] = [_arguments(section), *map(section.get, _OPTIONS)]
         if is_remote(context):
             parts += [context, section.get("dockerfile"), section.get("dockerfile_inline")]
         else:
@@ -66,7 +76,7 @@ class _Sources:
             for each in needed_services(section)
             if each in self._sections.keys() - {*above, service}
         ]
-        return hashlib.sha256(json.dumps(parts, sort_keys=True, default=str).encode()).hexdigest()
+        return _digest(parts)
 
     def _of_context(self, context: Path, section: Mapping[str, Any]) -> list[str]:
         names = [section["dockerfile"]] if section.get("dockerfile") else ["Dockerfile", "Containerfile"]

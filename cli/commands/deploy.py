@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from copy import deepcopy
 from typing import TextIO
 
-from cli.building.deploying import When, built_images, plan_images, provide_images
+from cli.building.deploying import When, built_images, plan_images, provide_images, warn_of_other_options
 from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect, require_levels
@@ -93,6 +93,7 @@ def prepare_images(
     """Builds and pulls what the deploy needs. The images of another app's release are in the cluster already."""
     name = request.app.name
     if request.HasField("from_release"):
+        warn_of_other_options(project.model, request, cluster)
         return
     if request.lifetime_ms:  # a preview that is refused would leave its images behind
         planned = deepcopy(request)
@@ -112,7 +113,9 @@ def plan_request(
     operation = f"plan {request.app.name}"
     require_supported(cluster, operation, request)
     ship_files(cluster, operation, project, request.app, stream, plan_only=True)
-    if not request.HasField("from_release"):
+    if request.HasField("from_release"):
+        warn_of_other_options(project.model, request, cluster)
+    else:
         plan_images(project.model, request, cluster)
     with with_line(project):
         reply: control_pb2.PlanAppReply = cluster.read(operation).PlanApp(request)

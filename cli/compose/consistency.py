@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from cli.compose.findings import Findings
 from cli.compose.tree import Node, Path
 from cli.shipping.names import may_be_of_path
+from spec.secret_variables import PLACEHOLDER
 
 UNMOUNTED = "has no effect: no service mounts this volume"
 
@@ -146,7 +147,8 @@ def used_parts(root: Node) -> Node:
         for each in secrets.value if secrets is not None else ():
             used["secrets"].add(str(each.value["source"].value) if "source" in each.value else "")
         if (variables := service.at("x-fairway", "secret_environment")) is not None:
-            used["secrets"].update(text.rpartition("=")[2] for text in _texts(variables))  # also NAME=SECRET
+            for text in _texts(variables):
+                used["secrets"].update(PLACEHOLDER.findall(text) or [text.rpartition("=")[2]])  # also NAME=SECRET
         if (http := service.at("x-fairway", "http")) is not None:
             for kind in ("configs", "secrets"):
                 used[kind].update(_texts(http))  # spec/ knows which of them are names, and reads no other file

@@ -22,7 +22,7 @@ def state_words(release: Release, current: int) -> str:
 
 def commit_words(release: Release) -> str:
     commit = release.commit
-    return commit.id[:COMMIT_CHARACTERS] + " (modified)" * commit.modified
+    return commit.id[:COMMIT_CHARACTERS] + " (modified)" * commit.modified + " (not built)" * commit.not_built
 
 
 def change_words(release: Release) -> str:

@@ -136,7 +136,7 @@ class SecretAgent:
 
 def _as_variable(mount: objects.FileMount, content: bytes) -> str:
     try:
-        return variable_from(content)
+        return variable_from(mount, content)
     except ValueError as error:
         raise TaskFailure(f"{format_file_mount(mount)} cannot be the value of {mount.variable}: {error}") from None
 

@@ -309,7 +309,7 @@ class Files(Own):
             elif before.file_id != file.file_id:
                 reasons.append(f"{word} was created again")
             elif before != file:
-                reasons.append(f"{word}: owner or mode changed")
+                reasons.append(f"{word}: {f'the rest of {_place(file)}' if file.variable else 'owner or mode'} changed")
         removed = [
             f"{FILE_WORDS.get(file.kind, 'file')} {file.name} removed from {_place(file)}" for file in known.values()
         ]

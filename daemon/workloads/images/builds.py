@@ -27,8 +27,8 @@ def stated_build(store: Store, request: LoadImageRequest | TagImageRequest) -> o
     build = request.build
     if problem := app_name_problem(build.app):
         raise Refused(f"{build.app[:64]!r} cannot be the name of an app: {problem}")
-    if max(len(build.sources), len(build.commit)) > FIELD_CHARACTERS_MAX:
-        raise Refused(f"the sources and the commit of a build have at most {FIELD_CHARACTERS_MAX} characters")
+    if max(map(len, (build.sources, build.options, build.commit))) > FIELD_CHARACTERS_MAX:
+        raise Refused(f"the fingerprints and the commit of a build have at most {FIELD_CHARACTERS_MAX} characters")
     return build
 
 

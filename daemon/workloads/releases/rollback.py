@@ -28,6 +28,7 @@ from daemon.state.releases import (
 )
 from daemon.state.routes import check_routes
 from daemon.state.services import is_global, is_job
+from daemon.state.tasks import named_volumes
 from daemon.workloads.commands.restart import with_restart
 from daemon.workloads.deploy.diff import spec_changes
 from daemon.workloads.deploy.exports import check_exports
@@ -70,6 +71,7 @@ def plan_rollback(
         reply.warnings.extend(_settle_files(store, target, app.services[name], running.get(name)))
         _settle_replicas(store, name, app.services[name], running.get(name), current.services.get(name))
         reply.warnings.extend(_lost_protections(name, app.services[name], running.get(name)))
+        reply.warnings.extend(_lost_volumes(name, app.services[name], running.get(name)))
     _check(store, app, target, running)
     after = draft.edit(stored)
     after.generation += 1
@@ -150,6 +152,12 @@ def _lost_protections(name: str, spec: objects.ServiceSpec, running: objects.Ser
             if same_requests and protections(now) - protections(earlier):
                 where = ", ".join(now.hosts) + now.path or "all names"
                 yield f"the route of {name} for {where} loses the TLS, login or address limit that it has now"
+
+
+def _lost_volumes(name: str, spec: objects.ServiceSpec, running: objects.Service | None) -> Iterator[str]:
+    for volume in named_volumes(running.spec) if running is not None else ():
+        if volume not in named_volumes(spec):
+            yield f"{name} no longer mounts the volume {volume}, so it does not see the data that it has there"
 
 
 def _check(store: Store, app: control.AppSpec, target: Release, running: Mapping[str, objects.Service]) -> None:

@@ -134,3 +134,28 @@ def test_what_cannot_be_promoted_is_refused(cluster: Cluster, builder: FakeBuild
     checkout.write("compose.yaml", COMPOSE + "    command: [sh, -c, exit 3]\n")
     checkout.deploy("--name", "staging", ok=False)
     assert "release 2 of staging has" in refusal(COMPOSE)
+
+
+def test_a_promotion_warns_of_build_arguments_that_it_cannot_apply(
+    cluster: Cluster, builder: FakeBuilder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    checkout = Checkout(cluster, compose=COMPOSE.replace("build: .", "build: {context: ., args: [API]}"))
+    monkeypatch.setenv("API", "staging.example.com")
+    checkout.deploy("--name", "staging")
+    assert "warning" not in checkout.deploy("--from-release", "staging").stderr
+    monkeypatch.setenv("API", "example.com")
+    for command in ("plan", "deploy"):
+        assert "built with other `args`" in checkout.fairway(command, "--from-release", "staging").stderr
+
+
+def test_history_marks_a_commit_whose_code_does_not_run(
+    cluster: Cluster, builder: FakeBuilder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    checkout = Checkout(cluster)
+    for level, version, options in (("1", "old", ()), ("2", "old", ()), ("3", "new", ()), ("4", "new", ("--build",))):
+        checkout.switch(version)
+        checkout.commit(f"Commit {level}")
+        monkeypatch.setenv("LEVEL", level)
+        checkout.deploy(*options)
+    rows = cluster.fairway("history", "shop").stdout.splitlines()[1:]
+    assert ["(not built)" in row for row in rows] == [False, True, False, False]

@@ -258,3 +258,9 @@ def test_the_pull_option_of_one_deploy_is_no_change_for_the_next(cluster: Cluste
     assert "2 unchanged" in cluster.fairway("plan", str(cluster.folder / "compose.yaml")).stdout
     cluster.deploy(shop(1))
     assert states(cluster) == [(1, "done", 0)]
+
+
+def test_a_rollback_warns_of_a_volume_that_a_service_loses(cluster: Cluster) -> None:
+    for release, volume in enumerate(("old", "new")):
+        cluster.deploy(compose({"web": service(release, volumes=[f"{volume}:/data"])}, volumes={volume: {}}))
+    assert "web no longer mounts the volume new" in cluster.fairway("rollback", "shop").stderr

@@ -129,6 +129,21 @@ def test_a_variable_from_a_secret_is_shown_nowhere(cluster: Cluster, saved: str)
     assert not list(places_with_marker(cluster))
 
 
+def test_a_secret_can_be_part_of_a_value(cluster: Cluster) -> None:
+    def files(*values: str) -> str:
+        web = service(1, **{"x-fairway": {"secret_environment": list(values)}})
+        return compose({"web": web}, secrets={"db": {"file": "db.txt"}})
+
+    (cluster.folder / "db.txt").write_text("p@ss/word\n")
+    cluster.deploy(files("URL=postgres://shop:{db}@db/shop?sslmode=disable", 'JSON={"password": "{db}"}'))
+    (found,) = variables(cluster, WEB)
+    assert found["URL"] == "postgres://shop:p%40ss%2Fword@db/shop?sslmode=disable"
+    assert found["JSON"] == '{"password": "p@ss/word"}'
+    cluster.deploy(files("URL=postgres://shop:{db}@replica/shop", 'JSON={"password": "{db}"}'))
+    assert variables(cluster, WEB)[0]["URL"] == "postgres://shop:p%40ss%2Fword@replica/shop"
+    assert "names several secrets" in cluster.deploy(files("URL={db}:{db}"), ok=False).stderr
+
+
 def test_a_secret_that_is_no_text_fails_the_task_with_the_reason(cluster: Cluster) -> None:
     (cluster.folder / "db.txt").write_bytes(MARKER.encode("utf-16"))
     failed = cluster.deploy(from_secret({"file": "db.txt"}), ok=False)

@@ -59,7 +59,12 @@ export function Releases({ tenant, app }: Props) {
       title: "Commit",
       kind: "extra",
       cell: ({ commit }) =>
-        commit && code(commit.id.slice(0, COMMIT_CHARACTERS) + (commit.modified ? " (modified)" : "")),
+        commit &&
+        code(
+          commit.id.slice(0, COMMIT_CHARACTERS) +
+            (commit.modified ? " (modified)" : "") +
+            (commit.notBuilt ? " (not built)" : ""),
+        ),
     },
     { title: "By", kind: "extra", cell: (each) => <Actor actor={each.actor} /> },
     { title: "Deployed", kind: "extra", cell: (each) => <Time unixMs={each.meta?.createdUnixMs ?? 0n} /> },
