@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from http import HTTPStatus
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.tenants import grant_hint, isolated_tenant, other_isolated_tenants
@@ -59,6 +60,8 @@ class Domains:
         theirs, own = self._protected.get(served_as, []), self._own.get(host, [])
         if not theirs or any(match_of(each) == match_of(route) for each in own):
             return False
+        if served_as.startswith("*.") and not host.startswith("*") and all(map(_is_not_found, theirs)):
+            return False  # it only holds a certificate for names that others serve
         path = route.exact_path or route.path
         prefixes = [each.path.rstrip("/") for each in own if _is_plain_prefix(each) and _is_below(path, each.path)]
         if route.path_pattern or route.HasField("tcp") or not prefixes:
@@ -114,6 +117,10 @@ def _by_host(services: Iterable[objects.Service]) -> ByHost:
     for host, route in (pair for service in services for pair in _routes(service)):
         found.setdefault(host, []).append(route)
     return found
+
+
+def _is_not_found(route: Route) -> bool:
+    return route.respond.status == HTTPStatus.NOT_FOUND
 
 
 def _is_plain_prefix(route: Route) -> bool:

@@ -8,7 +8,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 
 from daemon.leader.orchestration.services.revisions import start_rollout
-from daemon.leader.orchestration.services.secrets import newest_of, versions_of
+from daemon.leader.orchestration.services.secrets import files_of, newest_of, versions_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.file_sealing import FINGERPRINT_BYTES, same_content
 from daemon.state.draft import Draft
@@ -80,30 +80,25 @@ class AppFiles:
 
     def _own(self, prepared: objects.TaskFile) -> objects.TaskFile:
         word, name = format_file_kind(prepared.kind), prepared.meta.name
-        newest = newest_of(self.draft.store, self.tenant, prepared.kind, name)
-        if newest is not None and newest.app != self.app:
-            whose = f"of app {newest.app}" if newest.app else "an operator's"
-            raise Refused(
-                f"{word} {name} is {whose} already: give the app's own another name, or make it external: true",
-                Kind.CONFLICT,
-            )
+        versions = versions_of(self.draft.store, self.tenant, prepared.kind, name)
+        newest, present = next(reversed(versions), None), self._present(versions)
         prepared.outlives_app = prepared.generated and self.has_outside_data
-        if newest is not None and prepared.generated:
-            kept = self.draft.edit(newest)  # a value that a file had so far stays
+        if present is not None and prepared.generated:  # a value that a file had so far stays
+            kept = self.draft.edit(present if present is newest else _created(self.draft, present, newest, self.app))
             kept.generated, kept.outlives_app = True, kept.outlives_app or prepared.outlives_app
-            return newest
-        if newest is not None and newest.generated and not same_content(newest, prepared):
+            return kept
+        if present is not None and present.generated and not same_content(present, prepared):
             raise Refused(
                 f"{word} {name} was generated, and its value would be lost; change the password where it is used, "
                 f"run `fairway {word} rotate {name} FILE`, and deploy again",
                 Kind.NOT_POSSIBLE,
             )
-        if newest is not None and newest.generated:
-            kept = self.draft.edit(newest)
+        if present is not None and present.generated:
+            kept = self.draft.edit(present)
             kept.generated = kept.outlives_app = False
-        if newest is not None and same_content(newest, prepared) and newest.meta.labels == prepared.meta.labels:
-            self.draft.check(newest)
-            return newest
+        if present is not None and same_content(present, prepared) and present.meta.labels == prepared.meta.labels:
+            self.draft.check(present)
+            return present
         self._new_bytes += prepared.size_bytes
         if self._new_bytes > DEPLOY_BYTES_MAX:
             raise Refused(
@@ -111,6 +106,27 @@ class AppFiles:
                 f"some of them with `fairway {word} create` and say external: true"
             )
         return _created(self.draft, prepared, newest, self.app)
+
+    def _present(self, versions: Sequence[objects.TaskFile]) -> objects.TaskFile | None:
+        """Returns the version that the app has, which after a rollback is not the newest. Raises Refused if the name
+        has another owner; one that only another app's earlier releases have is free."""
+        if not versions:
+            return None
+        newest, services = versions[-1], self.draft.store.table(objects.Service)
+        if newest.app == self.app:
+            own = [] if newest.generated else [each for each in versions if each.app == self.app]
+            specs = (each.spec for each in services.by("app", (self.tenant, self.app)) if not each.removing)
+            mounted = {mount.file_id for spec in specs for mount in all_files(spec)}
+            return next((each for each in reversed(own) if each.meta.id in mounted), newest)
+        users = (user for each in versions if each.app != self.app for user in services.grouped(files_of, each.meta.id))
+        if newest.app and not newest.generated and not any(users):
+            return None
+        whose = f"of app {newest.app}" if newest.app else "an operator's"
+        raise Refused(
+            f"{format_file_kind(newest.kind)} {newest.meta.name} is {whose} already: give the app's own another name, "
+            "or make it external: true",
+            Kind.CONFLICT,
+        )
 
 
 def plan_create_file(
@@ -149,6 +165,7 @@ def _created(draft: Draft, prepared: objects.TaskFile, newest: objects.TaskFile 
         raise Refused(f"tenant {tenant} has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
     made = deepcopy(prepared)
     made.meta.id, made.app, made.fingerprint = draft.new_id(), app, prepared.fingerprint[:FINGERPRINT_BYTES]
+    made.meta.version = 0  # `prepared` may be a stored version
     made.version = newest.version + 1 if newest is not None else 1
     draft.create(made)
     return made
@@ -187,9 +204,9 @@ def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType
     word = format_file_kind(kind)
     if not versions:
         raise Refused(f"there is no {word} {name}; `fairway {word} ls` lists them", Kind.NOT_FOUND)
-    if versions[-1].app and not versions[-1].outlives_app:
-        raise Refused(_in_file(versions[-1]), Kind.NOT_POSSIBLE)
-    users = sorted({user for file in versions for user in users_of(draft.store, file)})
+    newest, users = versions[-1], sorted({user for file in versions for user in users_of(draft.store, file)})
+    if newest.app and not newest.outlives_app and (users or newest.generated):
+        raise Refused(_in_file(newest), Kind.NOT_POSSIBLE)
     if users:
         raise Refused(f"{word} {name} is in use by {', '.join(users)}; deploy without it first", Kind.NOT_POSSIBLE)
     ids = {file.meta.id for file in versions}
@@ -201,7 +218,7 @@ def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType
             )
     for file in versions:
         draft.delete(file)
-    return redacted(versions[-1])
+    return redacted(newest)
 
 
 def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name: str) -> list[control.FileView]:

@@ -5,6 +5,8 @@ The orchestrator deletes a preview's images with the app (daemon/leader/orchestr
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
@@ -16,6 +18,9 @@ from proto.rules.levels import RELEASES_LEVEL
 from raft.store import Store
 
 LIFETIME_MS_MIN, LIFETIME_MS_MAX = 60_000, 366 * 86_400_000
+OVERDUE_GRACE_MS = 3_600_000
+
+Expiry = tuple[str, int]  # the id of an app, and the time that its last deploy has set
 
 
 def lifetime_of(store: Store, app: control.AppSpec, asked_ms: int) -> int:
@@ -48,8 +53,19 @@ def is_preview(app: objects.App) -> bool:
     return bool(app.lifetime_ms)
 
 
-def plan_expiry(draft: Draft) -> None:
+def expiry_of(app: objects.App) -> Expiry:
+    return app.meta.id, app.expires_unix_ms
+
+
+def time_left_ms(app: objects.App, now_unix_ms: int) -> int:
+    """Returns how long a preview lives from when a leader first sees its expiry. One that is overdue by then gets a
+    while longer, since the leader's clock may be wrong, or the state may come from an old backup."""
+    left_ms = app.expires_unix_ms - now_unix_ms
+    return min(left_ms if left_ms > 0 else OVERDUE_GRACE_MS, app.lifetime_ms)
+
+
+def plan_expiry(draft: Draft, due: Collection[Expiry]) -> None:
     for app in draft.store.table(objects.App).where(is_preview):
-        if app.expires_unix_ms <= draft.now_unix_ms and not draft.full:
+        if expiry_of(app) in due and not draft.full:
             request = control.RemoveAppRequest(app=app.meta.id, volumes=True)
             draft.isolate(app.meta.id, plan_remove_app, draft, request)

@@ -88,9 +88,8 @@ def plan_rollback(
     _WayBack(draft, app, after, reply, cipher, target=target, skipped=skipped).plan()
     reply.services_skipped.extend(sorted(skipped))
     reply.warnings[:] = dict.fromkeys(reply.warnings)
+    draft.edit(current).rolled_back = True
     plan_release(draft, after, reply, release, cipher)
-    if (left := draft.get(Release, current.meta.id)) is not None:
-        draft.edit(left).rolled_back = True
     return reply, after
 
 
@@ -126,7 +125,9 @@ def _settle_files(
         elif now is not None:
             mount.file_id, mount.version = now.file_id, now.version
         elif (newest := newest_of(store, release.meta.tenant, mount.kind, mount.name)) is not None:
-            mount.file_id, mount.version = newest.meta.id, newest.version
+            is_same_owner = newest.app in ("", release.app) or (file is not None and file.app == newest.app)
+            if is_same_owner:  # else another app has taken the name since
+                mount.file_id, mount.version = newest.meta.id, newest.version
 
 
 def _settle_replicas(

@@ -82,6 +82,18 @@ def test_an_app_without_build_follows_the_app_that_first_built_the_name(cluster:
     assert builder.running(cluster, "pr-7/web") == ["branch"]
 
 
+def test_the_name_of_an_app_that_is_gone_goes_to_the_next_build(cluster: Cluster, builder: FakeBuilder) -> None:
+    checkout = Checkout(cluster, version="1")
+    checkout.deploy()
+    cluster.deploy(USER)
+    cluster.fairway("rm", "shop")
+    cluster.poll(lambda: len(cluster.json("ls")) == 1, "shop is gone")
+    checkout.switch("2")
+    checkout.deploy("--build", "--name", "store")
+    cluster.deploy(USER)
+    assert builder.running(cluster, "tool/web") == ["2"]
+
+
 def test_without_a_builder_an_image_from_other_sources_is_refused(cluster: Cluster, builder: FakeBuilder) -> None:
     Checkout(cluster, "colleague", version="branch").deploy("--name", "pr-7")
     builder.installed = False

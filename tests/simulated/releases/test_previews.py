@@ -51,6 +51,23 @@ def test_the_volumes_of_a_removed_preview_expire_too(cluster: Cluster) -> None:
     cluster.wait_stored(lambda: not left_of(cluster, "shop-pr-7"), "it has expired", 400)
 
 
+@pytest.mark.parametrize("days", [7, -7])
+def test_a_jump_of_the_clock_does_not_change_when_a_preview_expires(cluster: Cluster, days: int) -> None:
+    cluster.deploy(compose({"web": service(1, volumes=["data:/data"])}, volumes={"data": {}}), *PREVIEW)
+    cluster.simulation.sleep(60)
+    cluster.leader().jump_clock(days * 86_400)
+    assert cluster.wait_stored(lambda: not left_of(cluster, "shop-pr-7"), "it has expired", 400) > 220
+
+
+def test_a_preview_that_a_new_leader_finds_overdue_can_still_be_renewed(cluster: Cluster) -> None:
+    cluster.deploy(compose({"web": service(1, volumes=["data:/data"])}, volumes={"data": {}}), *PREVIEW)
+    (host,) = cluster.hosts
+    host.cut_power()
+    cluster.simulation.sleep(400)
+    cluster.make_whole()
+    assert cluster.wait_stored(lambda: not left_of(cluster, "shop-pr-7"), "it has expired", 400) > 220
+
+
 def test_an_app_or_its_volumes_never_become_a_preview(cluster: Cluster) -> None:
     text = compose({"web": service(1, volumes=["data:/data"])}, volumes={"data": {}})
     cluster.deploy(text)
@@ -107,6 +124,18 @@ def test_a_grant_for_a_pattern_covers_previews_and_nothing_else(cluster: Cluster
     ci.fairway("rm", "shop-pr-7", "--volumes")
     cluster.wait_stored(lambda: not left_of(cluster, "shop-pr-7"), "it is gone")
     assert builder.running(cluster) == ["main"]
+
+
+@pytest.mark.parametrize("status", [404, 403])
+def test_a_token_for_previews_takes_names_below_a_wildcard_that_serves_nothing(cluster: Cluster, status: int) -> None:
+    def routed(**route: Any) -> str:
+        return compose({"web": service(1, **{"x-fairway": {"http": {"port": 8000, "routes": [route]}}})})
+
+    cluster.deploy(routed(hosts="*.preview.test", respond={"status": status}), "--detach")
+    add_account(cluster, "ci", grant("viewer", "default", "other"))
+    cluster.fairway("auth", "grant", "ci", "--role", "deployer", "--tenant", "default", "--app", "shop-pr-*")
+    done = cluster.deploy(routed(hosts="pr-7.preview.test"), *PREVIEW, "--detach", "--context", "ci", ok=False)
+    assert (done.returncode, "another app serves" in done.stderr) == ((0, False) if status == 404 else (1, True))
 
 
 @pytest.mark.parametrize("command", ["down", "rm"])

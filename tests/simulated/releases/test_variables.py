@@ -200,3 +200,46 @@ def test_a_generated_secret_outlives_an_app_with_an_external_volume(cluster: Clu
     cluster.simulation.sleep(60)
     cluster.fairway("secret", "rm", "shop_db")
     assert not len(cluster.store.table(TaskFile))
+
+
+def test_a_generated_secret_that_was_rotated_waits_for_the_next_deploy(cluster: Cluster) -> None:
+    web = service(1, **{"x-fairway": {"secret_environment": {"PASSWORD": "db"}}})
+    text = compose({"web": web}, secrets={"db": {"x-fairway": {"generate": True}}})
+    cluster.deploy(text)
+    cluster.fairway("secret", "rotate", "shop_db", "-", "--keep-services", stdin="chosen")
+    cluster.simulation.sleep(60)
+    cluster.deploy(text)
+    assert password(cluster) == "chosen"
+    cluster.fairway("rm", "shop")
+    cluster.wait_stored(lambda: not len(cluster.store.table(TaskFile)), "both versions go")
+
+
+def test_after_a_rollback_a_secret_has_the_value_that_runs(cluster: Cluster) -> None:
+    for value in ("right", "wrong"):
+        (file := cluster.folder / "db.txt").write_text(value)
+        cluster.deploy(from_secret({"file": "db.txt"}))
+    cluster.fairway("rollback", "shop")
+    file.write_text("right")
+    assert "1 unchanged" in cluster.deploy(from_secret({"file": "db.txt"})).stdout
+    for release in (2, 3):
+        cluster.deploy(from_secret({"x-fairway": {"generate": True}}, release))
+        assert password(cluster) == "right"
+
+
+@pytest.mark.parametrize("purged", [False, True])
+def test_a_secret_that_only_earlier_releases_have_gives_up_its_name(cluster: Cluster, purged: bool) -> None:
+    def with_secret(value: str) -> str:
+        (cluster.folder / "db.txt").write_text(value)
+        web = service(1, **{"x-fairway": {"secret_environment": {"PASSWORD": "db"}}})
+        return compose({"web": web, "worker": service(1)}, secrets={"db": {"file": "db.txt", "name": "db"}})
+
+    cluster.deploy(with_secret("of shop"))
+    assert "is of app shop already" in cluster.deploy(with_secret("of api"), "--name", "api", ok=False).stderr
+    cluster.deploy(compose({"worker": service(1)}))
+    cluster.simulation.sleep(60)
+    if purged:
+        cluster.fairway("secret", "rm", "db")
+    cluster.deploy(with_secret("of api"), "--name", "api")
+    assert variables(cluster, "api/web")[0]["PASSWORD"] == "of api"
+    back = cluster.fairway("rollback", "shop", ok=False)
+    assert "no longer in the cluster: secret db" in back.stderr if purged else password(cluster) == "of shop"

@@ -39,6 +39,8 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
         file = store.get(objects.TaskFile, identifier)
         if file is None or not ((file.app and not file.outlives_app) or _replaced(store, file)):
             return
+        if file.generated and _supersedes(store, file):
+            return  # the next deploy takes it
         services = store.table(objects.Service).grouped(files_of, identifier)
         if any(draft.get(objects.Service, each.meta.id) is each for each in services) or identifier in changed():
             return
@@ -76,6 +78,14 @@ def _unlocks_data(draft: Draft, file: objects.TaskFile) -> bool:
 
 def _mounted(task: objects.Task) -> set[str]:
     return set() if gone(task) else _ids(spec_of(task).container.files)
+
+
+def _supersedes(store: Store, file: objects.TaskFile) -> bool:
+    """Returns whether the file is the newest of several versions that its app has."""
+    versions = [
+        each for each in versions_of(store, file.meta.tenant, file.kind, file.meta.name) if each.app == file.app
+    ]
+    return len(versions) > 1 and versions[-1].version == file.version
 
 
 def _replaced(store: Store, file: objects.TaskFile) -> bool:
