@@ -108,6 +108,7 @@ class Release(_message.Message):
     STATE_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     ROLLED_BACK_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     number: _builtins.int
     """from 1"""
@@ -131,7 +132,7 @@ class Release(_message.Message):
     def services(self) -> _containers.MessageMap[_builtins.str, Global___ReleasedService]: ...
     @_builtins.property
     def networks(self) -> _containers.MessageMap[_builtins.str, _containers_pb2.NetworkSpec]:
-        """the app's own"""
+        """that its services use"""
 
     @_builtins.property
     def commit(self) -> Global___GitCommit:
@@ -142,6 +143,10 @@ class Release(_message.Message):
     @_builtins.property
     def changed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """names of the services whose outcome decides its state"""
+
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of a rollback, which nobody may have watched"""
 
     def __init__(
         self,
@@ -161,10 +166,11 @@ class Release(_message.Message):
         state: Global___Release.State.ValueType = ...,
         message: _builtins.str = ...,
         rolled_back: _builtins.bool = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "images_from", b"images_from", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "back_to", b"back_to", "changed", b"changed", "commit", b"commit", "images_from", b"images_from", "message", b"message", "meta", b"meta", "networks", b"networks", "number", b"number", "roll_back_on_failure", b"roll_back_on_failure", "rolled_back", b"rolled_back", "services", b"services", "state", b"state", "too_large", b"too_large"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "back_to", b"back_to", "changed", b"changed", "commit", b"commit", "images_from", b"images_from", "message", b"message", "meta", b"meta", "networks", b"networks", "number", b"number", "roll_back_on_failure", b"roll_back_on_failure", "rolled_back", b"rolled_back", "services", b"services", "state", b"state", "too_large", b"too_large", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -398,6 +404,7 @@ class RollBackAppRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     FAILED_RELEASE_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
+    NEWEST_SECRETS_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     to_release: _builtins.int
     """0: the last one that worked"""
@@ -409,6 +416,8 @@ class RollBackAppRequest(_message.Message):
     """take back only this one, which has failed; harmless where that is done already"""
     failure: _builtins.str
     """why it has"""
+    newest_secrets: _builtins.bool
+    """no secret goes back"""
     def __init__(
         self,
         *,
@@ -418,10 +427,11 @@ class RollBackAppRequest(_message.Message):
         request_id: _builtins.str = ...,
         failed_release: _builtins.int = ...,
         failure: _builtins.str = ...,
+        newest_secrets: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "failed_release", b"failed_release", "failure", b"failure", "request_id", b"request_id", "run_jobs", b"run_jobs", "to_release", b"to_release"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "failed_release", b"failed_release", "failure", b"failure", "newest_secrets", b"newest_secrets", "request_id", b"request_id", "run_jobs", b"run_jobs", "to_release", b"to_release"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -23,6 +23,8 @@ def variable_from(mount: objects.FileMount, content: bytes) -> str:
         text = content.decode("utf-8-sig").removesuffix("\n").removesuffix("\r")
     except UnicodeDecodeError:
         raise ValueError("it is not text in UTF-8") from None
+    if not text:
+        raise ValueError("it is empty")
     text = mount.prefix + (quote(text, safe="") if _IN_URL.search(mount.prefix) else text) + mount.suffix
     if problem := variable_value_problem(text):
         raise ValueError(f"it {problem}")

@@ -30,7 +30,9 @@ def choose(name: str, known: Known, here: ImageBuild, may_build: Callable[[], bo
     asked for what the cluster has."""
     named, running = known.named, known.running
     if named is not None and _is_asked_for(named.build, here, no_build):
-        return Choice(named)
+        differs = named.build.options and here.options not in ("", named.build.options)
+        warning = f"image {name} was built with other `args` or another `target` than these files have"
+        return Choice(named, warning if differs else "")
     if named is not None and not here.sources:
         by_other = named.build.by_deploy and named.build.app != here.app and not _same(named, running)
         warning = f"image {name} was built for app {named.build.app}, and its sources are not here to compare"

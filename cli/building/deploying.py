@@ -101,7 +101,10 @@ def warn_of_other_options(model: Model, request: control_pb2.DeployAppRequest, c
     source, services = request.from_release, built_images(model, request.app)
     if not services:
         return
-    listing = list_releases(cluster, source.app)
+    try:
+        listing = list_releases(cluster, source.app)
+    except CommandFailed:
+        return  # the deploy itself says what is wrong
     images = cluster.read(f"look for the images of {source.app}").ListImages(control_pb2.ListImagesRequest()).images
     for release in (each for each in listing.releases if each.number == (source.number or listing.app.release)):
         for name in sorted(services.keys() & set(release.services)):

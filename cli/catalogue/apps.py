@@ -126,6 +126,7 @@ APPS: tuple[Command, ...] = (
             _APP,
             option("--to", metavar="RELEASE", default="", help="release number (default: the last one that worked)"),
             flag("--run-jobs", help="also run the migrations and other jobs of that release again"),
+            flag("--newest-secrets", help="use the newest version of each secret, not that of the release"),
             DETACH,
             TIMEOUT,
             OUTPUT,

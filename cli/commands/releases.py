@@ -55,6 +55,8 @@ def _remarks(listing: ListReleasesReply) -> list[str]:
         each for each in listing.releases[:2] if each.message and (each is listing.releases[0] or each.rolled_back)
     ]
     lines = [f"release {each.number} has failed: {each.message}" for each in failed[:1]]
+    if (current := listing.releases[0]).message or not current.actor:
+        lines += current.warnings
     if any(list(each.numbers) != [listing.app.release] for each in listing.services):
         lines += running_words(listing)
     return lines
@@ -79,6 +81,7 @@ def rollback(options: argparse.Namespace) -> int:
     request = RollBackAppRequest(
         app=app, to_release=number, run_jobs=options.run_jobs, request_id=secrets.token_hex(13)
     )
+    request.newest_secrets = options.newest_secrets
     reply = cluster.ask(f"rollback {app}", repeatable=True).RollBackApp(request)
     heading = f"Rolling back {app} to release {reply.back_to}, as release {reply.app.release}: {counts(reply.plan)}"
     output.print_result(options, reply, "\n".join([heading, *removed(reply.plan), *rollback_notes(reply)]))

@@ -82,6 +82,8 @@ def _remove_app(cluster: Cluster, name: str, volumes: bool) -> list[str]:
         if failure.exit_code == EXIT_FAILED and (hint := _not_an_app(cluster, name)):
             raise CommandFailed(f"remove {name}", hint) from failure
         raise
+    for warning in reply.warnings:
+        output.warn(warning)
     return [f"{name}/{service}" for service in reply.services]
 
 

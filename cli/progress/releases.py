@@ -18,6 +18,7 @@ from cli.failure import (
     EXIT_TIMED_OUT,
     CommandFailed,
 )
+from cli.printing import output
 from cli.printing.plain_text import harmless
 from cli.printing.releases import rollback_notes, running_words
 from cli.progress.live import Live
@@ -118,6 +119,8 @@ def _take_back(cluster: Cluster, app: str, number: int, failure: CommandFailed, 
         reply = cluster.ask(f"rollback {app}", repeatable=True).RollBackApp(request)
         print(f"Release {number} has failed. Rolling back {app} to release {reply.back_to}.", file=stream)
         print("\n".join(rollback_notes(reply)), file=stream)
+        for warning in reply.plan.warnings:
+            output.warn(warning)
         if follow_rollback(cluster, reply, timeout_ms, stream) != EXIT_OK:
             return EXIT_INTERRUPTED
     except CommandFailed as second:

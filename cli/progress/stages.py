@@ -85,7 +85,9 @@ def with_rollout(line: Line, service: objects_pb2.Service, changed: bool) -> Lin
         case state.STATE_FAILED:
             return Line(line.name, "failed", line.text, said)
         case state.STATE_GOING if rollout.back_to:
-            return Line(line.name, "going", f"going back to revision {rollout.back_to}: {line.text}", said)
+            mark = "failed" if line.mark == "failed" and rollout.of_app else "going"
+            reasons = (*line.reasons, *said) if rollout.of_app else said
+            return Line(line.name, mark, f"going back to revision {rollout.back_to}: {line.text}", reasons)
         case state.STATE_GOING:
             decides = service.spec.update.failure_action != objects_pb2.FAILURE_ACTION_UNSPECIFIED
             mark = "failed" if line.mark == "failed" and not decides else "going"

@@ -73,7 +73,8 @@ async def _serve(
             reply = await (call.handler or handler)(request, call, *(partial(_send, call, each) for each in send))
         except Refused as refused:
             rights, verb = access.rights, access.verb
-            if refused.kind is Kind.NOT_FOUND and access.tenant_scoped and not rights.has(verb, access.tenant):
+            app = named if isinstance(named := getattr(request, "app", ""), str) else ""
+            if refused.kind is Kind.NOT_FOUND and access.tenant_scoped and not rights.has(verb, access.tenant, app):
                 hint = rights.refusal(verb, access.tenant).message  # what was named may belong to another app
                 code = refused.code or ("" if verb is Verb.VIEW else MISSING_RIGHT)  # clients probe for names
                 raise Refused(f"{refused.message}. {hint}", refused.kind, code) from refused

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from daemon.node.errors import Kind, Refused, about
 from daemon.state.domains import Domains
@@ -41,6 +41,23 @@ def serves_ingress(node: objects.Node) -> bool:
 def routed_services(store: Store) -> list[objects.Service]:
     """Returns the services that have routes, and Fairway's web page in the form of a service."""
     return store.table(objects.Service).where(has_routes) + _page_services(store)
+
+
+def wildcards_with_tls(services: Iterable[objects.Service]) -> set[tuple[str, str]]:
+    """Returns the tenant and the name of each wildcard whose certificate also serves the routes of other apps."""
+    routes = ((each.meta.tenant, route) for each in services if not each.removing for route in each.spec.http.routes)
+    secured = ((tenant, host) for tenant, route in routes if route.HasField("tls") for host in route.hosts)
+    return {(tenant, host) for tenant, host in secured if host.startswith("*.")}
+
+
+def losing_https(store: Store, tenant: str, app: str) -> list[str]:
+    """Returns the host names of other apps that have their certificate only from a wildcard of this one."""
+    routed = [each for each in store.table(objects.Service).where(has_routes) if each.meta.tenant == tenant]
+    others = [each for each in routed if each.app != app and not each.removing]
+    lost = {host for _, host in wildcards_with_tls(routed) - wildcards_with_tls(others)}
+    routes = [route for each in others for route in each.spec.http.routes]
+    secured = {host for route in routes if route.HasField("tls") for host in route.hosts}
+    return sorted({host for route in routes for host in route.hosts if names_covering(host)[1] in lost} - secured)
 
 
 def has_routes(service: objects.Service) -> bool:

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from functools import cached_property
 
+from daemon.state.routes import has_routes, wildcards_with_tls
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from proto.summaries_pb2 import ServiceUrl
 from raft.store import Store
+from raft.view import unfiltered
+from spec.http.matching import names_covering
 from spec.http.routes import forwards
 from spec.http.service import HTTP_PORT, HTTPS_PORT, INGRESS_LABEL
 
@@ -18,7 +21,7 @@ _DEFAULT_PORTS = {("http", HTTP_PORT), ("https", HTTPS_PORT)}
 
 
 class Urls:
-    """Builds URLs for one reply. It reads only the services that are asked about, and the hosts at most once."""
+    """Builds URLs for one reply. It reads the hosts and the routes of other services at most once."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -38,8 +41,12 @@ class Urls:
         ready = (node for node in self._store.table(objects.Node) if node.state == objects.NODE_STATE_READY)
         return _address(min(ready, key=_preference, default=None))
 
+    @cached_property
+    def _wildcards(self) -> set[tuple[str, str]]:
+        return wildcards_with_tls(unfiltered(self._store).table(objects.Service).where(has_routes))
+
     def _of_routes(self, service: objects.Service) -> Iterator[tuple[int, str]]:
-        """If only another service gives a name its TLS, the URL has `http`, which the proxy redirects."""
+        """If another service gives a name its TLS without a wildcard, the URL has `http`, which the proxy redirects."""
         routes = service.spec.http.routes
         secured = {host for route in routes if route.HasField("tls") for host in route.hosts}
         for route in (each for each in routes if not each.path_pattern):
@@ -48,7 +55,8 @@ class Urls:
                 if route.HasField("tcp"):
                     yield 1, f"tls://{host}:{HTTPS_PORT}"
                 else:
-                    url = f"{'https' if host in secured else 'http'}://{host}{'/' if path else ''}{path}"
+                    is_secured = host in secured or (service.meta.tenant, names_covering(host)[1]) in self._wildcards
+                    url = f"{'https' if is_secured else 'http'}://{host}{'/' if path else ''}{path}"
                     yield 0 if forwards(route) else 2, url
 
     def _of_ports(self, service: objects.Service) -> Iterator[str]:

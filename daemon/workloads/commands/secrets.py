@@ -3,7 +3,7 @@ already sealed (daemon/node/identity/file_sealing.py)."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 
@@ -58,6 +58,21 @@ class AppFiles:
         for mount in all_files(spec):
             version = self._version(mount)
             mount.file_id, mount.version = version.meta.id, version.version
+
+    def warnings(self) -> Iterator[str]:
+        """Warns where the app gets a new generated secret and drops another, as when its key is renamed."""
+        fresh = [name for (_, name), each in self._versions.items() if each.generated and each.version == 1]
+        table = self.draft.store.table(objects.TaskFile)
+        fresh = [name for name in fresh if not table.by("name", (self.tenant, objects.FILE_KIND_SECRET, name))]
+        own = (each for each in table if fresh and (each.meta.tenant, each.app) == (self.tenant, self.app))
+        dropped = {
+            each.meta.name for each in own if each.generated and (each.kind, each.meta.name) not in self._versions
+        }
+        for name in sorted(dropped):
+            yield (
+                f"secret {fresh[0]} gets a new value, and {name} is no longer used; if a database has that password, "
+                f"keep it with `name: {name}`"
+            )
 
     def _version(self, mount: objects.FileMount) -> objects.TaskFile:
         key = (mount.kind, mount.name)

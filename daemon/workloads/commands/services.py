@@ -9,6 +9,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.claims import is_lost
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_app
+from daemon.state.routes import losing_https
 from daemon.state.services import Part, external_ids, external_name, is_global, is_job
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -16,6 +17,7 @@ from raft.store import Store
 from raft.view import caller_view
 from spec.placement import REPLICAS_MAX
 from spec.single_task import tasks_max
+from spec.words import names_text
 
 
 def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects.Service:
@@ -64,6 +66,12 @@ def plan_remove_service(draft: Draft, service: objects.Service) -> None:
     """Marks a service as being removed, unless it already is."""
     if not service.removing:
         draft.update(mark_removing(service))
+
+
+def removal_warnings(store: Store, request: control.RemoveAppRequest) -> list[str]:
+    app = _app_or_its_volumes(store, request)
+    hosts = losing_https(store, app.meta.tenant, app.meta.name)
+    return [f"without its wildcard, routes of other apps will lose HTTPS: {names_text(hosts, 'names')}"] * bool(hosts)
 
 
 def plan_remove_app(draft: Draft, request: control.RemoveAppRequest) -> list[str]:

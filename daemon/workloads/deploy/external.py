@@ -118,6 +118,6 @@ def check_shared_name(parts: Iterable[Part], tenant: str, app: str, name: str, w
         if part.meta.tenant == tenant and external_name(part) == wanted and (part.app, part.meta.name) != (app, name):
             raise Refused(
                 f"{name} cannot be named {wanted!r}: that is {part.meta.name} of app {part.app}; to use that one, say "
-                "`external: true`",
+                "`external: true`, and for one of its own, change or remove `name`",
                 Kind.CONFLICT,
             )

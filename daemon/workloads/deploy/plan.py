@@ -118,7 +118,8 @@ def _has_outside_data(app: control.AppSpec) -> bool:
     """Returns whether the app writes where its removal deletes nothing."""
     mounts = (mount for spec in app.services.values() for mount in spec.container.mounts if not mount.read_only)
     on_hosts = any(mount.kind in (objects.Mount.KIND_BIND, objects.Mount.KIND_REMOTE) for mount in mounts)
-    return on_hosts or any(volume.external or volume.driver_options for volume in app.volumes.values())
+    volumes = app.volumes.values()
+    return on_hosts or any(each.external or each.driver_options or each.HasField("backup") for each in volumes)
 
 
 @dataclass
@@ -168,6 +169,7 @@ class _Deploy:
             settled = AppFiles(self.draft, self.tenant, self.app.name, self.files, _has_outside_data(self.app))
             for name in sorted(self.app.services):
                 settled.settle(self.app.services[name])
+            self.reply.warnings.extend(settled.warnings())
 
     def tenant_and_app(self) -> None:
         if self.store.table(objects.Tenant).unique("name", self.tenant) is None:

@@ -89,7 +89,8 @@ def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     if unnamed := _without_a_name(spec):
         yield (
             f"what it keeps in {names_text(unnamed, 'volumes')} outlives restarts and updates, and is left behind when "
-            "its task moves to another host: give the volume a name to keep it"
+            "its task moves to another host: give the volume a name to keep it. That volume starts empty, so first "
+            "save what is there with `fairway cp`"
         )
     if spec.policy.HasField("ingress") and any(not route.allow_from for route in spec.http.routes):
         yield "its network policy does not apply to its routes; limit their clients with allow_from"

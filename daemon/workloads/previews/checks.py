@@ -30,7 +30,7 @@ def check_preview(store: Store, app: control.AppSpec) -> None:
         found = (*_of_hosts(spec), *_of_files(app, spec), *_of_routes(spec, taken))
         problems += [f"service {name} {each}" for each in dict.fromkeys(found)]
     if problems:
-        heading = "a preview cannot share anything with other apps; leave these out, for example in an override file:"
+        heading = "a preview cannot share anything with other apps; leave these out, or `!reset` them in an override:"
         refuse_problems([f"  {each}" for each in problems], heading)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from copy import deepcopy
 from dataclasses import dataclass, field
 
@@ -41,6 +41,16 @@ def promote(
         if (image := asked.services[name].container.image) in built and image not in promotion.digests:
             raise Refused(f"service {name} is built from sources, and is not in {of_release}", Kind.NOT_POSSIBLE)
     return promotion
+
+
+def with_other_files(promotion: Promotion) -> Iterator[str]:
+    """Yields the services that mount other project files than in the release, at the same place."""
+    for name in sorted(set(promotion.app.services).intersection(promotion.release.services)):
+        mounts = promotion.release.services[name].spec.container.mounts
+        tested = {each.target: each.shipped.digest for each in mounts if each.shipped.digest}
+        ours = (each for each in promotion.app.services[name].container.mounts if each.shipped.digest)
+        if any(tested.get(each.target, each.shipped.digest) != each.shipped.digest for each in ours):
+            yield name
 
 
 def _release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -> Release:

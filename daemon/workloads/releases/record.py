@@ -14,6 +14,7 @@ from daemon.state.releases import (
     releases_of,
     services_of,
 )
+from daemon.state.services import external_name
 from daemon.state.variables import owner_of_variables
 from daemon.workloads.releases.outcome import GOING, UNFINISHED, note_results, outcome_of, record_outcome
 from proto import control_pb2 as control
@@ -50,7 +51,7 @@ def plan_release(
         releases[0] = _close(draft, app, releases[0])
     if not releases:
         changed.update(services)
-    elif releases[0].state != Release.STATE_DONE and not release.back_to:
+    elif releases[0].state != Release.STATE_DONE and (releases[0].back_to or not release.back_to):
         changed.update(releases[0].changed)  # they have yet to prove that they work
     release.changed.extend(sorted(changed & services.keys()))
     _store(draft, app, release, services, cipher)
@@ -137,10 +138,10 @@ def _store(
 def _networks_of(
     draft: Draft, app: objects.App, services: Mapping[str, objects.Service], earlier: bool
 ) -> dict[str, objects.NetworkSpec]:
-    """Returns the app's own networks that the services use. `earlier`: as they were before the draft."""
+    """Returns the networks that the services use. `earlier`: as they were before the draft."""
     used = {name for each in services.values() for name in each.spec.networks}
     stored = {each.meta.id: each for each in draft.store.table(objects.Network).by("app", key_of(app))}
-    return {
+    own = {
         each.meta.name: objects.NetworkSpec(
             internal=each.internal,
             ipv6_disabled=each.ipv6_disabled,
@@ -150,6 +151,12 @@ def _networks_of(
         )
         for each in filter(None, (stored if earlier else stored | draft.changed(objects.Network)).values())
         if each.meta.name in used
+    }
+    return own | {
+        name: objects.NetworkSpec(external=True, shared_name=external_name(network))
+        for each in services.values()
+        for name, identifier in each.spec.external_networks.items()
+        if (network := draft.store.get(objects.Network, identifier)) is not None
     }
 
 

@@ -12,12 +12,13 @@ from daemon.workloads.deploy.images import Pins
 from daemon.workloads.deploy.plan import plan_deploy
 from daemon.workloads.previews.checks import check_not_using_previews
 from daemon.workloads.previews.plan import lifetime_of, renew
-from daemon.workloads.releases.promotion import promote
+from daemon.workloads.releases.promotion import promote, with_other_files
 from daemon.workloads.releases.record import plan_release
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from proto.rules.levels import RELEASES_LEVEL
+from spec.words import names_text
 
 
 @dataclass(frozen=True)
@@ -41,6 +42,7 @@ def plan_request(
     if request.HasField("commit"):
         release.commit.CopyFrom(request.commit)
     to_build: Sequence[str] = request.images_to_build
+    untested: list[str] = []
     if request.HasField("from_release"):
         require_level(store, RELEASES_LEVEL, "releases")
         promotion = promote(store, app, request.from_release, to_build, draft.now_unix_ms)
@@ -49,10 +51,18 @@ def plan_request(
         release.ClearField("commit")  # the code is that of the images
         if promotion.release.HasField("commit"):
             release.commit.CopyFrom(promotion.release.commit)
+        is_same_commit = request.commit.id and request.commit.id == release.commit.id and not request.commit.modified
+        if not is_same_commit and (untested := list(with_other_files(promotion))) and release.HasField("commit"):
+            release.commit.modified = True
     origin = request.origin if request.HasField("origin") else None  # an older client has none
     reply, stored = plan_deploy(
         draft, app, by.files, origin, by.checked, to_build if by.plan_only else None, cipher=by.cipher, pins=pins
     )
+    if untested:
+        reply.warnings.append(
+            f"the project files of {names_text(untested, 'services')} come from this folder, and differ from those "
+            f"of {request.from_release.app}; check out the commit that was tested there"
+        )
     check_not_using_previews(store, filter(None, draft.changed(objects.Service).values()))
     renew(draft, stored, lifetime_ms)
     plan_release(draft, stored, reply, release, by.cipher)

@@ -10,12 +10,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
 from daemon.leader.orchestration.services.revisions import missing_parts, start_rollout
-from daemon.leader.orchestration.services.secrets import newest_of
+from daemon.leader.orchestration.services.secrets import newest_of, versions_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.variable_sealing import VariableCipher
 from daemon.state.dependencies import is_awaited
 from daemon.state.draft import Draft
-from daemon.state.files import format_file_kind
 from daemon.state.images import app_scopes, digests_of, image_of_digest, project_file_digests
 from daemon.state.network_grants import check_address_grants
 from daemon.state.releases import (
@@ -27,7 +26,7 @@ from daemon.state.releases import (
     services_of,
 )
 from daemon.state.routes import check_routes
-from daemon.state.services import is_global, is_job
+from daemon.state.services import external_name, is_global, is_job
 from daemon.state.tasks import named_volumes
 from daemon.workloads.commands.restart import with_restart
 from daemon.workloads.deploy.diff import spec_changes
@@ -46,6 +45,7 @@ from proto.releases_pb2 import Release, ReleasedService
 from raft.store import Store
 from spec.http.files import all_files
 
+WARNINGS_KEPT_MAX = 20
 _PROTECTIONS = ("tls", "allow_from", "basic_auth", "jwt_auth", "external_auth")  # of a route
 
 
@@ -56,6 +56,7 @@ class Rollback:
     to_release: int = 0
     run_jobs: bool = False
     actor: str = ""
+    newest_secrets: bool = False
 
 
 def plan_rollback(
@@ -68,7 +69,8 @@ def plan_rollback(
     running = {name: cipher.opened(each) for name, each in services_of(store, stored).items()}
     app = _app_of(target)
     for name in sorted(app.services):
-        reply.warnings.extend(_settle_files(store, target, app.services[name], running.get(name)))
+        reply.warnings.extend(_settle_files(store, target, app.services[name], running.get(name), asked))
+        _settle_external_networks(store, target, app.services[name])
         _settle_replicas(store, name, app.services[name], running.get(name), current.services.get(name))
         reply.warnings.extend(_lost_protections(name, app.services[name], running.get(name)))
         reply.warnings.extend(_lost_volumes(name, app.services[name], running.get(name)))
@@ -88,6 +90,7 @@ def plan_rollback(
     _WayBack(draft, app, after, reply, cipher, target=target, skipped=skipped).plan()
     reply.services_skipped.extend(sorted(skipped))
     reply.warnings[:] = dict.fromkeys(reply.warnings)
+    release.warnings.extend(reply.warnings[:WARNINGS_KEPT_MAX])
     draft.edit(current).rolled_back = True
     plan_release(draft, after, reply, release, cipher)
     return reply, after
@@ -112,7 +115,7 @@ def _app_of(release: Release) -> control.AppSpec:
 
 
 def _settle_files(
-    store: Store, release: Release, spec: objects.ServiceSpec, running: objects.Service | None
+    store: Store, release: Release, spec: objects.ServiceSpec, running: objects.Service | None, asked: Rollback
 ) -> Iterator[str]:
     """Keeps operators' and generated secrets at their present versions, in place, since an old password no longer
     works. Yields a warning for each secret of the app's own files that goes back."""
@@ -120,14 +123,32 @@ def _settle_files(
     for mount in all_files(spec):
         file, now = store.get(objects.TaskFile, mount.file_id), present.get((mount.kind, mount.name))
         if file is not None and file.app == release.app and not file.generated:
-            if mount.kind == objects.FILE_KIND_SECRET and now is not None and now.version != mount.version:
-                yield f"{format_file_kind(mount.kind)} {mount.name} goes back to version {mount.version}"
+            if mount.kind != objects.FILE_KIND_SECRET:
+                continue
+            if asked.newest_secrets:
+                versions = versions_of(store, release.meta.tenant, mount.kind, mount.name)
+                last = [each for each in versions if each.app == release.app][-1]
+                mount.file_id, mount.version = last.meta.id, last.version
+            elif now is not None and now.version > mount.version:
+                yield (
+                    f"secret {mount.name} goes back to version {mount.version}; if a database has the newer value "
+                    f"already, run: fairway rollback {release.app} --to {release.number} --newest-secrets"
+                )
         elif now is not None:
             mount.file_id, mount.version = now.file_id, now.version
         elif (newest := newest_of(store, release.meta.tenant, mount.kind, mount.name)) is not None:
             is_same_owner = newest.app in ("", release.app) or (file is not None and file.app == newest.app)
             if is_same_owner:  # else another app has taken the name since
                 mount.file_id, mount.version = newest.meta.id, newest.version
+
+
+def _settle_external_networks(store: Store, release: Release, spec: objects.ServiceSpec) -> None:
+    """Finds by name, in place, those that have been removed and created again."""
+    table = store.table(objects.Network)
+    for name in [name for name, identifier in spec.external_networks.items() if identifier not in table]:
+        wanted = release.meta.tenant, release.networks.get(name, objects.NetworkSpec()).shared_name
+        if len(found := [each for each in table if (each.meta.tenant, external_name(each)) == wanted]) == 1:
+            spec.external_networks[name] = found[0].meta.id
 
 
 def _settle_replicas(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cli.failure import EXIT_USAGE
+from tests.simulated.access.accounts import add_account, grant
 from tests.simulated.releases.checkouts import COMPOSE, Checkout, FakeBuilder
 from tests.simulated.world.cluster import Cluster
 
@@ -171,3 +172,34 @@ def test_history_marks_a_commit_whose_code_does_not_run(
         checkout.deploy(*options)
     rows = cluster.fairway("history", "shop").stdout.splitlines()[1:]
     assert ["(not built)" in row for row in rows] == [False, True, False, False]
+
+
+def test_a_deploy_warns_of_a_build_with_the_arguments_of_staging(cluster: Cluster, builder: FakeBuilder) -> None:
+    checkout = Checkout(cluster)
+    checkout.write("staging.yaml", "services: {web: {build: {args: {API: staging}}}}")
+    checkout.commit("Open the shop")
+    checkout.fairway("build", "-f", str(checkout.folder / "staging.yaml"))
+    assert "built with other `args`" in checkout.deploy().stderr
+
+
+def test_a_promotion_says_that_project_files_are_not_the_tested_ones(cluster: Cluster, builder: FakeBuilder) -> None:
+    checkout = Checkout(cluster, compose=COMPOSE + "    volumes: [./version:/version:ro]\n")
+    checkout.commit("Tested")
+    checkout.deploy("--name", "staging")
+    assert "warning" not in checkout.deploy("--from-release", "staging").stderr
+    checkout.switch("untested")
+    checkout.commit("Untested")
+    assert "differ from those of staging" in checkout.deploy("--from-release", "staging").stderr
+    assert cluster.json("history", "shop")["releases"][0]["commit"]["modified"]
+
+
+def test_a_promotion_names_the_one_grant_that_it_lacks(cluster: Cluster, builder: FakeBuilder) -> None:
+    checkout = Checkout(cluster)
+    checkout.deploy("--name", "staging")
+    add_account(cluster, "ci", grant("deployer", "default", "shop"))
+    promotion = ("--from-release", "staging", "--context", "ci")
+    advice = "auth grant ci --role deployer --tenant default --app staging"
+    assert f"`fairway {advice}`" in checkout.deploy(*promotion, ok=False).stderr
+    cluster.fairway(*advice.split())
+    checkout.deploy(*promotion)
+    assert builder.running(cluster) == ["main"]

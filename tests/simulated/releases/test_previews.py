@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
@@ -123,6 +124,7 @@ def test_a_grant_for_a_pattern_covers_previews_and_nothing_else(cluster: Cluster
     assert ci.fairway("rm", "shop", "--volumes", ok=False).returncode
     ci.fairway("rm", "shop-pr-7", "--volumes")
     cluster.wait_stored(lambda: not left_of(cluster, "shop-pr-7"), "it is gone")
+    assert "lacks the right" not in ci.fairway("rm", "shop-pr-7", "--volumes", ok=False).stderr
     assert builder.running(cluster) == ["main"]
 
 
@@ -148,3 +150,13 @@ def test_a_terminal_is_asked_before_volumes_go(cluster: Cluster, monkeypatch: py
     assert not cluster.service("shop/web").removing
     cluster.fairway(*arguments, stdin="y\n")
     cluster.wait_stored(lambda: not left_of(cluster, "shop"), "it is gone")
+
+
+def test_a_preview_says_that_it_has_https_from_a_wildcard_and_when_it_loses_it(cluster: Cluster) -> None:
+    def routed(**route: Any) -> str:
+        return compose({"web": service(1, **{"x-fairway": {"http": {"port": 8000, "routes": [route]}}})})
+
+    cluster.deploy(routed(hosts="*.preview.test", tls="cluster", respond={"status": 404}), "--detach")
+    done = cluster.deploy(routed(hosts=["pr-7.preview.test", "api.pr-7.preview.test"]), *PREVIEW, "-d", "-o", "json")
+    assert json.loads(done.stdout)["urls"] == ["https://pr-7.preview.test", "http://api.pr-7.preview.test"]
+    assert "will lose HTTPS: pr-7.preview.test\n" in cluster.fairway("rm", "shop").stderr

@@ -12,7 +12,7 @@ from daemon.workloads.releases.record import RELEASES_MAX
 from proto.objects_pb2 import TaskFile
 from proto.releases_pb2 import Release
 from tests.simulated.access.accounts import add_account, grant
-from tests.simulated.releases.apps import compose, running, service, shop, states, task_ids, variables
+from tests.simulated.releases.apps import SERVE, compose, running, service, shop, states, task_ids, variables
 from tests.simulated.releases.checkouts import Checkout
 from tests.simulated.world.cluster import Cluster
 
@@ -264,3 +264,52 @@ def test_a_rollback_warns_of_a_volume_that_a_service_loses(cluster: Cluster) -> 
     for release, volume in enumerate(("old", "new")):
         cluster.deploy(compose({"web": service(release, volumes=[f"{volume}:/data"])}, volumes={volume: {}}))
     assert "web no longer mounts the volume new" in cluster.fairway("rollback", "shop").stderr
+
+
+def test_a_task_goes_to_its_named_volume_rather_than_to_its_anonymous_one(make_cluster: Callable[..., Cluster]) -> None:
+    def deploy(mount: str, *constraints: str) -> None:
+        web = service(1, volumes=[mount], deploy={"placement": {"constraints": constraints}})
+        cluster.deploy(compose({"web": web}, volumes={"data": {}}))
+
+    cluster = make_cluster(hosts=1, workers=1)
+    cluster.load_image()
+    deploy("data:/data", "node.hostname == host-1")
+    (first,) = cluster.serving("shop/web")
+    deploy("/data", "node.hostname != host-1")
+    deploy("data:/data")
+    assert [task.node_id for task in cluster.serving("shop/web")] == [first.node_id]
+
+
+def test_a_rollback_that_fails_says_so_and_names_the_way_out(cluster: Cluster) -> None:
+    def files(release: int, web: str) -> str:
+        (cluster.folder / "password").write_text(f"password-{release}")
+        db = service(1, **{"x-fairway": {"secret_environment": {"PASSWORD": "db"}}})
+        services = {"db": db, "web": service(release, web)}
+        return compose(services, rolls_back=True, secrets={"db": {"file": "password"}})
+
+    def refuse_old_password(event: str, container: object) -> None:
+        if event == "started" and "PASSWORD=password-1" in container.process["env"]:
+            container.kill(1)
+
+    cluster.deploy(files(1, SERVE))
+    cluster.hosts[0].containerd.observers.append(refuse_old_password)
+    failed = cluster.deploy(files(2, CRASH), ok=False)
+    assert failed.returncode == EXIT_TASKS_FAILED and "The rollback did not succeed" in failed.stderr
+    advice = "fairway rollback shop --to 1 --newest-secrets"
+    assert advice in failed.stderr and advice in cluster.fairway("history", "shop").stderr
+    assert cluster.fairway("rollback", "shop", "--to", "1", ok=False).returncode == EXIT_TASKS_FAILED
+    cluster.poll(lambda: states(cluster)[0] == (4, "failed", 1), "the second rollback has failed too")
+    cluster.fairway(*advice.split()[1:])
+    assert (running(cluster, "web"), variables(cluster, "shop/db")[0]["PASSWORD"]) == (["1"], "password-2")
+
+
+def test_a_rollback_finds_an_external_network_that_was_created_again(cluster: Cluster) -> None:
+    cluster.fairway("network", "create", "shared")
+    cluster.deploy(compose({"web": service(1, networks=["n"])}, networks={"n": {"external": True, "name": "shared"}}))
+    cluster.deploy(compose({"web": service(2)}))
+    cluster.simulation.sleep(30)
+    cluster.fairway("network", "rm", "shared")
+    assert "no longer in the cluster: network n" in cluster.fairway("rollback", "shop", ok=False).stderr
+    cluster.fairway("network", "create", "shared")
+    cluster.fairway("rollback", "shop")
+    assert running(cluster, "web") == ["1"]

@@ -12,6 +12,7 @@ from daemon.operations.join import initialise
 from proto.objects_pb2 import TaskFile
 from proto.rules.levels import FEATURE_LEVEL, RELEASES_LEVEL
 from tests.simulated.access.accounts import add_account, grant
+from tests.simulated.backups import add_target
 from tests.simulated.releases.apps import compose, service, states, task_ids, variables
 from tests.simulated.rotation.rotating import rotate
 from tests.simulated.world.cluster import Cluster
@@ -144,10 +145,11 @@ def test_a_secret_can_be_part_of_a_value(cluster: Cluster) -> None:
     assert "names several secrets" in cluster.deploy(files("URL={db}:{db}"), ok=False).stderr
 
 
-def test_a_secret_that_is_no_text_fails_the_task_with_the_reason(cluster: Cluster) -> None:
-    (cluster.folder / "db.txt").write_bytes(MARKER.encode("utf-16"))
+@pytest.mark.parametrize(("content", "reason"), [(MARKER.encode("utf-16"), "not text in UTF-8"), (b"\n", "empty")])
+def test_a_secret_that_is_no_text_fails_the_task_with_the_reason(cluster: Cluster, content: bytes, reason: str) -> None:
+    (cluster.folder / "db.txt").write_bytes(content)
     failed = cluster.deploy(from_secret({"file": "db.txt"}), ok=False)
-    assert "cannot be the value of PASSWORD: it is not text in UTF-8" in failed.stderr
+    assert f"cannot be the value of PASSWORD: it is {reason}" in failed.stderr
 
 
 def test_a_generated_secret_lives_as_long_as_the_volumes(cluster: Cluster) -> None:
@@ -243,3 +245,26 @@ def test_a_secret_that_only_earlier_releases_have_gives_up_its_name(cluster: Clu
     assert variables(cluster, "api/web")[0]["PASSWORD"] == "of api"
     back = cluster.fairway("rollback", "shop", ok=False)
     assert "no longer in the cluster: secret db" in back.stderr if purged else password(cluster) == "of shop"
+
+
+def test_a_generated_secret_outlives_an_app_whose_backups_may_need_it(cluster: Cluster) -> None:
+    add_target(cluster)
+    backup = {"x-fairway": {"backup": {"to": "offsite", "schedule": "@daily"}}}
+    text = json.dumps(json.loads(from_secret({"x-fairway": {"generate": True}})) | {"volumes": {"data": backup}})
+    cluster.deploy(text)
+    first = password(cluster)
+    cluster.fairway("rm", "shop", "--volumes")
+    cluster.simulation.sleep(60)
+    cluster.deploy(text)
+    assert password(cluster) == first
+
+
+def test_a_plan_warns_that_a_renamed_secret_is_generated_anew(cluster: Cluster) -> None:
+    text = from_secret({"x-fairway": {"generate": True}})
+    assert "gets a new value" not in cluster.deploy(text).stderr
+    first, renamed = password(cluster), json.loads(text.replace('"db"', '"password"'))
+    (file := cluster.folder / "compose.yaml").write_text(json.dumps(renamed))
+    assert "keep it with `name: shop_db`" in cluster.fairway("plan", str(file)).stderr
+    renamed["secrets"]["password"]["name"] = "shop_db"
+    cluster.deploy(json.dumps(renamed))
+    assert password(cluster) == first

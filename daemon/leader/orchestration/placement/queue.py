@@ -302,7 +302,8 @@ class PlacementPass:
         return placement.reason
 
     def _place(self, candidate: Candidate) -> Placement:
-        if candidate.home and not candidate.node_id:
+        is_tied = candidate.node_id or any(volume.node_id for volume in candidate.volumes)
+        if candidate.home and not is_tied:
             at_home = self.scheduler.place(replace(candidate, node_id=candidate.home))
             if at_home.node is not None:
                 return at_home

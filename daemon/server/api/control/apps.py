@@ -7,14 +7,14 @@ from daemon.leader.orchestration.services.job_runs import last_run_succeeded
 from daemon.leader.variable_keys import variable_cipher
 from daemon.network.ingress.validation import validate_app, validation_lock
 from daemon.server.api.control import views
-from daemon.server.api.control.releases import urls_of
+from daemon.server.api.control.releases import require_source_right, urls_of
 from daemon.server.api.control.secrets import prepared_files
 from daemon.state import lookup
 from daemon.state.data_changes import service_data_warnings
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
 from daemon.workloads.commands.rollouts import plan_steer, promotion_warnings
-from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
+from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale, removal_warnings
 from daemon.workloads.deploy.project_files import check_held
 from daemon.workloads.deploy.repeated import original_reply
 from daemon.workloads.releases.request import Deployer, plan_request
@@ -30,6 +30,7 @@ class ControlApps:
     async def plan_app(self, request: control.DeployAppRequest, call: Call) -> control.PlanAppReply:
         call = call.in_tenant(request.app.tenant)
         request.app.tenant = call.tenant
+        require_source_right(call, request)
         files = prepared_files(request.app, call.identity)
 
         def plan(draft: Draft) -> control.PlanAppReply:
@@ -44,6 +45,7 @@ class ControlApps:
     async def deploy_app(self, request: control.DeployAppRequest, call: Call) -> control.DeployAppReply:
         call = call.in_tenant(request.app.tenant)
         request.app.tenant = call.tenant
+        require_source_right(call, request)
         files = prepared_files(request.app, call.identity)
         planned_at = 0
 
@@ -92,8 +94,11 @@ class ControlApps:
         return reply
 
     async def remove_app(self, request: control.RemoveAppRequest, call: Call) -> control.RemoveAppReply:
-        names = await call.commit(lambda draft: plan_remove_app(draft, request))
-        return control.RemoveAppReply(services=names)
+        def plan(draft: Draft) -> control.RemoveAppReply:
+            names = plan_remove_app(draft, request)
+            return control.RemoveAppReply(services=names, warnings=removal_warnings(draft.store, request))
+
+        return await call.commit(plan)
 
     async def list_services(self, request: control.ListServicesRequest, call: Call) -> control.ListServicesReply:
         store = await call.current_store()

@@ -17,6 +17,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto import releases_pb2 as releases
 from proto.process import clock
+from proto.rules.roles import Verb
 from raft.store import Store
 from raft.view import caller_view
 
@@ -38,12 +39,13 @@ class ControlReleases:
         return release_changes(*map(cipher.opened, pair))
 
     async def roll_back_app(self, request: releases.RollBackAppRequest, call: Call) -> control.DeployAppReply:
-        asked = Rollback(request.to_release, request.run_jobs, call.actor)
+        asked = Rollback(request.to_release, request.run_jobs, call.actor, request.newest_secrets)
 
         def plan(draft: Draft) -> tuple[control.PlanAppReply, objects.App]:
             app, cipher = _find_app(draft.store, request.app, "rollback"), variable_cipher(draft.store, call.identity)
             if call.has_committed(request.request_id) or _is_taken_back(draft.store, app, request.failed_release):
-                return control.PlanAppReply(services_skipped=_skipped(draft.store, app)), app
+                warnings = find_release(draft.store, app).warnings
+                return control.PlanAppReply(services_skipped=_skipped(draft.store, app), warnings=warnings), app
             if request.failed_release:
                 return plan_failure(draft, app, request.failure, asked, cipher)
             return plan_rollback(draft, app, asked, cipher)
@@ -67,6 +69,13 @@ def _find_app(store: Store, name: str, command: str) -> objects.App:
                 f"{name} is a service, not an app; run: fairway service {command} {name}", refused.kind
             ) from None
         raise
+
+
+def require_source_right(call: Call, request: control.DeployAppRequest) -> None:
+    """Raises Refused unless the caller may deploy the app whose images the request takes."""
+    rights, source = call.access.rights, request.from_release.app
+    if source and not rights.has(Verb.DEPLOY, call.tenant, source):
+        raise rights.refusal(Verb.DEPLOY, call.tenant, source)
 
 
 def urls_of(store: Store, app: objects.App) -> list[str]:
