@@ -1065,6 +1065,7 @@ class DeployAppReply(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     URLS_FIELD_NUMBER: _builtins.int
     BACK_TO_FIELD_NUMBER: _builtins.int
+    UNPROVEN_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     back_to: _builtins.int
     """of a rollback: as in Release"""
@@ -1076,6 +1077,10 @@ class DeployAppReply(_message.Message):
     def urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """of its routes and published ports"""
 
+    @_builtins.property
+    def unproven(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """services of a release that is still under way"""
+
     def __init__(
         self,
         *,
@@ -1084,10 +1089,11 @@ class DeployAppReply(_message.Message):
         revision: _builtins.int = ...,
         urls: _abc.Iterable[_builtins.str] | None = ...,
         back_to: _builtins.int = ...,
+        unproven: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "plan", b"plan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "back_to", b"back_to", "plan", b"plan", "revision", b"revision", "urls", b"urls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "back_to", b"back_to", "plan", b"plan", "revision", b"revision", "unproven", b"unproven", "urls", b"urls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -135,6 +135,7 @@ def following_of(
         frozenset(request.app.services),
         reply.app.generation,
         settle_ms / 1000 if settle_ms is not None else None,
+        reply.unproven,
     )
 
 

@@ -110,7 +110,8 @@ def describe_app(listing: ListReleasesReply) -> list[tuple[str, str]]:
         rows.append(("Release", f"{release.number} ({state_words(release, app.release)}), {age} ago{by}"))
         rows += [("Commit", f"{commit_words(release)} {release.commit.subject}".strip()), ("Failure", release.message)]
     if app.expires_unix_ms:
-        left = words.duration(app.expires_unix_ms - now)
-        rows.append(("Expires", f"in {left}, with its volumes, unless it is deployed again"))
+        left_ms = app.expires_unix_ms - now
+        when = f"in {words.duration(left_ms)}" if left_ms > 0 else "overdue; within an hour"
+        rows.append(("Expires", f"{when}, with its volumes, unless it is deployed again"))
     rows += [*(("Services", each) for each in running_words(listing)), *(("URL", url) for url in listing.urls)]
     return [(label, harmless(text)) for label, text in rows]

@@ -58,6 +58,7 @@ class Following:
     services: Collection[str] = frozenset()  # names of those that are to be there
     generation: int = 0  # of the app, by this deploy; 0: it is none
     settle_s: float | None = None  # how long new tasks must have been ready; None: as usual
+    unproven: Collection[str] = ()  # services that must settle too, since an earlier deploy has just changed them
     only_changed: bool = False  # of the other services, wait only for those that the changed ones depend on
     confirm: Callable[[float], None] = lambda _deadline_s: None  # a last step before it is called done
 
@@ -88,7 +89,7 @@ class Following:
 
     def _wait(self, cluster: Cluster, deadline_s: float, live: Live) -> None:
         """Returns when all is done and has settled. Raises WaitedTooLong, CommandFailed."""
-        unsettled = {*self.changed}  # and those that are recovering from earlier failures
+        unsettled = {*self.changed, *self.unproven}  # and those that are recovering from earlier failures
         settling = Settling(unsettled, self.settle_s)
         failures = _Failures(cluster, live, self.changed)
         settles_s: float | None = None  # all is ready, and nobody needs to look again before then

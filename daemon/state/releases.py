@@ -53,7 +53,11 @@ def first_number(release: Release) -> int:
 
 def previous_release(releases: Sequence[Release]) -> Release | None:
     """Returns the newest release that worked, was not rolled back, and is of an older version than the first of
-    `releases`. A second rollback therefore goes further back."""
+    `releases`. A second rollback therefore goes further back, unless the first has failed."""
+    if releases[0].back_to and releases[0].state == Release.STATE_FAILED:
+        for left in releases[1:2]:
+            if left.state == Release.STATE_DONE:
+                return left
     older = (each for each in releases[1:] if first_number(each) < first_number(releases[0]))
     return next((each for each in older if each.state == Release.STATE_DONE and not each.rolled_back), None)
 

@@ -3,7 +3,7 @@ already sealed (daemon/node/identity/file_sealing.py)."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 
@@ -15,7 +15,7 @@ from daemon.state.draft import Draft
 from daemon.state.files import format_file_kind
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import gone
+from daemon.state.tasks import gone, named_volumes
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
@@ -59,8 +59,8 @@ class AppFiles:
             version = self._version(mount)
             mount.file_id, mount.version = version.meta.id, version.version
 
-    def warnings(self) -> Iterator[str]:
-        """Warns where the app gets a new generated secret and drops another, as when its key is renamed."""
+    def warnings(self, specs: Mapping[str, objects.ServiceSpec]) -> Iterator[str]:
+        """Warns where a new generated secret may take the place of a password that a database has."""
         fresh = [name for (_, name), each in self._versions.items() if each.generated and each.version == 1]
         table = self.draft.store.table(objects.TaskFile)
         fresh = [name for name in fresh if not table.by("name", (self.tenant, objects.FILE_KIND_SECRET, name))]
@@ -73,6 +73,13 @@ class AppFiles:
                 f"secret {fresh[0]} gets a new value, and {name} is no longer used; if a database has that password, "
                 f"keep it with `name: {name}`"
             )
+        for service in self.draft.store.table(objects.Service).by("app", (self.tenant, self.app)) if fresh else ():
+            mounts = specs.get(service.meta.name, objects.ServiceSpec()).container.files
+            if named_volumes(service.spec) and not dropped and any(each.name in fresh for each in mounts):
+                yield (
+                    f"service {service.meta.name} has data and gets a newly generated secret; if that is the password "
+                    "of its database, change it there too"
+                )
 
     def _version(self, mount: objects.FileMount) -> objects.TaskFile:
         key = (mount.kind, mount.name)

@@ -169,7 +169,7 @@ class _Deploy:
             settled = AppFiles(self.draft, self.tenant, self.app.name, self.files, _has_outside_data(self.app))
             for name in sorted(self.app.services):
                 settled.settle(self.app.services[name])
-            self.reply.warnings.extend(settled.warnings())
+            self.reply.warnings.extend(settled.warnings(self.app.services))
 
     def tenant_and_app(self) -> None:
         if self.store.table(objects.Tenant).unique("name", self.tenant) is None:

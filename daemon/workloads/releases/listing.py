@@ -33,6 +33,14 @@ def list_releases(store: Store, app: objects.App, now_unix_ms: int) -> ListRelea
     return reply
 
 
+def unproven_services(store: Store, app: objects.App, now_unix_ms: int) -> Sequence[str]:
+    """Returns the services that the current release has changed, as long as its outcome is open."""
+    for release in releases_of(store, app)[:1]:
+        if release.state == Release.STATE_GOING and outcome_of(store, app, release, now_unix_ms) == GOING:
+            return release.changed
+    return ()
+
+
 def _summary(release: Release) -> Release:
     short = deepcopy(release)
     for name, released in release.services.items():

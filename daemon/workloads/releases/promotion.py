@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.lookup import find_app
-from daemon.state.releases import find_release, require_specs
+from daemon.state.releases import find_release, release_number_of, releases_of, require_specs, services_of
 from daemon.state.tasks import named_volumes
 from daemon.workloads.releases.outcome import DONE, outcome_of
 from proto import control_pb2 as control
@@ -58,10 +58,15 @@ def _release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -
     if app.meta.tenant != tenant:
         raise Refused(f"app {source.app} is in another tenant", Kind.NOT_POSSIBLE)
     release = require_specs(find_release(store, app, source.number))
-    if source.number or release.state == Release.STATE_DONE:
+    if source.number:
         return release
-    if outcome_of(store, app, release, now_unix_ms, settle=False) != DONE:
+    releases, how = releases_of(store, app), ""
+    if release.state != Release.STATE_DONE and outcome_of(store, app, release, now_unix_ms, settle=False) != DONE:
         how = "has failed" if release.state == Release.STATE_FAILED else "has not finished"
+    for name, service in sorted(services_of(store, app).items()):
+        if release_number_of(releases, service, service.generation) != release.number:
+            how = how or f"is not what its service {name} runs"
+    if how:
         raise Refused(
             f"release {release.number} of {release.app} {how}; see `fairway history {release.app}`, and name a release "
             f"as {release.app}:NUMBER",

@@ -28,6 +28,7 @@ from daemon.state.releases import (
 from daemon.state.routes import check_routes
 from daemon.state.services import external_name, is_global, is_job
 from daemon.state.tasks import named_volumes
+from daemon.workloads.commands.quotas import quota_warnings
 from daemon.workloads.commands.restart import with_restart
 from daemon.workloads.deploy.diff import spec_changes
 from daemon.workloads.deploy.exports import check_exports
@@ -75,6 +76,9 @@ def plan_rollback(
         reply.warnings.extend(_lost_protections(name, app.services[name], running.get(name)))
         reply.warnings.extend(_lost_volumes(name, app.services[name], running.get(name)))
     _check(store, app, target, running)
+    reply.warnings.extend(quota_warnings(store, app))
+    if target.state == Release.STATE_FAILED:
+        reply.warnings.append(f"release {target.number} had failed: {target.message}")
     after = draft.edit(stored)
     after.generation += 1
     release = Release(actor=asked.actor, back_to=first_number(target))

@@ -6,6 +6,7 @@ import pytest
 
 from cli.failure import EXIT_USAGE
 from tests.simulated.access.accounts import add_account, grant
+from tests.simulated.releases.apps import states
 from tests.simulated.releases.checkouts import COMPOSE, Checkout, FakeBuilder
 from tests.simulated.world.cluster import Cluster
 
@@ -203,3 +204,15 @@ def test_a_promotion_names_the_one_grant_that_it_lacks(cluster: Cluster, builder
     cluster.fairway(*advice.split())
     checkout.deploy(*promotion)
     assert builder.running(cluster) == ["main"]
+
+
+def test_what_staging_has_taken_back_is_not_promoted(cluster: Cluster, builder: FakeBuilder) -> None:
+    checkout = Checkout(cluster)
+    for version in ("good", "bad"):
+        checkout.switch(version)
+        checkout.deploy("--build", "--name", "staging")
+    cluster.poll(lambda: states(cluster, "staging")[0] == (2, "done", 0), "it has worked")
+    cluster.fairway("service", "rollback", "staging/web")
+    assert "is not what its service web runs" in checkout.deploy("--from-release", "staging", ok=False).stderr
+    checkout.deploy("--from-release", "staging:1")
+    assert builder.running(cluster) == ["good"]

@@ -66,6 +66,7 @@ def test_a_preview_that_a_new_leader_finds_overdue_can_still_be_renewed(cluster:
     host.cut_power()
     cluster.simulation.sleep(400)
     cluster.make_whole()
+    cluster.poll(lambda: "Expires:  overdue" in cluster.fairway("show", "shop-pr-7", ok=False).stdout, "it says so")
     assert cluster.wait_stored(lambda: not left_of(cluster, "shop-pr-7"), "it has expired", 400) > 220
 
 

@@ -313,3 +313,18 @@ def test_a_rollback_finds_an_external_network_that_was_created_again(cluster: Cl
     cluster.fairway("network", "create", "shared")
     cluster.fairway("rollback", "shop")
     assert running(cluster, "web") == ["1"]
+
+
+def test_a_deploy_that_joins_a_release_waits_for_its_outcome(cluster: Cluster) -> None:
+    cluster.deploy(shop(1, f"sleep 2; {CRASH}"), "--detach")
+    assert cluster.deploy(shop(1, f"sleep 2; {CRASH}"), ok=False).returncode == EXIT_TASKS_FAILED
+
+
+def test_after_a_rollback_that_failed_the_next_one_returns_to_what_worked(cluster: Cluster) -> None:
+    cluster.deploy(shop(1))
+    cluster.deploy(shop(2, CRASH), ok=False)
+    cluster.deploy(shop(3))
+    assert "release 2 had failed" in cluster.fairway("rollback", "shop", "--to", "2", ok=False).stderr
+    cluster.simulation.sleep(5)
+    cluster.fairway("rollback", "shop")
+    assert running(cluster) == ["3", "3"]

@@ -268,3 +268,10 @@ def test_a_plan_warns_that_a_renamed_secret_is_generated_anew(cluster: Cluster) 
     renamed["secrets"]["password"]["name"] = "shop_db"
     cluster.deploy(json.dumps(renamed))
     assert password(cluster) == first
+
+
+def test_a_deploy_warns_that_a_service_with_data_gets_a_generated_password(cluster: Cluster) -> None:
+    cluster.deploy(compose({"web": service(1, volumes=["data:/data"])}, volumes={"data": {}}))
+    generated = from_secret({"x-fairway": {"generate": True}})
+    assert "has data and gets a newly generated secret" in cluster.deploy(generated).stderr
+    assert "newly generated" not in cluster.deploy(generated).stderr

@@ -17,9 +17,11 @@ from daemon.workloads.commands.rollouts import plan_steer, promotion_warnings
 from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale, removal_warnings
 from daemon.workloads.deploy.project_files import check_held
 from daemon.workloads.deploy.repeated import original_reply
+from daemon.workloads.releases.listing import unproven_services
 from daemon.workloads.releases.request import Deployer, plan_request
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.process import clock
 
 Deployed = tuple[control.PlanAppReply, objects.App]
 
@@ -71,6 +73,7 @@ class ControlApps:
         reply.app.CopyFrom(call.store.get(objects.App, app.meta.id) or app)
         reply.app.generation, reply.app.release = generation, app.release
         reply.urls.extend(urls_of(call.store, app))
+        reply.unproven.extend(unproven_services(call.store, app, clock.unix_ms()))
         return reply
 
     async def list_apps(self, _request: control.ListAppsRequest, call: Call) -> control.ListAppsReply:
