@@ -22,6 +22,7 @@ from daemon.state.draft import Draft, Plan
 from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.rules.callers import Runs
+from proto.rules.roles import Verb
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 
@@ -88,6 +89,11 @@ class Call(VoterContext):
         """Returns the task if the caller may run something in it or read from it. Raises Refused."""
         check_entry(self.member.store, self.access.rights, task, debug)
         return task
+
+    def require_deployer_of(self, app: str) -> None:
+        """Raises Refused, naming the one missing grant, unless the caller may deploy this app of the call's tenant."""
+        if not self.access.rights.has(Verb.DEPLOY, self.tenant, app):
+            raise self.access.rights.refusal(Verb.DEPLOY, self.tenant, app)
 
     async def commit(self, plan: Plan[R], request_id: str = "") -> R:
         """Does what `Writer.commit` does, with the caller's view and rights."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from cli.failure import EXIT_USAGE
+from proto.releases_pb2 import Release
 from tests.simulated.access.accounts import add_account, grant
-from tests.simulated.releases.apps import states
 from tests.simulated.releases.checkouts import COMPOSE, Checkout, FakeBuilder
 from tests.simulated.world.cluster import Cluster
 
@@ -211,7 +211,7 @@ def test_what_staging_has_taken_back_is_not_promoted(cluster: Cluster, builder: 
     for version in ("good", "bad"):
         checkout.switch(version)
         checkout.deploy("--build", "--name", "staging")
-    cluster.poll(lambda: states(cluster, "staging")[0] == (2, "done", 0), "it has worked")
+    cluster.wait_stored(lambda: {each.state for each in cluster.store.table(Release)} == {Release.STATE_DONE}, "judged")
     cluster.fairway("service", "rollback", "staging/web")
     assert "is not what its service web runs" in checkout.deploy("--from-release", "staging", ok=False).stderr
     checkout.deploy("--from-release", "staging:1")

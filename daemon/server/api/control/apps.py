@@ -7,7 +7,7 @@ from daemon.leader.orchestration.services.job_runs import last_run_succeeded
 from daemon.leader.variable_keys import variable_cipher
 from daemon.network.ingress.validation import validate_app, validation_lock
 from daemon.server.api.control import views
-from daemon.server.api.control.releases import require_source_right, urls_of
+from daemon.server.api.control.releases import urls_of
 from daemon.server.api.control.secrets import prepared_files
 from daemon.state import lookup
 from daemon.state.data_changes import service_data_warnings
@@ -32,7 +32,8 @@ class ControlApps:
     async def plan_app(self, request: control.DeployAppRequest, call: Call) -> control.PlanAppReply:
         call = call.in_tenant(request.app.tenant)
         request.app.tenant = call.tenant
-        require_source_right(call, request)
+        if request.from_release.app:
+            call.require_deployer_of(request.from_release.app)
         files = prepared_files(request.app, call.identity)
 
         def plan(draft: Draft) -> control.PlanAppReply:
@@ -47,7 +48,8 @@ class ControlApps:
     async def deploy_app(self, request: control.DeployAppRequest, call: Call) -> control.DeployAppReply:
         call = call.in_tenant(request.app.tenant)
         request.app.tenant = call.tenant
-        require_source_right(call, request)
+        if request.from_release.app:
+            call.require_deployer_of(request.from_release.app)
         files = prepared_files(request.app, call.identity)
         planned_at = 0
 

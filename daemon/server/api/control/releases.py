@@ -17,7 +17,6 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto import releases_pb2 as releases
 from proto.process import clock
-from proto.rules.roles import Verb
 from raft.store import Store
 from raft.view import caller_view
 
@@ -69,13 +68,6 @@ def _find_app(store: Store, name: str, command: str) -> objects.App:
                 f"{name} is a service, not an app; run: fairway service {command} {name}", refused.kind
             ) from None
         raise
-
-
-def require_source_right(call: Call, request: control.DeployAppRequest) -> None:
-    """Raises Refused unless the caller may deploy the app whose images the request takes."""
-    rights, source = call.access.rights, request.from_release.app
-    if source and not rights.has(Verb.DEPLOY, call.tenant, source):
-        raise rights.refusal(Verb.DEPLOY, call.tenant, source)
 
 
 def urls_of(store: Store, app: objects.App) -> list[str]:
