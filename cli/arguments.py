@@ -124,7 +124,8 @@ def _refuse(options: argparse.Namespace, unknown: Sequence[str]) -> NoReturn:
     command = parser.prog.removeprefix("fairway ")
     given = next((word for word in unknown if word.startswith("-") and word != "-"), "")
     if not given:
-        _fail(f"{command} does not take {' '.join(unknown)!r}", parser.prog)
+        hint = "; name a release with --to" * (command == "rollback")
+        _fail(f"{command} does not take {' '.join(unknown)!r}{hint}", parser.prog)
     name = given.partition("=")[0]
     hint = foreign_words.option_hint(command, name)
     if not hint:

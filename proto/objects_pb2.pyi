@@ -411,6 +411,7 @@ class App(_message.Message):
     RELEASE_FIELD_NUMBER: _builtins.int
     LIFETIME_MS_FIELD_NUMBER: _builtins.int
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
+    EXPIRED_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
     """counts deploys"""
     release: _builtins.int
@@ -421,6 +422,8 @@ class App(_message.Message):
     """of a preview, from each deploy; 0: it is none"""
     expires_unix_ms: _builtins.int
     """when a preview is removed, with its volumes and images"""
+    expired: _builtins.bool
+    """that removal has begun"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -436,10 +439,11 @@ class App(_message.Message):
         release: _builtins.int = ...,
         lifetime_ms: _builtins.int = ...,
         expires_unix_ms: _builtins.int = ...,
+        expired: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "generation", b"generation", "lifetime_ms", b"lifetime_ms", "meta", b"meta", "origin", b"origin", "release", b"release"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expired", b"expired", "expires_unix_ms", b"expires_unix_ms", "generation", b"generation", "lifetime_ms", b"lifetime_ms", "meta", b"meta", "origin", b"origin", "release", b"release"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import platform
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TextIO
@@ -11,8 +11,9 @@ from typing import Any, TextIO
 from cli.boundary import Forbidden
 from cli.building import images
 from cli.building.builders import Builder
+from cli.building.layer_cache import cache_options
 from cli.building.options import NotSupported, Surroundings, is_remote, local_paths, needed_services, options_of
-from cli.building.sources import fingerprint, options_fingerprint
+from cli.building.sources import dockerfile_of, fingerprint, options_fingerprint
 from cli.compose.model import Model
 from cli.compose.problems import ComposeRefused
 from cli.connection import Cluster
@@ -50,16 +51,20 @@ def image_of(model: Model, service: str, app: str = "") -> str:
 
 def describe_build(model: Model, service: str, app: str) -> ImageBuild:
     """Describes the sources at hand, as the cluster keeps that with an image."""
+    check, commit = _read_check(model, service), commit_of(Path(model.folder)) or GitCommit()
+    sources = fingerprint(sections(model), service, check, [Path(file.name) for file in model.files])
+    options = options_fingerprint(sections(model)[service])
+    return ImageBuild(app=app, sources=sources, options=options, commit="" if commit.modified else commit.id)
+
+
+def _read_check(model: Model, service: str) -> Callable[[Path], None]:
     path = ("services", service, "build")
     boundary = model.findings.boundary.quiet()  # only a build reports what it reads outside the project
 
     def check(read: Path) -> None:
         boundary.check(read, model.findings.key(model.place(path), path), filtered=True)
 
-    commit = commit_of(Path(model.folder)) or GitCommit()
-    sources = fingerprint(sections(model), service, check, [Path(file.name) for file in model.files])
-    options = options_fingerprint(sections(model)[service])
-    return ImageBuild(app=app, sources=sources, options=options, commit="" if commit.modified else commit.id)
+    return check
 
 
 def build(
@@ -95,6 +100,9 @@ def build(
         except NotSupported as error:
             problems.append(((*path, error.key), str(error)))
             continue
+        if not builder.is_docker:
+            dockerfile = dockerfile_of(section, _read_check(model, name))
+            options += cache_options(dockerfile, bool(section["args"]), options_fingerprint(section))
         for file in local_paths(context, options):
             try:
                 model.findings.boundary.check(file, model.findings.key(model.place(path), path), filtered=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import os
@@ -44,6 +45,33 @@ def options_fingerprint(section: Mapping[str, Any]) -> str:
     return _digest([_arguments(section), section.get("target")])
 
 
+def dockerfile_of(section: Mapping[str, Any], check: Callable[[Path], None]) -> str | None:
+    """Returns None if it is not at hand. `check` is as for `fingerprint`."""
+    context = str(section.get("context", "."))
+    if section.get("dockerfile_inline"):
+        return str(section["dockerfile_inline"])
+    with contextlib.suppress(OSError):
+        if not is_remote(context) and (file := _find_dockerfile(Path(context), section)):
+            check(file)
+            return _read_text(file)
+    return None
+
+
+def joined_lines(dockerfile: str) -> str:
+    """Returns each instruction on one line, without comments."""
+    return re.sub(r"\\[ \t]*\n", " ", re.sub(r"(?m)^[ \t]*#.*\n", "", dockerfile))
+
+
+def _find_dockerfile(context: Path, section: Mapping[str, Any]) -> Path | None:
+    names = [section["dockerfile"]] if section.get("dockerfile") else ["Dockerfile", "Containerfile"]
+    return next((context / name for name in names if (context / name).is_file()), None)
+
+
+def _read_text(path: Path) -> str:
+    with path.open("rb") as file:
+        return file.read(TEXT_BYTES_MAX).decode("utf-8-sig", "replace").replace("\r\n", "\n")
+
+
 def _arguments(section: Mapping[str, Any]) -> dict[str, Any]:
     given = section.get("args") or {}
     return {name: os.environ.get(name) if value is None else value for name, value in given.items()}
@@ -79,8 +107,7 @@ class _Sources:
         return _digest(parts)
 
     def _of_context(self, context: Path, section: Mapping[str, Any]) -> list[str]:
-        names = [section["dockerfile"]] if section.get("dockerfile") else ["Dockerfile", "Containerfile"]
-        file = next((context / name for name in names if (context / name).is_file()), None)
+        file = _find_dockerfile(context, section)
         if file is None and not section.get("dockerfile_inline"):
             raise _Unknown
         dockerfile = str(section.get("dockerfile_inline") or self._text(file))
@@ -96,8 +123,7 @@ class _Sources:
         if path is None:
             return ""
         self._check(path)
-        with path.open("rb") as file:
-            return file.read(TEXT_BYTES_MAX).decode("utf-8-sig", "replace").replace("\r\n", "\n")
+        return _read_text(path)
 
     def _tree(self, top: Path, ignored: _Ignored, copied: Collection[str] | None) -> str:
         self._check(top)
@@ -144,7 +170,7 @@ def copied_paths(dockerfile: str) -> set[str] | None:
     if _READS_ANYTHING.search(dockerfile):
         return None
     found = set()
-    for arguments in _COPY.findall(re.sub(r"\\[ \t]*\n", " ", re.sub(r"(?m)^[ \t]*#.*\n", "", dockerfile))):
+    for arguments in _COPY.findall(joined_lines(dockerfile)):
         words = arguments.split()
         if any(word.startswith("--from=") for word in words):
             continue

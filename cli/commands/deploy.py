@@ -234,6 +234,8 @@ def render_plan(name: str, reply: control_pb2.PlanAppReply, colour: bool) -> lis
         lines.extend(output.paint(f"{sign} {kind} {each}", paint_with, colour) for each in names)
     lines.extend(f"builds {image}" for image in reply.images_to_build)
     lines.extend(f"pulls {image}" for image in reply.images_to_pull)
+    if (reply.images_to_build or reply.images_to_pull) and any(each.action not in _MARKS for each in reply.changes):
+        lines.append("an unchanged service is updated too if that gives it a new image")
     return [*lines, f"{name}: {counts(reply)}"]
 
 

@@ -68,6 +68,8 @@ def _compare(options: argparse.Namespace, cluster: Cluster, app: str) -> int:
     before, after, *_ = (*(release_number("--diff", each) for each in options.diff), 0)
     request = CompareReleasesRequest(app=app, before=before, after=after)
     reply = cluster.read(f"compare releases of {app}").CompareReleases(request)
+    for warning in reply.warnings:
+        output.warn(warning)
     return output.print_result(
         options, reply, "\n".join(render_plan(app, reply, output.colours(sys.stdout))[:-1]) or "No differences."
     )

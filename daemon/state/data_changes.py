@@ -71,6 +71,7 @@ def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin 
         running = store.table(App).unique("name", (tenant, other))
         if running is not None:
             same = origin is not None and not {*origin.folders}.isdisjoint(running.origin.folders)
+            same = same and not running.lifetime_ms
         else:  # nothing says where it came from
             same = {_stem(each.meta.name) or each.meta.name for each in volumes} == keys
         if same and (filled := sorted(full_name(each) for each in volumes if _has_data(each))):

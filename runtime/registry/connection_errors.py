@@ -27,9 +27,14 @@ def tls_failure(error: BaseException) -> ssl.SSLError | None:
 def _causes(error: BaseException) -> list[BaseException]:
     """The error itself first, the failure that began it last."""
     found = [error]
-    while (cause := found[-1].__cause__ or found[-1].__context__) is not None:
+    while (cause := _cause_of(found[-1])) is not None:
         found.append(cause)
     return found
+
+
+def _cause_of(error: BaseException) -> BaseException | None:
+    """A group has one failure for each address that was tried."""
+    return error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error.__cause__ or error.__context__
 
 
 def tries_max(error: httpx.TransportError) -> int:

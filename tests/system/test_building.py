@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -79,3 +80,16 @@ def test_services_are_built_when_they_are_deployed(
     deploy()
     assert "install Buildah" in cluster.refused("deploy", str(project / "compose.yaml"), "--build")
     assert "install Buildah" in cluster.refused("deploy", str(project / "compose.yaml"), "--name", "unbuilt")
+
+
+@pytest.mark.parametrize("last_stage", ["", "FROM base\n"], ids=["one-stage", "two-stages"])
+def test_a_build_never_gets_the_arguments_of_the_one_before(cluster: Cluster, project: Path, last_stage: str) -> None:
+    stage = "FROM scratch AS base\nCOPY busybox /bin/\nARG WORD=default\nENV WORD=$WORD\n"
+    (project / "Dockerfile").write_text(f'{stage}{last_stage}CMD ["/bin/busybox", "sleep", "1000"]\n')
+    for word in ("staging", "production", ""):
+        web = {"build": {"context": ".", "args": {"WORD": word} if word else {}}, "stop_grace_period": "0s"}
+        (project / "compose.yaml").write_text(json.dumps({"name": "built", "services": {"web": web}}))
+        cluster.fairway("deploy", str(project / "compose.yaml"), "--build", "--settle", "0s")
+        assert f"WORD={word or 'default'}" in run_in_task(cluster, "built/web", "/bin/busybox", "env").split()
+    cluster.fairway("rm", "built")
+    cluster.fairway("image", "rm", "built-web", "--force")

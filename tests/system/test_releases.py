@@ -111,6 +111,46 @@ def test_a_release_goes_through_all_environments_and_back_without_a_failed_reque
     assert result["ok"] and not result["failed"], result["reasons"]
 
 
+DATABASE_APP = """
+name: ledger
+services:
+  db:
+    image: postgres:15
+    command:
+      - sh
+      - -c
+      - >-
+        [ -d "$$PGDATA" ] || initdb -U postgres --auth-local trust --auth-host scram-sha-256 --pwfile /run/secrets/db &&
+        exec postgres -k /tmp
+    secrets: [db]
+    volumes: ["data:/data"]
+    healthcheck: {test: [CMD, psql, -h, 127.0.0.1, -U, postgres, -c, SELECT], interval: 1s, start_period: 60s}
+    stop_signal: SIGINT
+    x-fairway: {secret_environment: {PGPASSWORD: db}}
+volumes:
+  data: {}
+secrets:
+  db: {x-fairway: {generate: true}}
+"""
+
+
+def test_the_password_of_a_database_is_changed_in_the_order_of_the_guide(cluster: Cluster, tmp_path: Path) -> None:
+    def psql(host: str, statement: str) -> tuple[str, ...]:
+        return "exec", "ledger/db", "--", "psql", "-h", host, "-U", "postgres", "-tAc", statement
+
+    database_images.load(cluster, "postgres:15", database_images.postgres_root())
+    (tmp_path / "compose.yaml").write_text(DATABASE_APP)
+    (tmp_path / "password.txt").write_text("the new one\n")
+    try:
+        cluster.fairway("deploy", str(tmp_path / "compose.yaml"))
+        cluster.fairway(*psql("/tmp", "ALTER USER postgres PASSWORD 'the new one'"))
+        assert "password authentication failed" in cluster.fairway(*psql("127.0.0.1", "SELECT 1"), ok=False).stderr
+        cluster.fairway("secret", "rotate", "ledger_db", str(tmp_path / "password.txt"))
+        assert cluster.fairway(*psql("127.0.0.1", "SELECT 1")).stdout == "1\n"
+    finally:
+        cluster.remove("ledger")
+
+
 SOPS_APP = """
 name: vault
 services:

@@ -60,6 +60,9 @@ def _message(change: Change) -> list[EventDetails]:
             return [(action, f"{after.meta.name}: {after.reason}", False)] if action else []
         case "releases" if isinstance(after, Release):
             return _release(cast(Release | None, before), after)
+        case "apps" if isinstance(before, objects.App) and isinstance(after, objects.App):
+            if after.expired and not before.expired:
+                return [("expired", "the preview is removed with its volumes", False)]
         case "images":
             return _image(cast(objects.Image | None, before), cast(objects.Image | None, after))
         case "maintenances" if isinstance(after, Maintenance):

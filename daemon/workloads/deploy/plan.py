@@ -60,11 +60,13 @@ def plan_deploy(
     *,
     cipher: VariableCipher = NO_CIPHER,
     pins: Pins = NO_PINS,
+    is_copy: bool = False,
 ) -> tuple[control.PlanAppReply, objects.App]:
     """Drafts a deploy, and returns the description of its changes and the app as it will be stored.
 
     `files`: the app's own secrets and configs, ready to be stored. `origin`: where the app's files come from, if
     known. `checked`: the app has passed `check_app`. `images_to_build`: given for `fairway plan`; see `note_images`.
+    `is_copy`: the app is meant to run beside another one of the same files.
 
     Raises Refused: INVALID for a bad spec, CONFLICT for a port that another app publishes, EXHAUSTED if an address
     pool or the tenant's quota is used up, NOT_POSSIBLE while the app's volumes are being removed.
@@ -95,7 +97,7 @@ def plan_deploy(
     deploy.flag_other_project()
     deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services))
     deploy.reply.warnings.extend(renamed_volumes(store, deploy.tenant, app))
-    deploy.reply.warnings.extend(renamed_app(store, deploy.tenant, app, origin))
+    deploy.reply.warnings.extend(() if is_copy else renamed_app(store, deploy.tenant, app, origin))
     deploy.reply.warnings.extend([*of_networks, *chosen_ports(asked, app)])
     note_images(app, images_to_build, find_image, deploy.reply)
     deploy.reply.warnings.extend([*warnings_of(store, app), *zone_warnings(store, app)])

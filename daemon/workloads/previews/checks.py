@@ -35,15 +35,16 @@ def check_preview(store: Store, app: control.AppSpec) -> None:
 
 
 def check_not_using_previews(store: Store, services: Iterable[objects.Service]) -> None:
-    """Raises Refused if one of the services uses a network or volume of a preview, which would then never expire."""
+    """Raises Refused if one of the services uses a network, volume, secret or config of a preview."""
     for service in services:
         parts = [
             *(store.get(objects.Network, each) for each in service.spec.external_networks.values()),
             *(store.get(objects.Volume, each) for each in service.spec.external_volumes.values()),
+            *(store.get(objects.TaskFile, each.file_id) for each in all_files(service.spec)),
         ]
         for part in filter(None, parts):
             owner = store.table(objects.App).unique("name", (part.meta.tenant, part.app))
-            if owner is not None and owner.lifetime_ms:
+            if owner is not None and owner.lifetime_ms and part.app != service.app:
                 raise Refused(
                     f"service {service.meta.name} cannot use {part.meta.name} of {part.app}, which is a preview",
                     Kind.NOT_POSSIBLE,

@@ -47,6 +47,7 @@ def renew(draft: Draft, app: objects.App, lifetime_ms: int) -> None:
     """Lets the app, which is the draft's own, live that long from now."""
     if lifetime_ms:
         app.lifetime_ms, app.expires_unix_ms = lifetime_ms, draft.now_unix_ms + lifetime_ms
+        app.expired = False
 
 
 def is_preview(app: objects.App) -> bool:
@@ -67,5 +68,10 @@ def time_left_ms(app: objects.App, now_unix_ms: int) -> int:
 def plan_expiry(draft: Draft, due: Collection[Expiry]) -> None:
     for app in draft.store.table(objects.App).where(is_preview):
         if expiry_of(app) in due and not draft.full:
-            request = control.RemoveAppRequest(app=app.meta.id, volumes=True)
-            draft.isolate(app.meta.id, plan_remove_app, draft, request)
+            draft.isolate(app.meta.id, _expire, draft, app)
+
+
+def _expire(draft: Draft, app: objects.App) -> None:
+    plan_remove_app(draft, control.RemoveAppRequest(app=app.meta.id, volumes=True))
+    if not app.expired:
+        draft.edit(app).expired = True

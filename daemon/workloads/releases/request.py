@@ -55,8 +55,9 @@ def plan_request(
         if not is_same_commit and (untested := list(with_other_files(promotion))) and release.HasField("commit"):
             release.commit.modified = True
     origin = request.origin if request.HasField("origin") else None  # an older client has none
+    is_copy, planned = bool(lifetime_ms) or request.HasField("from_release"), to_build if by.plan_only else None
     reply, stored = plan_deploy(
-        draft, app, by.files, origin, by.checked, to_build if by.plan_only else None, cipher=by.cipher, pins=pins
+        draft, app, by.files, origin, by.checked, planned, cipher=by.cipher, pins=pins, is_copy=is_copy
     )
     if untested:
         reply.warnings.append(

@@ -13,6 +13,7 @@ from daemon.leader.orchestration.services.revisions import missing_parts, start_
 from daemon.leader.orchestration.services.secrets import newest_of, versions_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.variable_sealing import VariableCipher
+from daemon.state.data_changes import data_warnings
 from daemon.state.dependencies import is_awaited
 from daemon.state.draft import Draft
 from daemon.state.images import app_scopes, digests_of, image_of_digest, project_file_digests
@@ -27,7 +28,6 @@ from daemon.state.releases import (
 )
 from daemon.state.routes import check_routes
 from daemon.state.services import external_name, is_global, is_job
-from daemon.state.tasks import named_volumes
 from daemon.workloads.commands.quotas import quota_warnings
 from daemon.workloads.commands.restart import with_restart
 from daemon.workloads.deploy.diff import spec_changes
@@ -74,9 +74,8 @@ def plan_rollback(
         _settle_external_networks(store, target, app.services[name])
         _settle_replicas(store, name, app.services[name], running.get(name), current.services.get(name))
         reply.warnings.extend(_lost_protections(name, app.services[name], running.get(name)))
-        reply.warnings.extend(_lost_volumes(name, app.services[name], running.get(name)))
     _check(store, app, target, running)
-    reply.warnings.extend(quota_warnings(store, app))
+    reply.warnings.extend([*data_warnings(store, app.tenant, app.name, app.services), *quota_warnings(store, app)])
     if target.state == Release.STATE_FAILED:
         reply.warnings.append(f"release {target.number} had failed: {target.message}")
     after = draft.edit(stored)
@@ -178,12 +177,6 @@ def _lost_protections(name: str, spec: objects.ServiceSpec, running: objects.Ser
             if same_requests and protections(now) - protections(earlier):
                 where = ", ".join(now.hosts) + now.path or "all names"
                 yield f"the route of {name} for {where} loses the TLS, login or address limit that it has now"
-
-
-def _lost_volumes(name: str, spec: objects.ServiceSpec, running: objects.Service | None) -> Iterator[str]:
-    for volume in named_volumes(running.spec) if running is not None else ():
-        if volume not in named_volumes(spec):
-            yield f"{name} no longer mounts the volume {volume}, so it does not see the data that it has there"
 
 
 def _check(store: Store, app: control.AppSpec, target: Release, running: Mapping[str, objects.Service]) -> None:

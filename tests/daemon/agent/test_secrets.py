@@ -108,7 +108,7 @@ async def test_files_come_from_the_first_voter_that_knows_the_task(
     behind = failed(grpc.StatusCode.UNAVAILABLE, "not heard of it yet")
     voters = Voters(one=[behind], two=[behind, reply(b=b"text", a=b"secret")])
     made = agent(folder, voters, monkeypatch)
-    secret, config = await made.prepare(task(), folder / "task")
+    (secret, config), _ = await made.prepare(task(), folder / "task")
     assert voters.asked == ["one", "two", "one", "two"]
     assert (secret.target, config.target) == ("/run/secrets/pw", "/c")
     assert secret.read_only and config.read_only
@@ -147,7 +147,7 @@ async def test_a_host_with_the_key_asks_itself_first(folder: Path) -> None:
         return reply(a=b"secret", b=b"text")
 
     made = SecretAgent(MemoryFiles(folder / "secrets"), HostView(), None, list, own)  # type: ignore[arg-type]
-    (secret, _) = await made.prepare(task(), folder / "task")
+    (secret, _), _ = await made.prepare(task(), folder / "task")
     assert secret.source.read_bytes() == b"secret"
 
 

@@ -41,6 +41,7 @@ def test_a_preview_goes_with_all_it_has_unless_it_is_deployed_again(cluster: Clu
     assert "Expires:  in 4m" in cluster.fairway("show", "shop-pr-7").stdout
     assert cluster.wait_stored(lambda: not left_of(cluster, "shop-pr-7"), "it has expired", 400) > 290
     assert (left_of(cluster, "shop"), builder.running(cluster)) == (production, ["main"])
+    assert cluster.fairway("events").stdout.count("expired") == 1
 
 
 @pytest.mark.usefixtures("builder")
@@ -87,7 +88,9 @@ def test_a_preview_shares_nothing(cluster: Cluster) -> None:
 
     mounted = {"volumes": ["data:/data"]}
     cluster.deploy(compose({"web": service(1, **mounted, **routed("shop.test"))}, volumes={"data": {}}), "--detach")
-    cluster.deploy(compose({"web": service(1, **mounted)}, volumes={"data": {}}), *PREVIEW)
+    generated = {"key": {"x-fairway": {"generate": True}}}
+    own = compose({"web": service(1, secrets=["key"], **mounted)}, volumes={"data": {}}, secrets=generated)
+    cluster.deploy(own, *PREVIEW)
     cases = {
         "volume data is external": (mounted, {"volumes": {"data": {"external": True, "name": "shop_data"}}}),
         "volume data has a fixed name": (mounted, {"volumes": {"data": {"name": "photos"}}}),
@@ -108,6 +111,16 @@ def test_a_preview_shares_nothing(cluster: Cluster) -> None:
             assert problem in cluster.deploy(compose({"web": service(1, **keys)}, **top), *options, ok=False).stderr
     borrowing = compose({"web": service(1, **mounted)}, volumes={"data": {"external": True, "name": "shop-pr-7_data"}})
     assert "which is a preview" in cluster.deploy(borrowing, "--name", "other", ok=False).stderr
+    external = {"key": {"external": True, "name": "shop-pr-7_key"}}
+    borrowing = compose({"web": service(1, secrets=["key"])}, secrets=external)
+    assert "which is a preview" in cluster.deploy(borrowing, "--name", "other", ok=False).stderr
+
+
+def test_a_preview_is_not_taken_for_a_renamed_app(cluster: Cluster) -> None:
+    checkout = Checkout(cluster, compose=compose({"web": service(1, volumes=["data:/data"])}, volumes={"data": {}}))
+    for options in (PREVIEW, (), ("--name", "shop-pr-8", "--expires", "1h")):
+        assert checkout.deploy(*options).stderr == ""
+    assert checkout.deploy("--name", "copy", "--from-release", "shop").stderr == ""
 
 
 def test_a_grant_for_a_pattern_covers_previews_and_nothing_else(cluster: Cluster, builder: FakeBuilder) -> None:

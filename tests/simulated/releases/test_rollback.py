@@ -184,7 +184,9 @@ def test_history_names_commits_authors_and_changes(cluster: Cluster) -> None:
     assert "shop/1" in events[0] and "Open the shop" in events[0]
 
     viewer = add_account(cluster, "vera", grant("viewer", "default"))
-    assert "RELEASE" not in viewer.fairway("history", "shop", "--diff", "1").stdout
+    shown = viewer.fairway("history", "shop", "--diff", "1")
+    assert "RELEASE" not in shown.stdout and "shown only to deployers" in shown.stderr
+    assert "--to" in cluster.fairway("rollback", "shop", "1", ok=False).stderr
     assert "lacks the right 'deploy'" in viewer.fairway("rollback", "shop", ok=False).stderr
 
 
@@ -263,7 +265,20 @@ def test_the_pull_option_of_one_deploy_is_no_change_for_the_next(cluster: Cluste
 def test_a_rollback_warns_of_a_volume_that_a_service_loses(cluster: Cluster) -> None:
     for release, volume in enumerate(("old", "new")):
         cluster.deploy(compose({"web": service(release, volumes=[f"{volume}:/data"])}, volumes={volume: {}}))
-    assert "web no longer mounts the volume new" in cluster.fairway("rollback", "shop").stderr
+    assert "/data changes from volume shop/new to volume shop/old" in cluster.fairway("rollback", "shop").stderr
+
+
+def test_a_rollback_warns_of_anonymous_data_that_it_deletes(cluster: Cluster) -> None:
+    cluster.deploy(compose({"web": service(1)}))
+    cluster.deploy(compose({"web": service(1), "db": service(2, volumes=["/data"])}))
+    assert "the data in its anonymous volumes are deleted" in cluster.fairway("rollback", "shop").stderr
+
+
+def test_a_rollback_warns_of_a_quota_that_it_exceeds(cluster: Cluster) -> None:
+    for memory in ("256m", "64m"):
+        cluster.deploy(compose({"web": service(1, deploy={"resources": {"reservations": {"memory": memory}}})}))
+    cluster.fairway("quota", "set", "default", "--memory", "100m")
+    assert "some tasks will be pending" in cluster.fairway("rollback", "shop", "--detach").stderr
 
 
 def test_a_task_goes_to_its_named_volume_rather_than_to_its_anonymous_one(make_cluster: Callable[..., Cluster]) -> None:
