@@ -37,7 +37,7 @@ ns A 192.0.2.53
 alias CNAME ns
 away CNAME elsewhere.test.
 _acme-challenge.far CNAME proofs
-*.apps CNAME ns
+*.aliases CNAME ns
 """
 
 

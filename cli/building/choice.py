@@ -14,7 +14,8 @@ class Known:
 
     named: Image | None  # what the name stands for
     running: Image | None  # what the app's services of this name run
-    earlier: Sequence[Image] = ()  # all that have or had the name, also for other apps
+    earlier: Sequence[Image] = ()  # all that have or had the name
+    is_of_preview: bool = False  # `named` was built for another app, which is a preview
 
 
 @dataclass(frozen=True)
@@ -29,24 +30,27 @@ def choose(name: str, known: Known, here: ImageBuild, may_build: Callable[[], bo
     """`here` describes the sources at hand. `may_build`: whether this machine has a builder. `no_build`: the user has
     asked for what the cluster has."""
     named, running = known.named, known.running
-    if named is not None and _is_asked_for(named.build, here, no_build):
-        differs = named.build.options and here.options not in ("", named.build.options)
-        warning = f"image {name} was built with other `args` or another `target` than these files have"
-        return Choice(named, warning if differs else "")
+    is_on_offer = named is not None and not named.build.by_deploy and not known.is_of_preview
+    if named is not None and _is_asked_for(named.build, here, no_build, is_on_offer):
+        return Choice(named, _difference(name, named.build, here))
     if named is not None and not here.sources:
-        by_other = named.build.by_deploy and named.build.app != here.app and not _same(named, running)
-        warning = f"image {name} was built for app {named.build.app}, and its sources are not here to compare"
-        return Choice(named, warning if by_other else "")
+        if named.build.app == here.app or _same(named, running):
+            return Choice(named)
+        if running is None or is_on_offer or (no_build and not known.is_of_preview):
+            return Choice(named, f"image {name} was built for app {named.build.app}, and its sources are not here")
+        way = f"`--from-release {named.build.app}` takes that one"
+        return Choice(running, f"the app keeps its image {name}, since the newer one is another app's; {way}")
     for image in filter(None, (running, *known.earlier)):
         if here.sources and image.build.sources == here.sources:
             return Choice(image)
     if named is None:
         return Choice()
-    if not named.build.by_deploy and not _same(named, running):  # `fairway build` made it, but not from these sources
+    if is_on_offer and not _same(named, running):
+        other = f"image {name} was built by `fairway build` from other files than those here"
         if may_build():
-            return Choice()
+            return Choice(None, f"{other}, so it is built again; `fairway deploy --no-build` takes it as it is")
         if not (named.build.commit and here.commit):  # a job that only deploys may lack files that the build had
-            return Choice(named, f"image {name} was built by `fairway build` from other files than those here")
+            return Choice(named, other)
     if running is None:
         return Choice()
     what = "have changed since it was built" if running.build.sources else "may have changed"
@@ -59,13 +63,20 @@ def is_from_other_sources(build: ImageBuild, here: ImageBuild) -> bool:
     return bool(known) and all(built != at_hand for built, at_hand in known)
 
 
-def _is_asked_for(build: ImageBuild, here: ImageBuild, no_build: bool) -> bool:
-    """An image that was loaded, pulled or tagged has its name on purpose."""
+def _difference(name: str, build: ImageBuild, here: ImageBuild) -> str:
+    if build.options and here.options not in ("", build.options):
+        return f"image {name} was built with other `args` or another `target` than these files have"
+    if is_from_other_sources(build, here):
+        return f"image {name} was built for app {build.app}, from other sources than those here"
+    return ""
+
+
+def _is_asked_for(build: ImageBuild, here: ImageBuild, no_build: bool, is_on_offer: bool) -> bool:
+    """An image that was loaded, pulled or tagged has its name on purpose. `is_on_offer`: `fairway build` made it for a
+    later deploy."""
     if not build.app or (here.sources and build.sources == here.sources):
         return True
-    return not build.by_deploy and (
-        no_build or not build.sources or (bool(here.commit) and build.commit == here.commit)
-    )
+    return is_on_offer and (no_build or not build.sources or (bool(here.commit) and build.commit == here.commit))
 
 
 def _same(one: Image, other: Image | None) -> bool:

@@ -160,7 +160,7 @@ class _Holdings:
     """Reads the cluster's images, and the digests that an app runs."""
 
     def __init__(self, cluster: Cluster, operation: str, app: str) -> None:
-        self._app = app
+        self._cluster, self._app = cluster, app
         self._images = list(cluster.read(operation).ListImages(control_pb2.ListImagesRequest()).images)
         try:
             services = [view.service for view in list_services(cluster, operation, app)]
@@ -184,9 +184,19 @@ class _Holdings:
             same = [each for each in usable if each.manifest_digest == digest]
             running = next((each for each in same if each.HasField("build")), next(iter(same), None))
         earlier = [
-            each for each in self._images if each.meta.name in names or each.meta.name.partition("@")[0] in repositories
+            each for each in usable if each.meta.name in names or each.meta.name.partition("@")[0] in repositories
         ]
-        return Known(next((each for each in usable if each.meta.name in names), None), running, earlier)
+        named = next((each for each in usable if each.meta.name in names), None)
+        return Known(named, running, earlier, named is not None and self._is_other_preview(named.build.app))
+
+    def _is_other_preview(self, app: str) -> bool:
+        """Returns False for an app that is gone, or that the caller cannot see."""
+        try:
+            return app not in ("", self._app) and bool(list_releases(self._cluster, app).app.lifetime_ms)
+        except CommandFailed as failure:
+            if not is_not_found(failure):
+                raise
+            return False
 
 
 def _pulled(cluster: Cluster, app: str, stream: TextIO, refresh: bool, image: str) -> bool:

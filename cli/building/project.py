@@ -84,6 +84,7 @@ def build(
     ordered = list(dict.fromkeys(_ordered(found, services)))
     hosts = _architectures(cluster) if ordered else frozenset()
     orders: dict[str, images.Order] = {}
+    fingerprints: dict[str, str] = {}  # of the options, with those of the command line
     problems: list[tuple[tuple[str, ...], str]] = []
     for name in ordered:
         section = dict(found[name])
@@ -100,9 +101,10 @@ def build(
         except NotSupported as error:
             problems.append(((*path, error.key), str(error)))
             continue
+        fingerprints[name] = options_fingerprint(section)
         if not builder.is_docker:
             dockerfile = dockerfile_of(section, _read_check(model, name))
-            options += cache_options(dockerfile, bool(section["args"]), options_fingerprint(section))
+            options += cache_options(dockerfile, bool(section["args"]), fingerprints[name])
         for file in local_paths(context, options):
             try:
                 model.findings.boundary.check(file, model.findings.key(model.place(path), path), filtered=True)
@@ -128,6 +130,7 @@ def build(
             print(f"Building {order.image} with {builder.kind.value}", file=stream)
             described = describe_build(model, name, app or model.name)
             described.by_deploy, described.for_preview = wishes.by_deploy, wishes.for_preview
+            described.options = fingerprints[name]
             built = images.build(builder, order, stream)
             digests[order.image] = images.load(builder, order, built, described, cluster, stream)
             done.append(order)

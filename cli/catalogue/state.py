@@ -43,7 +43,7 @@ STATE: tuple[Command, ...] = (
                 required=True,
                 help="file whose first line is the passphrase for the cluster key, or - for standard input",
             ),
-            flag("--encrypt", help="encrypt the whole file, with configs and environment variables"),
+            flag("--encrypt", help="encrypt the whole file, with configs and project files"),
             OUTPUT,
         ),
     ),

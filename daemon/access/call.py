@@ -90,9 +90,12 @@ class Call(VoterContext):
         check_entry(self.member.store, self.access.rights, task, debug)
         return task
 
+    def is_deployer_of(self, tenant: str, app: str) -> bool:
+        return self.access.rights.has(Verb.DEPLOY, tenant, app)
+
     def require_deployer_of(self, app: str) -> None:
         """Raises Refused, naming the one missing grant, unless the caller may deploy this app of the call's tenant."""
-        if not self.access.rights.has(Verb.DEPLOY, self.tenant, app):
+        if not self.is_deployer_of(self.tenant, app):
             raise self.access.rights.refusal(Verb.DEPLOY, self.tenant, app)
 
     async def commit(self, plan: Plan[R], request_id: str = "") -> R:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from daemon.monitoring.history.summaries import SUMMARY_REPLICAS
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX
+from daemon.workloads.releases.record import RELEASES_MAX
 from net.firewall.rules import GONE_MAX
 from raft.settings import RaftSettings
 from spec import audit
@@ -65,6 +66,7 @@ def leaks(first: Inventory, now: Inventory, slots: int) -> list[str]:
     maxima = {
         TASK_RECORDS: voters * remembered_max,
         "stored rows: audit": voters * AUDIT_RECORDS_MAX,
+        "stored rows: releases": after.get("stored rows: apps", 0) * (RELEASES_MAX + 1),
         LOG_FOLDERS: remembered_max,
         GONE_ELEMENTS: len(now.hosts) * 2 * GONE_MAX,  # for IPv4 and IPv6
         LOG_ENTRIES: voters * 2 * RaftSettings.log_entries_kept_max,

@@ -89,7 +89,7 @@ def test_a_wildcard_is_issued_and_only_its_own_record_is_removed(lone, monkeypat
 @pytest.mark.usefixtures("servers")
 def test_the_cname_of_a_wildcard_is_not_followed(lone, monkeypatch):
     monkeypatch.setenv("no_proxy", "*")
-    assert order(lone, "*.apps.example.test") == ["*.apps.example.test"]
+    assert order(lone, "*.aliases.example.test") == ["*.aliases.example.test"]
 
 
 @pytest.mark.usefixtures("servers")

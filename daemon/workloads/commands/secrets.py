@@ -73,11 +73,12 @@ class AppFiles:
                 f"secret {fresh[0]} gets a new value, and {name} is no longer used; if a database has that password, "
                 f"keep it with `name: {name}`"
             )
-        for service in self.draft.store.table(objects.Service).by("app", (self.tenant, self.app)) if fresh else ():
-            mounts = specs.get(service.meta.name, objects.ServiceSpec()).container.files
-            if named_volumes(service.spec) and not dropped and any(each.name in fresh for each in mounts):
+        volumes = {each.meta.name for each in self.draft.store.table(objects.Volume).by("app", (self.tenant, self.app))}
+        for name in sorted(specs) if fresh and not dropped else ():
+            has_data = specs[name].external_volumes or volumes.intersection(named_volumes(specs[name]))
+            if has_data and any(each.name in fresh for each in specs[name].container.files):
                 yield (
-                    f"service {service.meta.name} has data and gets a newly generated secret; if that is the password "
+                    f"service {name} has data and gets a newly generated secret; if that is the password "
                     "of its database, change it there too"
                 )
 

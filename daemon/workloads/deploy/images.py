@@ -36,15 +36,15 @@ NO_PINS = Pins()
 
 
 def image_finder(draft: Draft, app: control.AppSpec, pins: Pins) -> FindImage:
-    """Returns a function that resolves a name. The app gets its own copy of a pinned image that only another app has,
-    if the caller may use that one. Raises Refused."""
+    """Returns a function that resolves a name. With `pins.renames`, the app gets its own copy of an image that only
+    another app has, if the caller may use that one. Raises Refused."""
     store, tenant = draft.store, app.tenant or DEFAULT_TENANT
     scopes, pinned, to_name = app_scopes(store, tenant, app.name), {}, {}
     for name in sorted({image for _, image, _, _ in _images(app)}.intersection(pins.digests)):
         digest = pins.digests[name]
         own = image_of_digest(store, scopes, digest)
         others = (each for each in caller_view(store).table(objects.Image).by("manifest", digest))
-        image = own or next((each for each in others if each.meta.tenant == tenant), None)
+        image = own or next((each for each in others if pins.renames and each.meta.tenant == tenant), None)
         if image is None or is_project_files(image.meta.name):
             raise Refused(f"image {name} ({digest[:80]}) is no longer in the cluster; deploy again", Kind.NOT_FOUND)
         named = find_image(store, scopes[:1] if name in pins.own else scopes, name)

@@ -1,7 +1,7 @@
-"""Decides who gets the name of an image that a deploy has built. Pure.
+"""Decides who gets the name of an image that was built for an app. Pure.
 
-The image is the app's own. It also takes the name that the whole tenant shares, unless that is another app's or the app
-is a preview. So a branch that is deployed under another name never changes what other apps find.
+A deploy's image is the app's own. It also takes the name that the whole tenant shares, unless that is another app's. So
+a branch that is deployed under another name never changes what other apps find. No image of a preview takes the name.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ def stated_build(store: Store, request: LoadImageRequest | TagImageRequest) -> o
 
 def importer_for(store: Store, importer: Importer, name: str, build: objects.ImageBuild | None) -> Importer:
     """Returns the importer with the scopes for an image of this name. Raises Refused."""
-    if build is None or not build.by_deploy:
+    if build is None:
         return importer
     store, scope = unfiltered(store), importer.scopes[0]
     app = store.table(objects.App).unique("name", (importer.tenant, build.app))
     is_preview = build.for_preview or (app is not None and bool(app.lifetime_ms))
-    if not scope.app and not is_preview and _may_take(store, scope, name, build.app):
+    if not is_preview and (not build.by_deploy or (not scope.app and _may_take(store, scope, name, build.app))):
         return importer
     return importer._replace(scopes=(ImageScope(importer.tenant, build.app),))
 

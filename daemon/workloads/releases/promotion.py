@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 from daemon.node.errors import Kind, Refused
 from daemon.state.lookup import find_app
 from daemon.state.releases import find_release, release_number_of, releases_of, require_specs, services_of
-from daemon.state.tasks import named_volumes
+from daemon.workloads.images.allowed_registries import repository_of
+from daemon.workloads.images.plan import valid_reference
 from daemon.workloads.releases.outcome import DONE, outcome_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -24,6 +25,7 @@ class Promotion:
     app: control.AppSpec
     release: Release
     digests: dict[str, str] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
 
 
 def promote(
@@ -35,8 +37,15 @@ def promote(
     if not set(asked.services).intersection(release.services):
         raise Refused(f"{of_release} has none of these services", Kind.NOT_POSSIBLE)
     for name in sorted(asked.services):
-        if name in release.services:
-            _take_images(promotion, name, release.services[name], built, of_release)
+        if (tested := release.services.get(name)) is None:
+            continue
+        if (image := asked.services[name].container.image) in built or not _is_stand_in(store, tested, image):
+            _take_images(promotion, name, tested, built, of_release)
+        else:
+            theirs = tested.spec.container.image
+            promotion.warnings.append(
+                f"service {name} keeps the image {image}, since {of_release} has {theirs} instead"
+            )
     for name in sorted(asked.services):
         if (image := asked.services[name].container.image) in built and image not in promotion.digests:
             raise Refused(f"service {name} is built from sources, and is not in {of_release}", Kind.NOT_POSSIBLE)
@@ -75,10 +84,15 @@ def _release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -
     return release
 
 
+def _is_stand_in(store: Store, tested: ReleasedService, image: str) -> bool:
+    """Returns whether the release has another program in the image's place, such as a mail server for tests."""
+    is_built = any(each.HasField("build") for each in store.table(objects.Image).by("manifest", tested.image_digest))
+    return not is_built and repository_of(valid_reference(image)) != repository_of(tested.spec.container.image)
+
+
 def _take_images(promotion: Promotion, name: str, tested: ReleasedService, built: Collection[str], source: str) -> None:
-    spec = promotion.app.services[name]
-    ours, theirs = spec.container, tested.spec.container
-    if ours.image not in built and ours.image != theirs.image and named_volumes(spec):
+    ours, theirs = promotion.app.services[name].container, tested.spec.container
+    if ours.image not in built and ours.image != theirs.image and any(map(_holds_data, ours.mounts)):
         raise Refused(  # such as another major version of a database
             f"service {name} keeps data, and has the image {ours.image} here but {theirs.image} in {source}; "
             "name the same image in both",
@@ -96,3 +110,7 @@ def _take_images(promotion: Promotion, name: str, tested: ReleasedService, built
         user.image = user.image if user.image in built else image
         if promotion.digests.setdefault(user.image, digest) != digest:
             raise Refused(f"the services that share {user.image} here have different images in {source}", Kind.CONFLICT)
+
+
+def _holds_data(mount: objects.Mount) -> bool:
+    return not (mount.read_only or mount.shipped.digest or mount.kind == objects.Mount.KIND_TMPFS)

@@ -58,8 +58,8 @@ def plan_release(
     if release.too_large:
         reply.warnings.append(f"release {release.number} is too large to be kept, so no rollback can return to it")
     for name in services.keys() - changed if releases else ():
-        earlier = releases[0].services.get(name)
-        release.services[name].completed = earlier is not None and earlier.completed
+        if (earlier := releases[0].services.get(name)) is not None and earlier.generation == services[name].generation:
+            release.services[name].completed = earlier.completed
     _delete_oldest(draft, [release, *releases])
 
 

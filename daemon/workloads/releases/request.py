@@ -42,7 +42,7 @@ def plan_request(
     if request.HasField("commit"):
         release.commit.CopyFrom(request.commit)
     to_build: Sequence[str] = request.images_to_build
-    untested: list[str] = []
+    warnings: list[str] = []
     if request.HasField("from_release"):
         require_level(store, RELEASES_LEVEL, "releases")
         promotion = promote(store, app, request.from_release, to_build, draft.now_unix_ms)
@@ -52,18 +52,20 @@ def plan_request(
         if promotion.release.HasField("commit"):
             release.commit.CopyFrom(promotion.release.commit)
         is_same_commit = request.commit.id and request.commit.id == release.commit.id and not request.commit.modified
-        if not is_same_commit and (untested := list(with_other_files(promotion))) and release.HasField("commit"):
-            release.commit.modified = True
+        warnings += promotion.warnings
+        if not is_same_commit and (untested := list(with_other_files(promotion))):
+            warnings.append(
+                f"the project files of {names_text(untested, 'services')} come from this folder, and differ from those "
+                f"of {request.from_release.app}; check out the commit that was tested there"
+            )
+            if release.HasField("commit"):
+                release.commit.modified = True
     origin = request.origin if request.HasField("origin") else None  # an older client has none
     is_copy, planned = bool(lifetime_ms) or request.HasField("from_release"), to_build if by.plan_only else None
     reply, stored = plan_deploy(
         draft, app, by.files, origin, by.checked, planned, cipher=by.cipher, pins=pins, is_copy=is_copy
     )
-    if untested:
-        reply.warnings.append(
-            f"the project files of {names_text(untested, 'services')} come from this folder, and differ from those "
-            f"of {request.from_release.app}; check out the commit that was tested there"
-        )
+    reply.warnings.extend(warnings)
     check_not_using_previews(store, filter(None, draft.changed(objects.Service).values()))
     renew(draft, stored, lifetime_ms)
     plan_release(draft, stored, reply, release, by.cipher)

@@ -85,10 +85,15 @@ def plan_rollback(
         release.commit.CopyFrom(target.commit)
     skipped = set() if asked.run_jobs else {name for name in app.services if _would_rerun(app, name, target, running)}
     for name in sorted(app.services):
-        release.services[name].completed = target.services[name].completed
-        if name in skipped and not is_job(spec := app.services[name]):
-            release.services[name].spec.CopyFrom(spec)
+        spec, released = app.services[name], release.services[name]
+        released.spec.CopyFrom(spec)
+        released.spec.replicas, released.completed = (
+            target.services[name].spec.replicas,
+            target.services[name].completed,
+        )
+        if name in skipped and not is_job(spec):
             spec.replicas = 0
+    reply.warnings.extend(_interrupted(store, app, running))
     plan_networks(draft, app, reply)
     _WayBack(draft, app, after, reply, cipher, target=target, skipped=skipped).plan()
     reply.services_skipped.extend(sorted(skipped))
@@ -177,6 +182,14 @@ def _lost_protections(name: str, spec: objects.ServiceSpec, running: objects.Ser
             if same_requests and protections(now) - protections(earlier):
                 where = ", ".join(now.hosts) + now.path or "all names"
                 yield f"the route of {name} for {where} loses the TLS, login or address limit that it has now"
+
+
+def _interrupted(store: Store, app: control.AppSpec, running: Mapping[str, objects.Service]) -> Iterator[str]:
+    for name in sorted(running.keys() - app.services.keys()):
+        runs_once = is_job(running[name].spec) or is_awaited(name, (each.spec for each in running.values()))
+        tasks = store.table(objects.Task).by("service", running[name].meta.id)
+        if runs_once and any(each.status.state == objects.TASK_STATE_RUNNING for each in tasks):
+            yield f"{name} is stopped before its end, since the earlier release does not have it"
 
 
 def _check(store: Store, app: control.AppSpec, target: Release, running: Mapping[str, objects.Service]) -> None:

@@ -49,8 +49,64 @@ def test_a_build_of_a_colleagues_branch_is_not_deployed_unasked(cluster: Cluster
     Checkout(cluster, "colleague", version="branch").fairway("build")
     checkout.deploy()
     assert builder.running(cluster) == ["main"]
-    checkout.deploy("--no-build")
+    assert "from other sources than those here" in checkout.deploy("--no-build").stderr
     assert builder.running(cluster) == ["branch"]
+
+
+def test_production_does_not_take_what_a_preview_says_it_built(cluster: Cluster, builder: FakeBuilder) -> None:
+    checkout = Checkout(cluster)
+    checkout.deploy()
+    checkout.switch("merged")
+    checkout.deploy("--build", "--name", "pr-7", "--expires", "1d")
+    assert "the app keeps its image" in checkout.deploy().stderr
+    assert builder.running(cluster) == ["main"]
+
+
+@pytest.mark.parametrize("options", [(), ("--no-build",)])
+def test_a_preview_that_is_built_in_its_own_job_stays_out_of_production(
+    cluster: Cluster, builder: FakeBuilder, options: tuple[str, ...]
+) -> None:
+    production, branch = Checkout(cluster), Checkout(cluster, "branch")
+    production.deploy()
+    (production.folder / "Dockerfile").unlink()
+    for version in ("first", "second"):
+        branch.switch(version)
+        branch.fairway("build", "--name", "pr-7")
+        branch.deploy("--name", "pr-7", "--expires", "1d")
+        production.deploy(*options)
+        assert (builder.running(cluster), builder.running(cluster, "pr-7/web")) == (["main"], [version])
+
+
+def test_a_deploy_without_sources_keeps_its_image_when_staging_takes_the_name(
+    cluster: Cluster, builder: FakeBuilder
+) -> None:
+    checkout = Checkout(cluster)
+    checkout.fairway("build")
+    for name in ("shop", "staging"):
+        checkout.deploy("--name", name)
+    checkout.switch("branch")
+    checkout.deploy("--build", "--name", "staging")
+    (checkout.folder / "Dockerfile").unlink()
+    assert "--from-release staging" in checkout.deploy().stderr
+    assert builder.running(cluster) == ["main"]
+
+
+def test_a_deploy_says_what_it_does_with_a_build_that_differs(cluster: Cluster, builder: FakeBuilder) -> None:
+    checkout = Checkout(cluster)
+    checkout.fairway("build", "--build-arg", "DEBUG=1")
+    assert "built with other `args`" in checkout.deploy().stderr
+    Checkout(cluster, "job", version="stamped").fairway("build")
+    checkout.switch("unstamped")
+    assert "so it is built again" in checkout.deploy().stderr
+
+
+def test_a_promotion_leaves_out_the_stand_ins_of_staging(cluster: Cluster, builder: FakeBuilder) -> None:
+    cluster.load_image("mailhog:1", "2")
+    checkout = Checkout(cluster, compose=COMPOSE + "  mail: {image: 'mailhog:1', init: true}\n")
+    checkout.deploy("--name", "staging")
+    checkout.write("compose.yaml", COMPOSE + "  mail: {image: 'static-web:1', init: true}\n")
+    assert "service mail keeps the image static-web:1" in checkout.deploy("--from-release", "staging").stderr
+    assert [task.spec.container.image for task in cluster.serving("shop/mail")] == ["static-web:1"]
 
 
 @pytest.mark.parametrize("second_job", ["the same sources", "no sources", "no artifacts"])

@@ -219,6 +219,51 @@ def test_a_service_that_was_broken_before_takes_no_release_back(cluster: Cluster
     assert (states(cluster), running(cluster, "web")) == ([(2, "done", 0), (1, "done", 0)], ["2"])
 
 
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_rollback_lets_a_running_migration_finish(cluster: Cluster, kind: str) -> None:
+    ran = migrations_run(cluster)
+    cluster.deploy(migrating(1, kind))
+    cluster.deploy(migrating(2, kind, "sleep 60"), "--detach")
+    cluster.poll(lambda: ran == ["1", "2"], "it runs")
+    cluster.simulation.sleep(5)
+    events: list[str] = []
+    cluster.hosts[0].containerd.observers.append(lambda event, _: events.append(event))
+    cluster.fairway("rollback", "shop")
+    cluster.simulation.sleep(90)
+    assert "exited" in events and "signalled" not in events
+    assert (running(cluster, "web"), ran) == (["1"], ["1", "2"])
+
+
+def test_a_rollback_warns_of_a_new_migration_that_it_stops(cluster: Cluster) -> None:
+    cluster.deploy(compose({"web": service(1)}))
+    cluster.deploy(migrating(2, "service", "sleep 60"), "--detach")
+    cluster.simulation.sleep(10)
+    assert "migrate is stopped before its end" in cluster.fairway("rollback", "shop").stderr
+
+
+def test_a_worker_that_once_ended_well_is_no_migration(cluster: Cluster) -> None:
+    def deploy(web: int, worker: int) -> None:
+        cluster.deploy(compose({"web": service(web), "worker": service(worker, "sleep 100", restart="on-failure")}))
+
+    deploy(1, 1)
+    cluster.simulation.sleep(120)
+    deploy(2, 1)
+    cluster.fairway("restart", "shop/worker")
+    deploy(3, 1)
+    deploy(3, 2)
+    cluster.fairway("rollback", "shop")
+    assert running(cluster) == ["3", "1"]
+
+
+def test_a_scale_outlasts_several_rollbacks(cluster: Cluster) -> None:
+    for release in (1, 2, 3):
+        cluster.deploy(shop(release))
+    cluster.fairway("scale", "shop/web=2")
+    for _ in range(2):
+        cluster.fairway("rollback", "shop")
+    assert running(cluster, "web") == ["1", "1"]
+
+
 def test_a_migration_that_has_not_begun_does_not_run_after_a_rollback(cluster: Cluster) -> None:
     ran = migrations_run(cluster)
     cluster.deploy(migrating(1, "job"))

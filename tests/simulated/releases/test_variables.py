@@ -270,8 +270,23 @@ def test_a_plan_warns_that_a_renamed_secret_is_generated_anew(cluster: Cluster) 
     assert password(cluster) == first
 
 
-def test_a_deploy_warns_that_a_service_with_data_gets_a_generated_password(cluster: Cluster) -> None:
+def test_a_generated_secret_that_another_app_has_used_stays(cluster: Cluster) -> None:
+    cluster.deploy(from_secret({"x-fairway": {"generate": True}}))
+    first, borrowing = password(cluster), from_secret({"external": True, "name": "shop_db"})
+    cluster.deploy(borrowing, "--name", "store")
+    for removal in (("shop", "--volumes"), ("store",)):
+        cluster.fairway("rm", *removal)
+        cluster.simulation.sleep(60)
+    cluster.deploy(borrowing)
+    assert password(cluster) == first
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+def test_a_deploy_warns_that_a_service_with_data_gets_a_generated_password(cluster: Cluster, is_down: bool) -> None:
     cluster.deploy(compose({"web": service(1, volumes=["data:/data"])}, volumes={"data": {}}))
+    if is_down:
+        cluster.fairway("rm", "shop")
+        cluster.simulation.sleep(60)
     generated = from_secret({"x-fairway": {"generate": True}})
     assert "has data and gets a newly generated secret" in cluster.deploy(generated).stderr
     assert "newly generated" not in cluster.deploy(generated).stderr

@@ -360,6 +360,8 @@ def test_an_app_is_rolled_back_to_a_release(admin: User, viewer: User, cluster: 
         expect(row(page, "Back to release 1")).to_contain_text(admin.actor)
         assert cluster.json("inspect", f"{app}/web")[0]["spec"]["container"]["environment"] == {"EDITION": "1"}
     finally:
+        for user in (viewer, admin):
+            user.page.goto("about:blank")  # or it asks for the releases of an app that is gone
         cluster.remove(app)
 
 

@@ -192,7 +192,7 @@ def plan_service(
             if in_turn or draft.full:
                 continue  # the one above it is not gone yet, or the next pass does it
             for task in leaving:
-                if not _draining(task, nodes) or may_disrupt(draft, task, nodes):
+                if may_disrupt(draft, task, nodes) if _draining(task, nodes) else not _may_finish(service, task):
                     stop_task(
                         draft, task, slot_removal_reason(service, slot, hosts_of_slots(draft.store, [slot], nodes))
                     )
@@ -205,6 +205,11 @@ def plan_service(
         _update(draft, slots, len(filled), closed_slots(service, hosts))
     _drain(draft, slots, nodes)
     prune_tasks(draft, draft.tasks_of(service.meta.id, planned), remembered)
+
+
+def _may_finish(service: objects.Service, task: objects.Task) -> bool:
+    """A rollback does not cut a migration short."""
+    return service.skipped and task.status.state == objects.TASK_STATE_RUNNING
 
 
 def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None) -> None:

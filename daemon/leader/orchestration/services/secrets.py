@@ -42,6 +42,9 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
         if file.generated and _supersedes(store, file):
             return  # the next deploy takes it
         services = store.table(objects.Service).grouped(files_of, identifier)
+        if file.generated and not file.outlives_app and any(each.app != file.app for each in services):
+            draft.edit(file).outlives_app = True  # it may unlock that app's data now
+            return
         if any(draft.get(objects.Service, each.meta.id) is each for each in services) or identifier in changed():
             return
         releases = store.table(Release).grouped(files_of_release, identifier)

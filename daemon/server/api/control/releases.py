@@ -17,7 +17,6 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto import releases_pb2 as releases
 from proto.process import clock
-from proto.rules.roles import Verb
 from raft.store import Store
 from raft.view import caller_view
 
@@ -37,7 +36,7 @@ class ControlReleases:
         app, cipher = find_app(store, request.app), variable_cipher(store, call.identity)
         pair = (require_specs(find_release(store, app, number)) for number in (request.before, request.after))
         reply = release_changes(*map(cipher.opened, pair))
-        if not call.access.rights.has(Verb.DEPLOY, app.meta.tenant, app.meta.name):
+        if not call.is_deployer_of(app.meta.tenant, app.meta.name):
             reply.warnings.append("changed values of variables and arguments are shown only to deployers")
         return reply
 
