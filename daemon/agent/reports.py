@@ -75,9 +75,9 @@ class Reports:
         self._tasks.pop(task_id, None)
         self._unsent.discard(task_id)
 
-    def images(self, digests: list[str]) -> None:
+    def images(self, digests: list[str], *, again: bool = False) -> None:
         """Notes which images are held."""
-        if digests != self._images:
+        if again or digests != self._images:
             self._images, self._images_unsent = digests, True
             self._has_unsent.set()
 

@@ -69,7 +69,9 @@ def project(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, b
     yield folder
     for app in APPS:
         cluster.remove(app)
-    cluster.fairway("image", "prune")
+    built = (each for each in cluster.json("image", "ls") if (each.get("build") or {}).get("app") in APPS)
+    for digest in {each["manifest_digest"] for each in built}:
+        cluster.fairway("image", "rm", digest)
 
 
 def test_a_release_goes_through_all_environments_and_back_without_a_failed_request(

@@ -82,6 +82,7 @@ class ImageAgent:
         self._prefetch_digests: set[str] | None = None  # digests to fetch before a task needs them; None: all
         self._fetching: dict[str, trio.Lock] = {}  # by digest
         self._fetched: dict[str, tuple[int, int]] = {}  # by digest, during a fetch: bytes so far, and of the image
+        self._names: set[tuple[str, str]] = set()  # id and digest of the view's images at the last pass
         self._prefetch_lock = trio.Lock()  # one image at a time: they share the link and the disk
         self._needed_slots = trio.Semaphore(NEEDED_AT_ONCE_MAX)  # needed images do not queue behind prefetches
 
@@ -118,6 +119,7 @@ class ImageAgent:
         """Fetches and removes images, and returns whether all wanted images that fit are here now."""
         self.follow_tasks()
         await self._report()
+        self._report_new_names()
         complete = True
         needed = self.needed()
         keeps_files = project_file_access.is_voter(self._view.node(self._node_id))
@@ -143,6 +145,13 @@ class ImageAgent:
         self._reports.images(held)
         self._held = held
         self._reported.unpark_all()
+
+    def _report_new_names(self) -> None:
+        """Repeats the report if content that was already here has been loaded again, and lists only that host."""
+        known, self._names = self._names, {(each.meta.id, each.manifest_digest) for each in self._view.images}
+        new = (each for each in self._view.images if (each.meta.id, each.manifest_digest) not in known)
+        if any(each.manifest_digest in self._held and self._node_id not in each.node_ids for each in new):
+            self._reports.images(self._held, again=True)
 
     async def take_offered(self, sender_id: str, receive: Receive) -> None:
         """Fetches the layers that the leader offers during a pull (daemon/workloads/images/offers.py), if there is

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
 from cli.failure import EXIT_USAGE
+from proto.objects_pb2 import Image
 from proto.releases_pb2 import Release
 from tests.simulated.access.accounts import add_account, grant
 from tests.simulated.releases.checkouts import COMPOSE, Checkout, FakeBuilder
 from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.containerd.images import write_archive
 
 USER = "name: tool\nservices:\n  web: {image: shop-app, init: true, pull_policy: never}\n"
 
@@ -272,3 +276,13 @@ def test_what_staging_has_taken_back_is_not_promoted(cluster: Cluster, builder: 
     assert "is not what its service web runs" in checkout.deploy("--from-release", "staging", ok=False).stderr
     checkout.deploy("--from-release", "staging:1")
     assert builder.running(cluster) == ["good"]
+
+
+def test_all_hosts_are_listed_for_content_that_they_had_under_another_name(
+    make_cluster: Callable[..., Cluster],
+) -> None:
+    cluster = make_cluster(hosts=2)
+    archive = str(write_archive(cluster.folder / "same.tar", version="same"))
+    for name in ("first:1", "second:1"):
+        cluster.fairway("image", "load", archive, "--name", name)
+        cluster.wait_stored(lambda: {len(each.node_ids) for each in cluster.store.table(Image)} == {2}, "both have it")
