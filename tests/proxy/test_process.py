@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import threading
-from collections import Counter
+from collections import Counter, deque
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
@@ -24,6 +24,7 @@ from tests.proxy.lone import lone_proxy
 
 pytestmark = pytest.mark.root
 MIB = 1 << 20
+UNFINISHED_MAX = 950  # they take 75 MB
 
 
 @pytest.fixture
@@ -51,13 +52,23 @@ def status_of(lone) -> int:
 
 @contextlib.contextmanager
 def unfinished_requests(lone):
-    """They take 75 MB."""
-    with contextlib.ExitStack() as stack:
-        for _ in range(950):
+    """Yields a function that begins so many more. The newest UNFINISHED_MAX stay open."""
+
+    def begin(count: int) -> None:
+        for _ in range(count):
+            if len(clients) == UNFINISHED_MAX:
+                clients.popleft().close()
+            clients.append(stack := contextlib.ExitStack())
             client = stack.enter_context(lone.connect())
             with contextlib.suppress(ConnectionError):
                 client.sendall(b"GET / HTTP/1.1\r\nHost: site.test\r\nCookie: " + b"x" * 58_000)
-        yield
+
+    clients: deque[contextlib.ExitStack] = deque()
+    try:
+        yield begin
+    finally:
+        for each in clients:
+            each.close()
 
 
 def test_a_full_proxy_refuses_requests_says_so_takes_changes_and_recovers(own, monkeypatch):
@@ -70,10 +81,14 @@ def test_a_full_proxy_refuses_requests_says_so_takes_changes_and_recovers(own, m
         trio.run(traffic.sample, own.proxy.envoy)
         return [each.message for each in reported.get(PROXY_MEMORY, ())]
 
+    def is_full() -> bool:
+        """Keeps filling it, since a full proxy frees itself within seconds by ending silent requests."""
+        begin(100)
+        return status_of(own) in (0, 503) and any("proxy.memory_bytes_max" in each for each in conditions())
+
     assert not conditions()
-    with unfinished_requests(own):
-        wait(lambda: status_of(own) in (0, 503), "requests are refused", 5)
-        assert "proxy.memory_bytes_max" in conditions()[0]
+    with unfinished_requests(own) as begin:
+        wait(is_full, "requests are refused, and it says why")
         own.serve({"respond": {"status": 201}}, settings=settings)
     wait(lambda: status_of(own) == 201 and not conditions(), "requests pass again")
 
@@ -83,7 +98,8 @@ def test_the_kernel_gets_the_memory_back(own):
     """tcmalloc keeps the memory of a short spike for one minute, and for five if it was in use for a whole second."""
     own.serve({})
     before = heap_bytes(own)
-    with unfinished_requests(own):
+    with unfinished_requests(own) as begin:
+        begin(UNFINISHED_MAX)
         wait(lambda: heap_bytes(own) > before + 48 * MIB, "the requests are read")
     wait(lambda: heap_bytes(own) < before + 32 * MIB, "the kernel has the memory back", 420, poll_seconds=1)
 
