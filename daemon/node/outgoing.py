@@ -11,6 +11,8 @@ from collections.abc import Callable
 import certifi
 import trio
 
+from proto.process.tls import client_context
+
 ADDRESSES_MAX = 3  # tried per name
 CONNECT_S_MAX = 3.0  # for each but the last
 Guard = Callable[[str], str]  # returns why an address is refused, or ""
@@ -43,8 +45,8 @@ def is_public(address: str) -> bool:
 def trust(ca_pem: str) -> ssl.SSLContext:
     """Returns a TLS context that trusts only `ca_pem`, or else the host's and public CAs. Blocks. Raises OSError."""
     if ca_pem:
-        return ssl.create_default_context(cadata=ca_pem.encode("ascii", "ignore").decode())
-    context = ssl.create_default_context()
+        return client_context(ca_pem=ca_pem.encode("ascii", "ignore").decode())
+    context = client_context()
     context.load_verify_locations(certifi.where())
     return context
 

@@ -23,6 +23,7 @@ import trio
 
 from proto.host_pb2 import LogLine
 from proto.process.own_addresses import reaches_this_host
+from proto.process.tls import client_context
 from proto.rules import log_receivers
 from proto.rules.addresses import is_in, is_metadata
 from runtime.logs import encoders as log_encoders
@@ -239,7 +240,7 @@ class _Otlp:
         connection: http.client.HTTPConnection
         context = None
         if address.scheme == "https":
-            context = ssl.create_default_context(cafile=options.get("otlp-ca-cert") or None)
+            context = client_context(ca_file=options.get("otlp-ca-cert", ""))
             connection = http.client.HTTPSConnection(address.host, address.port, timeout=HTTP_S_MAX, context=context)
         else:
             connection = http.client.HTTPConnection(address.host, address.port, timeout=HTTP_S_MAX)
@@ -266,7 +267,7 @@ class Rejected(Exception):
 
 def _tls(options: Mapping[str, str]) -> ssl.SSLContext:
     """Raises OSError where a file is missing or wrong (ssl.SSLError is one)."""
-    context = ssl.create_default_context(cafile=options.get("syslog-tls-ca-cert") or None)
+    context = client_context(ca_file=options.get("syslog-tls-ca-cert", ""))
     if certificate := options.get("syslog-tls-cert"):
         context.load_cert_chain(certificate, options.get("syslog-tls-key") or None)
     if options.get("syslog-tls-skip-verify") == "true":

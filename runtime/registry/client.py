@@ -21,6 +21,7 @@ import httpcore
 import httpx
 import trio
 
+from proto.process.tls import client_context
 from runtime.errors import AccessDenied, InvalidImage, InvalidRequest, NotFound, Unavailable
 from runtime.images import manifests as image_model
 from runtime.images.manifests import Blob
@@ -353,7 +354,7 @@ async def _words(response: httpx.Response) -> str:
 def _trust(endpoint: Endpoint) -> ssl.SSLContext | bool:
     if endpoint.plain_http and not endpoint.authority_pem:
         return True  # where it redirects to HTTPS, as everywhere
-    context = ssl.create_default_context(cafile=certifi.where())
+    context = client_context(ca_file=certifi.where())
     context.load_default_certs()  # the system's, which an administrator may have added to
     if endpoint.authority_pem:
         try:

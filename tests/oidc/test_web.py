@@ -7,6 +7,7 @@ import http.server
 import ipaddress
 import os
 import ssl
+import subprocess
 import threading
 
 import pytest
@@ -94,3 +95,21 @@ def test_a_private_ca_is_trusted_only_where_it_is_given(tmp_path):
 
 def test_the_simulated_client_has_the_same_methods():
     assert_same_signatures(SimulatedWeb, Web)
+
+
+def test_a_ca_without_key_usage_is_trusted_with_the_defaults_of_python_3_13(tmp_path, monkeypatch):
+    def strict(*, default=ssl.create_default_context, **options):
+        context = default(**options)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", strict)
+    new = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc"]
+    leaf = ["-CA", "ca.pem", "-CAkey", "ca.key", "-addext", "subjectAltName=IP:127.0.0.1"]
+    for name, more in (("ca", []), ("server", leaf)):
+        files = ["-subj", f"/CN={name}", "-keyout", f"{name}.key", "-out", f"{name}.pem"]
+        subprocess.run([*new, *files, *more], cwd=tmp_path, check=True, capture_output=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "server.pem", tmp_path / "server.key")
+    with serving(tls) as origin:
+        assert send(origin, ca_pem=(tmp_path / "ca.pem").read_text())[0] == 200

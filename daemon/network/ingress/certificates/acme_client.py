@@ -20,6 +20,7 @@ import josepy
 import trio
 from acme import challenges, client, crypto_util, errors, messages
 from cryptography import x509
+from requests.adapters import HTTPAdapter
 
 from daemon.network.addresses.hooks.runner import HookFailed, run_hook, run_program
 from daemon.network.ingress.certificates.order_shares import RateLimited
@@ -27,6 +28,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity.keys import load_private_key, new_private_key, private_key_pem
 from proto.http_pb2 import CHALLENGE_KIND_DNS, ChallengeKind, Issuer
 from proto.process import clock
+from proto.process.tls import client_context
 from spec.cluster_address import SHIPPED_HOOKS, parse_env_file
 from spec.http.issuers import CHALLENGES, binding_key
 
@@ -43,6 +45,18 @@ _record_locks_lock = threading.Lock()
 
 class _Replacement(messages.NewOrder):
     replaces: str = josepy.field("replaces")
+
+
+class _PrivateCa(HTTPAdapter):
+    """Verifies servers as the daemon's other clients do, instead of by urllib3's defaults."""
+
+    def __init__(self, ca_file: str) -> None:
+        super().__init__()
+        self._context = client_context(ca_file=ca_file)
+
+    def build_connection_pool_key_attributes(self, request: Any, verify: Any, cert: Any = None) -> Any:
+        host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
+        return host, {**pool, "ssl_context": self._context}
 
 
 class _Network(client.ClientNetwork):
@@ -192,6 +206,8 @@ def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[cli
         network = _Network(account, authority.name if issuer.ca_pem else True)  # the library hands it to requests
         try:
             with network.session:
+                if issuer.ca_pem:
+                    network.session.mount("https://", _PrivateCa(authority.name))
                 yield client.ClientV2(client.ClientV2.get_directory(issuer.directory, network), network), network
         except errors.ValidationError as error:
             said = [each.error.detail for one in error.failed_authzrs for each in one.body.challenges if each.error]
