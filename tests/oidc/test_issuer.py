@@ -208,6 +208,20 @@ async def test_the_client_secret_goes_where_the_provider_takes_it(fake, in_form)
 
 
 @on_mock_clock
+async def test_a_provider_that_ignores_basic_at_the_start_of_a_login_gets_the_secret_in_the_form(fake, monkeypatch):
+    fake.configuration["token_endpoint_auth_methods_supported"] = ["client_secret_basic", "client_secret_post"]
+    secrets = []
+
+    def as_dex(path, form, authorization):
+        secrets.append(form.get("client_secret"))
+        return 200, fake.device
+
+    monkeypatch.setattr(fake, "_post", as_dex)
+    await issuer_of(fake, "secret").begin_login("challenge")
+    assert secrets == ["secret"]
+
+
+@on_mock_clock
 async def test_userinfo_adds_claims_only_about_the_same_person(fake, issuer):
     tokens = {"id_token": fake.token(groups=["own"], email="a@corp.test"), "access_token": "access"}
     fake.only_in_userinfo = {"team": "red", "email": "b@else.test", "email_verified": True}

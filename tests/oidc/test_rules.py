@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from daemon.access.oidc.claims import matches, matching_rules, mismatch
-from daemon.access.oidc.providers import complete, plan_create_rule
+from daemon.access.oidc.providers import complete, plan_create_rule, rule_warnings
 from daemon.node.errors import Refused
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
@@ -100,6 +100,19 @@ def test_a_refusal_explains_the_token_and_reveals_no_rule():
     assert "may run code from a fork" in mismatch(GITHUB, rules, PUSH | {"event_name": "pull_request_target"})
     assert "too many groups" in mismatch(people, [], {"_claim_names": {"groups": "src1"}})
     assert "sent no claim 'groups'" in mismatch(people, [], {})
+
+
+@pytest.mark.parametrize("more", [{}, {"email_verified": False}, {"groups": ["staff"]}])
+def test_a_refusal_says_that_an_address_is_not_verified(more):
+    people, rules = OidcProvider(kind=LOGIN.kind, groups_claim="groups"), [OidcRule(claims={"email": "*@corp.test"})]
+    assert "is verified" in mismatch(people, rules, {"email": "anna@corp.test", **more})
+    assert "is verified" not in mismatch(people, [OidcRule(group="admins")], {"email": "anna@corp.test", **more})
+
+
+def test_a_rule_with_only_an_environment_warns():
+    assert "any branch" in rule_warnings(OidcRule(environment="production"))[0]
+    assert not rule_warnings(OidcRule(environment="production", branch="main"))
+    assert not rule_warnings(OidcRule(environment="production", claims={"ref_protected": "true"}))
 
 
 @pytest.mark.parametrize(

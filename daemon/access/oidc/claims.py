@@ -107,7 +107,10 @@ def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) 
             f"no rule of provider {name} matches this job ({said}); an admin adds one with `fairway auth rule create`"
         )
     groups = values_of(claims, provider.groups_claim)
-    if groups:
+    by_address = "email" in claims and any("email" in rule.claims for rule in rules)
+    if by_address and values_of(claims, "email_verified") != ["true"]:
+        said = "it does not say that your e-mail address is verified, so only rules for groups count"
+    elif groups:
         more = f" and {len(groups) - GROUPS_SHOWN_MAX} more" if len(groups) > GROUPS_SHOWN_MAX else ""
         said = f"your groups are {', '.join(map(shown, groups[:GROUPS_SHOWN_MAX]))}{more}"
     elif provider.groups_claim in values_of(claims, "_claim_names"):

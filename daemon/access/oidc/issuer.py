@@ -142,6 +142,8 @@ class Issuer:
             offered = await self._offered("token_endpoint_auth_methods_supported")
             if "client_secret_post" in offered and "client_secret_basic" not in offered:
                 del ways[0]
+            elif "client_secret_post" in offered and endpoint == "device_authorization_endpoint":
+                ways.reverse()  # Dex ignores Basic here, and refuses only after the person has logged in
         for fields, authorization in ways:
             status, answer = await self._send(url, fields, authorization)
             if status != 401 and answer.get("error") not in ("invalid_client", "unauthorized_client"):

@@ -141,6 +141,15 @@ def plan_create_rule(draft: Draft, rule: OidcRule) -> None:
     draft.create(rule)
 
 
+def rule_warnings(rule: OidcRule) -> list[str]:
+    if rule.environment and not (rule.branch or rule.tag or "ref_protected" in rule.claims):
+        return [
+            f"a job names its own environment, so whoever can push any branch matches rule {rule.meta.name}; "
+            "add --branch or --tag, or limit the environment's branches at GitHub or GitLab"
+        ]
+    return []
+
+
 def plan_remove_rule(draft: Draft, name: str) -> list[str]:
     """Deletes a rule and its grant from all accounts, and returns their names. Raises Refused (NOT_FOUND)."""
     rule = draft.store.table(OidcRule).unique("name", name)

@@ -75,7 +75,7 @@ class ControlOidc:
 
         def create(draft: Draft) -> list[str]:
             plan.plan_create_rule(draft, rule)
-            return grant_warnings(draft.store, rule.grant)
+            return [*grant_warnings(draft.store, rule.grant), *plan.rule_warnings(rule)]
 
         warnings = await call.commit(create)
         return api.CreateRuleReply(rule=rule, warnings=warnings)
