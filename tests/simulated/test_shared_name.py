@@ -62,6 +62,16 @@ def test_a_dark_region_leaves_the_name_and_returns(make_world: Callable[..., Wor
     wait_records(world, addresses(world, "eu", "ap"))
 
 
+@pytest.mark.parametrize("write_s", [20, 40])
+def test_a_slow_provider_tells_a_dark_region_from_a_broken_link(world: World, write_s: float) -> None:
+    world.links.provider.write_s = write_s
+    world.cut_off("us")
+    world.sleep(5 * write_s)
+    assert all(each == addresses(world, "eu", "us") for each in published(world))
+    world.go_dark("us")
+    wait_records(world, addresses(world, "eu"), 7 * write_s)
+
+
 def test_regions_that_only_lose_each_other_agree_through_their_notes(world: World) -> None:
     world.cut_off("us")
     world.sleep(60)

@@ -29,7 +29,7 @@ from spec.cluster_address import parse_env_file
 
 logger = logging.getLogger(__name__)
 
-HOOK_S_MAX, TXT_HOOK_S_MAX = 60.0, 15.0
+HOOK_S_MAX, READ_HOOK_S_MAX = 60.0, 15.0
 PAUSE_S = 1.0  # between rounds for a DNS name, so that changes are batched into one update
 REGION_TIMEOUT_S = 10.0
 POLL_INTERVAL_S_MAX = 60.0
@@ -180,17 +180,19 @@ class _AddressWorker:
             heartbeat_name(dns_name, cluster_of(self._voter.store).region),
             heartbeat_of(new_id(), self._status.addresses),
         )
-        await self._hook(["set-txt", own, *heartbeat], TXT_HOOK_S_MAX)
+        began_s = trio.current_time()
+        await self._hook(["set-txt", own, *heartbeat], HOOK_S_MAX)
+        write_s = trio.current_time() - began_s
         for name in list(regions.silent):
             asked_s = trio.current_time()
-            if regions.read(name, await self._get_txt_records(heartbeat_name(dns_name, name)), asked_s):
+            if regions.read(name, await self._get_txt_records(heartbeat_name(dns_name, name)), asked_s, write_s):
                 if heartbeat[0] not in await self._get_txt_records(own):
                     raise HookFailed("`get-txt` does not print what `set-txt` has just written")
                 logger.warning("region %s is dark, and is left out of %s", name, dns_name)
                 regions.leave_out(name)
 
     async def _get_txt_records(self, name: str) -> list[str]:
-        return [each.strip('"') for each in (await self._hook(["get-txt", name], TXT_HOOK_S_MAX)).split()]
+        return [each.strip('"') for each in (await self._hook(["get-txt", name], READ_HOOK_S_MAX)).split()]
 
     async def _hook(self, arguments: Sequence[str], seconds_max: float) -> str:
         address = self._address

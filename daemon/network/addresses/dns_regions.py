@@ -15,7 +15,7 @@ from daemon.state.cluster_addresses import usable_addresses
 from proto.regions_pb2 import Region
 
 HEARTBEAT_EVERY_S = 10.0
-DARK_AFTER_S = 29.0  # three rounds of notes
+ROUNDS_UNTIL_DARK = 2.9  # just under three, so that the third round finds it
 
 
 def heartbeat_name(dns_name: str, region: str) -> str:
@@ -75,15 +75,18 @@ class OtherRegions:
                 self.passive += [name] * (told is None)
                 self.needs_heartbeat |= report.unheard
 
-    def read(self, name: str, note: Sequence[str], now_s: float) -> bool:
-        """Records a note and returns whether to leave its region out. The first one read may be old: it is no proof."""
+    def read(self, name: str, note: Sequence[str], now_s: float, write_s: float = 0.0) -> bool:
+        """Records a note and returns whether to leave its region out. The first one read may be old: it is no proof.
+
+        `write_s` is how long our own note took to write. A slow DNS provider slows the peer's rounds, too.
+        """
         if (peer := self._peers.get(name)) is None or name not in self.silent:
             return False
         if peer.note != frozenset(note):
             if peer.note is not None and note:
                 peer.addresses, peer.dark = _checked(sorted(note)), False
             peer.note, peer.note_since_s = frozenset(note), now_s
-        return not peer.dark and now_s - peer.note_since_s >= DARK_AFTER_S
+        return not peer.dark and now_s - peer.note_since_s >= ROUNDS_UNTIL_DARK * max(HEARTBEAT_EVERY_S, write_s)
 
     def leave_out(self, name: str) -> None:
         if name in self.silent:

@@ -24,12 +24,14 @@ class SimulatedProvider:
         self.runs: list[HookRun] = []
         self.failing: set[str] = set()  # verbs, and names of hosts that do not reach it
         self.delay_s = 0.2
+        self.write_s = 0.0  # how much longer than that a change takes
 
     async def run(self, host: str, arguments: Sequence[str], variables: Mapping[str, str], seconds: float) -> str:
         verb, subject, *values = arguments
         self.runs.append(HookRun(trio.current_time(), host, tuple(arguments), variables))
-        await trio.sleep(min(self.delay_s, seconds))
-        if self.delay_s > seconds:
+        delay_s = self.delay_s + (0 if verb == "get-txt" else self.write_s)
+        await trio.sleep(min(delay_s, seconds))
+        if delay_s > seconds:
             raise HookFailed(f"`{verb}` took more than {seconds:g} s")
         if {verb, host} & self.failing:
             raise HookFailed(f"`{verb}` returned exit status 1")

@@ -9,10 +9,11 @@ from typing import Any
 
 from daemon.network.addresses.hooks.provider import Failure, Records, possible_zones
 from daemon.network.addresses.hooks.web_api import TTL_S_MIN, ApiFailure, WebApi
+from proto.process.backoff import delay_after
 
 URL = "https://api.hetzner.cloud/v1"
 PER_PAGE, PAGES_MAX = 50, 200
-POLL_S, POLLS_MAX = 1.0, 45
+POLL_S, POLL_S_MAX, POLLS_MAX = 1.0, 8.0, 9  # DNS actions take about 20 s, and a project has 3,600 requests an hour
 
 
 class Hook:
@@ -106,12 +107,12 @@ class Hook:
     def _act(self, method: str, path: str, body: object = None) -> None:
         """Starts an API action and waits until it ends."""
         action = self._api.call(method, path, json=body)["action"]
-        for _ in range(POLLS_MAX):
+        for polls in range(1, POLLS_MAX + 1):
             if action["status"] == "success":
                 return
             if action["status"] == "error":
                 raise Failure(f"{action['command']} failed: {action['error']['message']}")
-            time.sleep(POLL_S)
+            time.sleep(delay_after(polls, POLL_S, POLL_S_MAX))
             action = self._api.get(f"/actions/{action['id']}")["action"]
         raise Failure(f"{action['command']} did not end in time")
 
