@@ -10,6 +10,7 @@ import trio
 
 _BACKLOG = 64
 _DISCARD_PORT = 9
+_IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2  # <linux/in6.h>, RFC 5014
 
 
 class Sockets:
@@ -53,9 +54,11 @@ class Sockets:
 
     def address_towards(self, place: str) -> str | None:
         """The source address of packets to the IP address `place`; None where no route leads there from an address
-        that other hosts can use. Nothing is sent."""
+        that other hosts can use. A permanent IPv6 address is preferred to a temporary one. Nothing is sent."""
         with socket.socket(_family(place), socket.SOCK_DGRAM) as probe:
             try:
+                if probe.family == socket.AF_INET6:
+                    probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC)
                 probe.connect((place, _DISCARD_PORT))  # of a datagram socket: only looks up the route (udp(7))
             except OSError:
                 return None

@@ -37,7 +37,7 @@ async def ask(
     """Sends one request to the join port of a cluster that has, or had, a CA with one of the `known` fingerprints.
 
     Returns the reply and the greeting, in which only verified CAs remain trusted. The reply is empty if `wanted`
-    rejects the greeting. An empty `request.address` is set to the connection's local address. Raises Refused if the
+    rejects the greeting. An empty `request.address` is set to this host's address on that path. Raises Refused if the
     port is unreachable, belongs to another cluster, or refuses the request.
     """
     place = host_port_text(host, port)
@@ -53,7 +53,8 @@ async def ask(
         ) from error
     async with stream:
         if not request.address:
-            request.address = str(stream.socket.getsockname()[0])
+            source = str(stream.socket.getsockname()[0])  # may be a temporary IPv6 address
+            request.address = sockets.address_towards(str(stream.socket.getpeername()[0])) or source
         try:
             with trio.fail_after(EXCHANGE_MS_MAX / 1000):
                 secure, greeting = await _handshake(stream, place, known, now_unix_ms)
