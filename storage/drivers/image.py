@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import logging
 import os
+import re
 import sys
 from collections.abc import Collection
 from pathlib import Path
@@ -36,6 +37,13 @@ _MKFS = {
     EXT4: ("mkfs.ext4", "-q", "-m0", "-b4096", "-Enodiscard,lazy_itable_init,lazy_journal_init"),
     XFS: ("mkfs.xfs", "-q", "-K"),
     BTRFS: ("mkfs.btrfs", "-q", "-K", "--metadata=dup"),  # with "single", a full one has no room for a snapshot
+}
+# Features that newer versions of mkfs.xfs turn on, by the version that first knows each. With one of them, a host
+# with an older kernel could not mount its copy of the volume.
+_XFS_FEATURES_OFF = {
+    (5, 19): ("-i", "nrext64=0"),
+    (6, 10): ("-i", "exchange=0", "-n", "parent=0"),
+    (6, 13): ("-m", "metadir=0"),
 }
 _EMPTY_MOUNT_TABLE = 'mount -n -t tmpfs none /proc; mkdir /proc/self; : >/proc/self/mounts; exec "$@"'
 _WITHOUT_MOUNTS = ("unshare", "--mount", "--propagation=slave", "sh", "-ec", _EMPTY_MOUNT_TABLE, "sh")
@@ -185,7 +193,8 @@ class Image(Driver):
 
 async def make_file_system(file_system: str, image: Path) -> None:
     """Formats a new file, which therefore is not mounted."""
-    command: Command = [*_MKFS[file_system], image]
+    features = xfs_options(await run(["mkfs.xfs", "-V"])) if file_system == XFS else []
+    command: Command = [*_MKFS[file_system], *features, image]
     try:
         await run(command)
     except StorageFailure as failure:
@@ -196,6 +205,12 @@ async def make_file_system(file_system: str, image: Path) -> None:
             await run([*_WITHOUT_MOUNTS, *command])
         except StorageFailure:
             raise failure from None
+
+
+def xfs_options(version_text: str) -> list[str]:
+    """Returns the options with which that version of mkfs.xfs makes a file system that Linux 5.15 mounts."""
+    version = tuple(map(int, re.findall(r"\d+", version_text)[:2]))
+    return [word for since, words in _XFS_FEATURES_OFF.items() if version >= since for word in words]
 
 
 def _keep_reserved(image: Path, target: Path) -> None:
