@@ -28,6 +28,9 @@ profile {PROFILE} flags=(attach_disconnected, mediate_deleted) {{
   signal (send) peer={PROFILE},
   ptrace (readby, tracedby),
   ptrace (read, trace) peer={PROFILE},
+  # On Ubuntu's kernels, processes of exec and of health checks have the label PROFILE//&unconfined.
+  signal (send) peer={PROFILE}//&*,
+  ptrace (read, trace) peer={PROFILE}//&*,
 
   # With CAP_SYS_ADMIN it could mount the host's disks or control groups.
   deny mount,
@@ -76,7 +79,7 @@ def confines(process_id: int) -> bool:
     """Whether a process runs under the profile."""
     for place in ("apparmor/current", "current"):
         try:
-            return Path(f"/proc/{process_id}/attr/{place}").read_text().startswith(f"{PROFILE} (")
+            return Path(f"/proc/{process_id}/attr/{place}").read_text().startswith((f"{PROFILE} (", f"{PROFILE}//&"))
         except OSError:
             continue
     return False
