@@ -26,6 +26,10 @@ CONTAINERD_VERSION_MIN = (1, 6)
 RUNC_VERSION_MIN = (1, 1)
 APPARMOR, USER_NAMESPACES = "AppArmor", "user namespaces"
 PROGRAM_TIMEOUT_S = 10
+_ENABLE_MEMORY = (
+    ": add cgroup_enable=memory to the kernel's command line (on Raspberry Pi OS, in /boot/firmware/cmdline.txt) "
+    "and reboot"
+)
 
 
 async def check(containerd_version: str = "") -> list[str]:
@@ -112,22 +116,27 @@ def lacking(user_ids_first: int, images: Path) -> tuple[str, ...]:
     return tuple(found)
 
 
+def missing_controllers() -> list[str]:
+    """What control groups lack, one sentence each."""
+    try:
+        host = cgroup.detect()
+    except OSError as error:
+        return [f"control groups are not mounted at {cgroup.CGROUP_FOLDER}: {error.strerror}"]
+    return [
+        f"the control group controller {name} is not available (cgroup {host.version})"
+        + (_ENABLE_MEMORY if name == "memory" else "")
+        for name in cgroup.NEEDED_CONTROLLERS
+        if name not in host.controllers
+    ]
+
+
 def _check(containerd_version: str) -> list[str]:
     missing = []
     if "overlay" not in Path("/proc/filesystems").read_text():
         missing.append("the kernel has no overlay file system: load it (modprobe overlay)")
     if not has_seccomp():
         missing.append("the kernel cannot filter system calls (CONFIG_SECCOMP_FILTER)")
-    try:
-        host = cgroup.detect()
-    except OSError as error:
-        missing.append(f"control groups are not mounted at {cgroup.CGROUP_FOLDER}: {error.strerror}")
-    else:
-        missing += [
-            f"the control group controller {name} is not available (cgroup {host.version})"
-            for name in cgroup.NEEDED_CONTROLLERS
-            if name not in host.controllers
-        ]
+    missing += missing_controllers()
     missing += _program("containerd", CONTAINERD_VERSION_MIN, containerd_version)
     missing += _program("runc", RUNC_VERSION_MIN)
     missing += _program("containerd-shim-runc-v2", None)

@@ -33,7 +33,13 @@ def refusal_of(wanted: Configuration, settings: ProxySettings) -> str:
             file.write(json.dumps(bootstrap))
             file.flush()
             done = subprocess.run(
-                [*unprivileged(settings), program_of(settings), *_OPTIONS, "--config-path", f"/dev/fd/{file.fileno()}"],
+                [
+                    *unprivileged(settings),
+                    program_of(settings.program),
+                    *_OPTIONS,
+                    "--config-path",
+                    f"/dev/fd/{file.fileno()}",
+                ],
                 pass_fds=[file.fileno()],
                 capture_output=True,
                 timeout=VALIDATE_S_MAX,

@@ -70,6 +70,7 @@ class HostCheck:
             **table_facts(usage),
             "clock_unsynchronised": survey.clock_unsynchronised,
             "restic_missing": survey.restic_missing,
+            "proxy_error": survey.proxy_error,
             "foreign_firewalls": survey.filters,
             "blocking_firewalls": survey.blocking_firewalls,
             "other_programs": survey.other_programs,

@@ -28,6 +28,7 @@ UPSTREAM_SECONDS_MAX = 1.0
 CONTAINERD_SECONDS_MAX = 1.0
 VERSION_SECONDS_MAX = 5.0
 UPSTREAMS_ASKED_MAX = 3
+PROXY_ERROR_CHARACTERS_MAX = 300
 _TIMEX_BYTES = 256
 _TIME_ERROR = 5
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # reported as disk pressure instead
@@ -85,6 +86,24 @@ def _version_of(path: str, _changed_ns: int) -> str:
         return subprocess.run([path, "--version"], capture_output=True, text=True, timeout=VERSION_SECONDS_MAX).stdout
     except (OSError, subprocess.SubprocessError):
         return ""
+
+
+def proxy_error(program: Path) -> str:
+    """Returns why Envoy does not run on this host, or "" if it does or is merely slow."""
+    try:
+        return _proxy_error(program, program.stat().st_mtime_ns)
+    except subprocess.TimeoutExpired:
+        return ""
+    except OSError as error:
+        return f"{program}: {error.strerror}"
+
+
+@functools.lru_cache(maxsize=1)
+def _proxy_error(program: Path, _changed_ns: int) -> str:
+    done = subprocess.run([program, "--version"], capture_output=True, errors="replace", timeout=VERSION_SECONDS_MAX)
+    if done.returncode == 0:
+        return ""
+    return " ".join(done.stderr.split())[:PROXY_ERROR_CHARACTERS_MAX] or f"exit status {done.returncode}"
 
 
 def memory_bytes() -> tuple[int, int]:

@@ -31,6 +31,7 @@ from net.neighbours.networks import HostNetwork, host_networks
 from net.overlay.address_conflict import interface_of, who_else_has
 from net.overlay.host_addresses import wait_addresses_changed
 from net.probes.observer import connection_count
+from net.proxy.process import program_of
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
 from runtime import features as runtime_features
@@ -67,6 +68,7 @@ class Survey:
     forwarding: bool = True
     clock_unsynchronised: bool = False
     restic_missing: bool = False
+    proxy_error: str = ""
     vulnerabilities: list[Finding] = field(default_factory=list)
 
 
@@ -160,7 +162,7 @@ class System:
     def survey(self, address: str, pools: Collection[str]) -> Survey:
         """Collects facts for the doctor. `address` and `pools` are empty on a host without a cluster."""
         return Survey(
-            missing_features=tuple(network_features.check()),
+            missing_features=(*network_features.check(), *runtime_features.missing_controllers()),
             address_conflict=who_else_has(address) if address else "",
             address_missing=bool(address) and not interface_of(address)[0],
             filters=other_filters(),
@@ -169,6 +171,7 @@ class System:
             forwarding=facts.forwarding(),
             clock_unsynchronised=facts.clock_unsynchronised(),
             restic_missing=shutil.which("restic") is None,
+            proxy_error=facts.proxy_error(program_of(self._config.proxy.program)),
             vulnerabilities=facts.runtime_vulnerabilities(),
         )
 

@@ -91,6 +91,7 @@ class HostFacts:
     connections_max: int = 0
     clock_unsynchronised: bool = False
     restic_missing: bool = False
+    proxy_error: str = ""
     forwarding: bool = True
     address: str = ""
     address_conflict: str = ""  # MAC of another machine with this host's address
@@ -148,6 +149,13 @@ def _runtime(facts: HostFacts) -> Iterator[Finding]:
     if facts.restic_missing:
         yield note(
             "other programs", "restic is not installed, so no backup of data works here", "apt-get install restic"
+        )
+    if facts.proxy_error:
+        yield warning(
+            "other programs",
+            f"Envoy does not run on this host, so it can serve no routes and no mesh: {facts.proxy_error}",
+            "Fairway's build needs a kernel with 48-bit virtual addresses, which that of a Raspberry Pi 4 lacks; "
+            "install such a kernel, or set `program` in [proxy] of /etc/fairway/fairwayd.toml to another build",
         )
     if facts.missing_features:
         yield error(
