@@ -64,9 +64,9 @@ jobs:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
         run: |
+          # An immutable release takes no files once it is published.
           gh release view "$GITHUB_REF_NAME" >/dev/null 2>&1 ||
-            gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md."
-          gh release upload "$GITHUB_REF_NAME" --clobber dist/fairway* dist/SHA256SUMS*
+            gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." dist/fairway* dist/SHA256SUMS*
       - uses: actions/upload-pages-artifact@v3
         with:
           path: dist/apt
