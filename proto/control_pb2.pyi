@@ -115,6 +115,8 @@ from proto.membership_api_pb2 import JoinClusterReply as JoinClusterReply
 from proto.membership_api_pb2 import JoinClusterRequest as JoinClusterRequest
 from proto.membership_api_pb2 import LocalStatusReply as LocalStatusReply
 from proto.membership_api_pb2 import LocalStatusRequest as LocalStatusRequest
+from proto.membership_api_pb2 import ReconnectReply as ReconnectReply
+from proto.membership_api_pb2 import ReconnectRequest as ReconnectRequest
 from proto.permissions_pb2 import AllowReply as AllowReply
 from proto.permissions_pb2 import AllowRequest as AllowRequest
 from proto.permissions_pb2 import DisallowReply as DisallowReply
@@ -122,6 +124,8 @@ from proto.permissions_pb2 import DisallowRequest as DisallowRequest
 from proto.permissions_pb2 import HostPermissions as HostPermissions
 from proto.permissions_pb2 import ListPermissionsReply as ListPermissionsReply
 from proto.permissions_pb2 import ListPermissionsRequest as ListPermissionsRequest
+from proto.permissions_pb2 import MakeStrictReply as MakeStrictReply
+from proto.permissions_pb2 import MakeStrictRequest as MakeStrictRequest
 from proto.permissions_pb2 import PERMISSION_SCOPE_ALL as PERMISSION_SCOPE_ALL
 from proto.permissions_pb2 import PERMISSION_SCOPE_DELEGATED as PERMISSION_SCOPE_DELEGATED
 from proto.permissions_pb2 import PERMISSION_SCOPE_TENANT as PERMISSION_SCOPE_TENANT

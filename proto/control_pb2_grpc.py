@@ -136,6 +136,11 @@ class LocalStub:
                 request_serializer=proto_dot_contexts__pb2.CreateContextRequest.SerializeToString,
                 response_deserializer=proto_dot_contexts__pb2.CreateContextReply.FromString,
                 _registered_method=True)
+        self.Reconnect = channel.unary_unary(
+                '/fairway.v1.Local/Reconnect',
+                request_serializer=proto_dot_membership__api__pb2.ReconnectRequest.SerializeToString,
+                response_deserializer=proto_dot_membership__api__pb2.ReconnectReply.FromString,
+                _registered_method=True)
 
 
 class LocalServicer:
@@ -221,6 +226,13 @@ class LocalServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Reconnect(self, request, context):
+        """Looks for other hosts of the cluster at these addresses, after all have moved. Needs no leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_LocalServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -283,6 +295,11 @@ def add_LocalServicer_to_server(servicer, server):
                     servicer.CreateContext,
                     request_deserializer=proto_dot_contexts__pb2.CreateContextRequest.FromString,
                     response_serializer=proto_dot_contexts__pb2.CreateContextReply.SerializeToString,
+            ),
+            'Reconnect': grpc.unary_unary_rpc_method_handler(
+                    servicer.Reconnect,
+                    request_deserializer=proto_dot_membership__api__pb2.ReconnectRequest.FromString,
+                    response_serializer=proto_dot_membership__api__pb2.ReconnectReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -610,6 +627,33 @@ class Local:
             '/fairway.v1.Local/CreateContext',
             proto_dot_contexts__pb2.CreateContextRequest.SerializeToString,
             proto_dot_contexts__pb2.CreateContextReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Reconnect(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Local/Reconnect',
+            proto_dot_membership__api__pb2.ReconnectRequest.SerializeToString,
+            proto_dot_membership__api__pb2.ReconnectReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -1304,6 +1348,11 @@ class ControlStub:
                 '/fairway.v1.Control/Disallow',
                 request_serializer=proto_dot_permissions__pb2.DisallowRequest.SerializeToString,
                 response_deserializer=proto_dot_permissions__pb2.DisallowReply.FromString,
+                _registered_method=True)
+        self.MakeStrict = channel.unary_unary(
+                '/fairway.v1.Control/MakeStrict',
+                request_serializer=proto_dot_permissions__pb2.MakeStrictRequest.SerializeToString,
+                response_deserializer=proto_dot_permissions__pb2.MakeStrictReply.FromString,
                 _registered_method=True)
         self.Rebalance = channel.unary_unary(
                 '/fairway.v1.Control/Rebalance',
@@ -2215,6 +2264,12 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def MakeStrict(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Rebalance(self, request, context):
         """Moves tasks from fuller hosts to emptier ones, or says which it would move.
         """
@@ -2954,6 +3009,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Disallow,
                     request_deserializer=proto_dot_permissions__pb2.DisallowRequest.FromString,
                     response_serializer=proto_dot_permissions__pb2.DisallowReply.SerializeToString,
+            ),
+            'MakeStrict': grpc.unary_unary_rpc_method_handler(
+                    servicer.MakeStrict,
+                    request_deserializer=proto_dot_permissions__pb2.MakeStrictRequest.FromString,
+                    response_serializer=proto_dot_permissions__pb2.MakeStrictReply.SerializeToString,
             ),
             'Rebalance': grpc.unary_unary_rpc_method_handler(
                     servicer.Rebalance,
@@ -6651,6 +6711,33 @@ class Control:
             '/fairway.v1.Control/Disallow',
             proto_dot_permissions__pb2.DisallowRequest.SerializeToString,
             proto_dot_permissions__pb2.DisallowReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def MakeStrict(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/MakeStrict',
+            proto_dot_permissions__pb2.MakeStrictRequest.SerializeToString,
+            proto_dot_permissions__pb2.MakeStrictReply.FromString,
             options,
             channel_credentials,
             insecure,

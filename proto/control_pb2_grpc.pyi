@@ -146,6 +146,8 @@ from proto.membership_api_pb2 import JoinClusterReply as JoinClusterReply
 from proto.membership_api_pb2 import JoinClusterRequest as JoinClusterRequest
 from proto.membership_api_pb2 import LocalStatusReply as LocalStatusReply
 from proto.membership_api_pb2 import LocalStatusRequest as LocalStatusRequest
+from proto.membership_api_pb2 import ReconnectReply as ReconnectReply
+from proto.membership_api_pb2 import ReconnectRequest as ReconnectRequest
 from proto.permissions_pb2 import AllowReply as AllowReply
 from proto.permissions_pb2 import AllowRequest as AllowRequest
 from proto.permissions_pb2 import DisallowReply as DisallowReply
@@ -153,6 +155,8 @@ from proto.permissions_pb2 import DisallowRequest as DisallowRequest
 from proto.permissions_pb2 import HostPermissions as HostPermissions
 from proto.permissions_pb2 import ListPermissionsReply as ListPermissionsReply
 from proto.permissions_pb2 import ListPermissionsRequest as ListPermissionsRequest
+from proto.permissions_pb2 import MakeStrictReply as MakeStrictReply
+from proto.permissions_pb2 import MakeStrictRequest as MakeStrictRequest
 from proto.permissions_pb2 import PERMISSION_SCOPE_ALL as PERMISSION_SCOPE_ALL
 from proto.permissions_pb2 import PERMISSION_SCOPE_DELEGATED as PERMISSION_SCOPE_DELEGATED
 from proto.permissions_pb2 import PERMISSION_SCOPE_TENANT as PERMISSION_SCOPE_TENANT
@@ -245,6 +249,8 @@ class LocalStub:
     CollectOwnGarbage: _grpc.UnaryUnaryMultiCallable[_garbage_pb2.CollectGarbageRequest, _garbage_pb2.CollectedGarbage]
     CreateContext: _grpc.UnaryUnaryMultiCallable[_contexts_pb2.CreateContextRequest, _contexts_pb2.CreateContextReply]
     """On a voter: signs a certificate for a new admin. Needs no leader."""
+    Reconnect: _grpc.UnaryUnaryMultiCallable[_membership_api_pb2.ReconnectRequest, _membership_api_pb2.ReconnectReply]
+    """Looks for other hosts of the cluster at these addresses, after all have moved. Needs no leader."""
 
 @_typing.type_check_only
 class LocalAsyncStub(LocalStub):
@@ -270,6 +276,8 @@ class LocalAsyncStub(LocalStub):
     CollectOwnGarbage: _aio.UnaryUnaryMultiCallable[_garbage_pb2.CollectGarbageRequest, _garbage_pb2.CollectedGarbage]  # type: ignore[assignment]
     CreateContext: _aio.UnaryUnaryMultiCallable[_contexts_pb2.CreateContextRequest, _contexts_pb2.CreateContextReply]  # type: ignore[assignment]
     """On a voter: signs a certificate for a new admin. Needs no leader."""
+    Reconnect: _aio.UnaryUnaryMultiCallable[_membership_api_pb2.ReconnectRequest, _membership_api_pb2.ReconnectReply]  # type: ignore[assignment]
+    """Looks for other hosts of the cluster at these addresses, after all have moved. Needs no leader."""
 
 class LocalServicer(metaclass=_abc_1.ABCMeta):
     """Only on the Unix socket of a host: what concerns this host itself."""
@@ -364,6 +372,14 @@ class LocalServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_contexts_pb2.CreateContextReply, _abc.Awaitable[_contexts_pb2.CreateContextReply]]:
         """On a voter: signs a certificate for a new admin. Needs no leader."""
+
+    @_abc_1.abstractmethod
+    def Reconnect(
+        self,
+        request: _membership_api_pb2.ReconnectRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_membership_api_pb2.ReconnectReply, _abc.Awaitable[_membership_api_pb2.ReconnectReply]]:
+        """Looks for other hosts of the cluster at these addresses, after all have moved. Needs no leader."""
 
 def add_LocalServicer_to_server(servicer: LocalServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
@@ -553,6 +569,7 @@ class ControlStub:
     """What tasks may ask of hosts."""
     ListPermissions: _grpc.UnaryUnaryMultiCallable[_permissions_pb2.ListPermissionsRequest, _permissions_pb2.ListPermissionsReply]
     Disallow: _grpc.UnaryUnaryMultiCallable[_permissions_pb2.DisallowRequest, _permissions_pb2.DisallowReply]
+    MakeStrict: _grpc.UnaryUnaryMultiCallable[_permissions_pb2.MakeStrictRequest, _permissions_pb2.MakeStrictReply]
     Rebalance: _grpc.UnaryUnaryMultiCallable[_budgets_api_pb2.RebalanceRequest, _budgets_api_pb2.RebalanceReply]
     """Moves tasks from fuller hosts to emptier ones, or says which it would move."""
     ListProblems: _grpc.UnaryUnaryMultiCallable[_alerts_pb2.ListProblemsRequest, _alerts_pb2.ListProblemsReply]
@@ -750,6 +767,7 @@ class ControlAsyncStub(ControlStub):
     """What tasks may ask of hosts."""
     ListPermissions: _aio.UnaryUnaryMultiCallable[_permissions_pb2.ListPermissionsRequest, _permissions_pb2.ListPermissionsReply]  # type: ignore[assignment]
     Disallow: _aio.UnaryUnaryMultiCallable[_permissions_pb2.DisallowRequest, _permissions_pb2.DisallowReply]  # type: ignore[assignment]
+    MakeStrict: _aio.UnaryUnaryMultiCallable[_permissions_pb2.MakeStrictRequest, _permissions_pb2.MakeStrictReply]  # type: ignore[assignment]
     Rebalance: _aio.UnaryUnaryMultiCallable[_budgets_api_pb2.RebalanceRequest, _budgets_api_pb2.RebalanceReply]  # type: ignore[assignment]
     """Moves tasks from fuller hosts to emptier ones, or says which it would move."""
     ListProblems: _aio.UnaryUnaryMultiCallable[_alerts_pb2.ListProblemsRequest, _alerts_pb2.ListProblemsReply]  # type: ignore[assignment]
@@ -1754,6 +1772,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _permissions_pb2.DisallowRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_permissions_pb2.DisallowReply, _abc.Awaitable[_permissions_pb2.DisallowReply]]: ...
+
+    @_abc_1.abstractmethod
+    def MakeStrict(
+        self,
+        request: _permissions_pb2.MakeStrictRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_permissions_pb2.MakeStrictReply, _abc.Awaitable[_permissions_pb2.MakeStrictReply]]: ...
 
     @_abc_1.abstractmethod
     def Rebalance(

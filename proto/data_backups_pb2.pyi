@@ -59,6 +59,7 @@ class BackupTarget(_message.Message):
     UNPRUNED_FIELD_NUMBER: _builtins.int
     RETENTION_PROBLEM_FIELD_NUMBER: _builtins.int
     RETENTION_FAILING_SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
+    CREATED_BY_FIELD_NUMBER: _builtins.int
     VERIFICATION_FIELD_NUMBER: _builtins.int
     OLD_KEY_IDS_FIELD_NUMBER: _builtins.int
     REKEYED_UNIX_MS_FIELD_NUMBER: _builtins.int
@@ -75,6 +76,8 @@ class BackupTarget(_message.Message):
     """snapshots were forgotten since then"""
     retention_problem: _builtins.str
     retention_failing_since_unix_ms: _builtins.int
+    created_by: _builtins.str
+    """an actor; empty: not known"""
     rekeyed_unix_ms: _builtins.int
     """when it did"""
     @_builtins.property
@@ -93,7 +96,7 @@ class BackupTarget(_message.Message):
 
     @_builtins.property
     def verification(self) -> Global___BackupVerification:
-        """13 and above need feature level 9."""
+        """13 to 16 need feature level 9."""
 
     @_builtins.property
     def old_key_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -118,6 +121,7 @@ class BackupTarget(_message.Message):
         unpruned: _builtins.bool = ...,
         retention_problem: _builtins.str = ...,
         retention_failing_since_unix_ms: _builtins.int = ...,
+        created_by: _builtins.str = ...,
         verification: Global___BackupVerification | None = ...,
         old_key_ids: _abc.Iterable[_builtins.str] | None = ...,
         rekeyed_unix_ms: _builtins.int = ...,
@@ -125,7 +129,7 @@ class BackupTarget(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "policy", b"policy", "status", b"status", "verification", b"verification"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned_bytes", b"abandoned_bytes", "host_key_id", b"host_key_id", "location", b"location", "meta", b"meta", "old_key_ids", b"old_key_ids", "policy", b"policy", "pruned_unix_ms", b"pruned_unix_ms", "rekeyed_unix_ms", b"rekeyed_unix_ms", "retention_failing_since_unix_ms", b"retention_failing_since_unix_ms", "retention_problem", b"retention_problem", "sealed_access", b"sealed_access", "sealed_host_password", b"sealed_host_password", "status", b"status", "tenants", b"tenants", "unpruned", b"unpruned", "verification", b"verification"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned_bytes", b"abandoned_bytes", "created_by", b"created_by", "host_key_id", b"host_key_id", "location", b"location", "meta", b"meta", "old_key_ids", b"old_key_ids", "policy", b"policy", "pruned_unix_ms", b"pruned_unix_ms", "rekeyed_unix_ms", b"rekeyed_unix_ms", "retention_failing_since_unix_ms", b"retention_failing_since_unix_ms", "retention_problem", b"retention_problem", "sealed_access", b"sealed_access", "sealed_host_password", b"sealed_host_password", "status", b"status", "tenants", b"tenants", "unpruned", b"unpruned", "verification", b"verification"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

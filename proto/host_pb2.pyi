@@ -137,6 +137,8 @@ class HostReport(_message.Message):
     DIGESTS_FIELD_NUMBER: _builtins.int
     HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
     SITE_KEY_FIELD_NUMBER: _builtins.int
+    MACHINE_ID_FIELD_NUMBER: _builtins.int
+    STARTED_UNIX_MS_FIELD_NUMBER: _builtins.int
     SYMPTOMS_FIELD_NUMBER: _builtins.int
     WRITTEN_FIELD_NUMBER: _builtins.int
     FAULTS_FIELD_NUMBER: _builtins.int
@@ -158,6 +160,10 @@ class HostReport(_message.Message):
     """the longer heartbeat that the host keeps to from now on; 0: the configured one"""
     site_key: _builtins.bytes
     """in the first report"""
+    machine_id: _builtins.str
+    """in the first report: a digest that differs between clones of a disk"""
+    started_unix_ms: _builtins.int
+    """in the first report: tells one run of the daemon from another"""
     @_builtins.property
     def tasks(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskReport]:
         """what changed since the report before; all in the first"""
@@ -243,13 +249,15 @@ class HostReport(_message.Message):
         digests: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         heartbeat_ms: _builtins.int = ...,
         site_key: _builtins.bytes = ...,
+        machine_id: _builtins.str = ...,
+        started_unix_ms: _builtins.int = ...,
         symptoms: _alerts_pb2.Symptoms | None = ...,
         written: _disk_pb2.WrittenBytes | None = ...,
         faults: _faults_pb2.ReportedFaults | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "encryption", b"encryption", "faults", b"faults", "life", b"life", "symptoms", b"symptoms", "written", b"written"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "digests", b"digests", "encryption", b"encryption", "fairway_version", b"fairway_version", "faults", b"faults", "feature_level", b"feature_level", "finds", b"finds", "heartbeat_ms", b"heartbeat_ms", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "network_revision", b"network_revision", "sequence", b"sequence", "site_key", b"site_key", "symptoms", b"symptoms", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "digests", b"digests", "encryption", b"encryption", "fairway_version", b"fairway_version", "faults", b"faults", "feature_level", b"feature_level", "finds", b"finds", "heartbeat_ms", b"heartbeat_ms", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "machine_id", b"machine_id", "network_revision", b"network_revision", "sequence", b"sequence", "site_key", b"site_key", "started_unix_ms", b"started_unix_ms", "symptoms", b"symptoms", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -852,6 +860,72 @@ class LeaderMovedReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LeaderMovedReply: _TypeAlias = LeaderMovedReply  # noqa: Y015
+
+@_typing.final
+class ApiAddress(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    API_PORT_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    api_port: _builtins.int
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        api_port: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ApiAddress: _TypeAlias = ApiAddress  # noqa: Y015
+
+@_typing.final
+class AnnounceRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OWN_FIELD_NUMBER: _builtins.int
+    IS_ANSWER_FIELD_NUMBER: _builtins.int
+    is_answer: _builtins.bool
+    """to an announcement of the callee, which therefore makes no other"""
+    @_builtins.property
+    def own(self) -> Global___ApiAddress: ...
+    def __init__(
+        self,
+        *,
+        own: Global___ApiAddress | None = ...,
+        is_answer: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["own", b"own"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_answer", b"is_answer", "own", b"own"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AnnounceRequest: _TypeAlias = AnnounceRequest  # noqa: Y015
+
+@_typing.final
+class AnnounceReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOTERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def voters(self) -> _containers.RepeatedCompositeFieldContainer[Global___ApiAddress]: ...
+    def __init__(
+        self,
+        *,
+        voters: _abc.Iterable[Global___ApiAddress] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["voters", b"voters"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AnnounceReply: _TypeAlias = AnnounceReply  # noqa: Y015
 
 @_typing.final
 class RenewCertificateRequest(_message.Message):

@@ -69,6 +69,11 @@ class HostStub:
                 request_serializer=proto_dot_host__pb2.LeaderMovedRequest.SerializeToString,
                 response_deserializer=proto_dot_host__pb2.LeaderMovedReply.FromString,
                 _registered_method=True)
+        self.Announce = channel.unary_unary(
+                '/fairway.v1.Host/Announce',
+                request_serializer=proto_dot_host__pb2.AnnounceRequest.SerializeToString,
+                response_deserializer=proto_dot_host__pb2.AnnounceReply.FromString,
+                _registered_method=True)
         self.RenewCertificate = channel.unary_unary(
                 '/fairway.v1.Host/RenewCertificate',
                 request_serializer=proto_dot_host__pb2.RenewCertificateRequest.SerializeToString,
@@ -326,6 +331,13 @@ class HostServicer:
 
     def LeaderMoved(self, request, context):
         """The caller leads, and has another address now: the session with it goes on there.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Announce(self, request, context):
+        """The caller is at this address now (daemon/operations/address_search.py).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -664,6 +676,11 @@ def add_HostServicer_to_server(servicer, server):
                     request_deserializer=proto_dot_host__pb2.LeaderMovedRequest.FromString,
                     response_serializer=proto_dot_host__pb2.LeaderMovedReply.SerializeToString,
             ),
+            'Announce': grpc.unary_unary_rpc_method_handler(
+                    servicer.Announce,
+                    request_deserializer=proto_dot_host__pb2.AnnounceRequest.FromString,
+                    response_serializer=proto_dot_host__pb2.AnnounceReply.SerializeToString,
+            ),
             'RenewCertificate': grpc.unary_unary_rpc_method_handler(
                     servicer.RenewCertificate,
                     request_deserializer=proto_dot_host__pb2.RenewCertificateRequest.FromString,
@@ -981,6 +998,33 @@ class Host:
             '/fairway.v1.Host/LeaderMoved',
             proto_dot_host__pb2.LeaderMovedRequest.SerializeToString,
             proto_dot_host__pb2.LeaderMovedReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Announce(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/Announce',
+            proto_dot_host__pb2.AnnounceRequest.SerializeToString,
+            proto_dot_host__pb2.AnnounceReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -100,6 +100,8 @@ class HostStub:
     """Who leads, as far as the callee knows."""
     LeaderMoved: _grpc.UnaryUnaryMultiCallable[_host_pb2.LeaderMovedRequest, _host_pb2.LeaderMovedReply]
     """The caller leads, and has another address now: the session with it goes on there."""
+    Announce: _grpc.UnaryUnaryMultiCallable[_host_pb2.AnnounceRequest, _host_pb2.AnnounceReply]
+    """The caller is at this address now (daemon/operations/address_search.py)."""
     RenewCertificate: _grpc.UnaryUnaryMultiCallable[_host_pb2.RenewCertificateRequest, _host_pb2.RenewCertificateReply]
     """Signs a new certificate for the key of the caller's current one."""
     ReadClusterKey: _grpc.UnaryUnaryMultiCallable[_promotion_pb2.ReadClusterKeyRequest, _promotion_pb2.ReadClusterKeyReply]
@@ -193,6 +195,8 @@ class HostAsyncStub(HostStub):
     """Who leads, as far as the callee knows."""
     LeaderMoved: _aio.UnaryUnaryMultiCallable[_host_pb2.LeaderMovedRequest, _host_pb2.LeaderMovedReply]  # type: ignore[assignment]
     """The caller leads, and has another address now: the session with it goes on there."""
+    Announce: _aio.UnaryUnaryMultiCallable[_host_pb2.AnnounceRequest, _host_pb2.AnnounceReply]  # type: ignore[assignment]
+    """The caller is at this address now (daemon/operations/address_search.py)."""
     RenewCertificate: _aio.UnaryUnaryMultiCallable[_host_pb2.RenewCertificateRequest, _host_pb2.RenewCertificateReply]  # type: ignore[assignment]
     """Signs a new certificate for the key of the caller's current one."""
     ReadClusterKey: _aio.UnaryUnaryMultiCallable[_promotion_pb2.ReadClusterKeyRequest, _promotion_pb2.ReadClusterKeyReply]  # type: ignore[assignment]
@@ -301,6 +305,14 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_host_pb2.LeaderMovedReply, _abc.Awaitable[_host_pb2.LeaderMovedReply]]:
         """The caller leads, and has another address now: the session with it goes on there."""
+
+    @_abc_1.abstractmethod
+    def Announce(
+        self,
+        request: _host_pb2.AnnounceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_host_pb2.AnnounceReply, _abc.Awaitable[_host_pb2.AnnounceReply]]:
+        """The caller is at this address now (daemon/operations/address_search.py)."""
 
     @_abc_1.abstractmethod
     def RenewCertificate(

@@ -38,21 +38,21 @@ except AttributeError:
 from proto import packages_pb2 as proto_dot_packages__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17proto/maintenance.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\x1a\x14proto/packages.proto\"\x8e\x03\n\x0fMaintenanceSpec\x12\r\n\x05hosts\x18\x01 \x03(\t\x12#\n\x07only_if\x18\x02 \x01(\x0e\x32\x12.fairway.v1.OnlyIf\x12\x0f\n\x07\x63ommand\x18\x03 \x01(\t\x12\x13\n\x0bscript_name\x18\x04 \x01(\t\x12\x0e\n\x06reboot\x18\x05 \x01(\x08\x12\x18\n\x10reboot_if_needed\x18\x06 \x01(\x08\x12\r\n\x05\x63heck\x18\x07 \x01(\t\x12\x10\n\x08no_drain\x18\x08 \x01(\x08\x12\x16\n\x0e\x61llow_downtime\x18\t \x01(\x08\x12\x17\n\x0funavailable_max\x18\n \x01(\r\x12\x13\n\x06\x63\x61nary\x18\x0b \x01(\rH\x00\x88\x01\x01\x12\x18\n\x10pause_between_ms\x18\x0c \x01(\x03\x12)\n\non_blocked\x18\r \x01(\x0e\x32\x15.fairway.v1.OnBlocked\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x0e \x01(\x03\x12+\n\x07package\x18\x32 \x01(\x0b\x32\x1a.fairway.v1.FairwayPackageB\t\n\x07_canary\"g\n\nStepRecord\x12)\n\x04step\x18\x01 \x01(\x0e\x32\x1b.fairway.v1.MaintenanceStep\x12\x17\n\x0fstarted_unix_ms\x18\x02 \x01(\x03\x12\x15\n\rended_unix_ms\x18\x03 \x01(\x03\"1\n\rSlotOfService\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x0c\n\x04slot\x18\x02 \x01(\r\"\xb7\x03\n\x0fMaintenanceHost\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x30\n\x05state\x18\x03 \x01(\x0e\x32!.fairway.v1.MaintenanceHost.State\x12%\n\x05steps\x18\x04 \x03(\x0b\x32\x16.fairway.v1.StepRecord\x12\x0f\n\x07message\x18\x05 \x01(\t\x12\x15\n\rended_unix_ms\x18\x06 \x01(\x03\x12\x1d\n\x15\x62locked_since_unix_ms\x18\x07 \x01(\x03\x12.\n\tcompleted\x18\x08 \x03(\x0e\x32\x1b.fairway.v1.MaintenanceStep\x12\x16\n\x0eprograms_ended\x18\t \x01(\r\x12(\n\x05slots\x18\n \x03(\x0b\x32\x19.fairway.v1.SlotOfService\x12\x0f\n\x07\x66\x61ilure\x18\x0b \x01(\x08\"b\n\x05State\x12\x11\n\rSTATE_WAITING\x10\x00\x12\x11\n\rSTATE_RUNNING\x10\x01\x12\x0e\n\nSTATE_DONE\x10\x02\x12\x10\n\x0cSTATE_FAILED\x10\x03\x12\x11\n\rSTATE_SKIPPED\x10\x04\"\xb3\x03\n\x0bMaintenance\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0e\n\x06number\x18\x02 \x01(\r\x12)\n\x04spec\x18\x03 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x15\n\rsealed_script\x18\x04 \x01(\x0c\x12,\n\x05state\x18\x05 \x01(\x0e\x32\x1d.fairway.v1.Maintenance.State\x12\x0f\n\x07message\x18\x06 \x01(\t\x12*\n\x05hosts\x18\x07 \x03(\x0b\x32\x1b.fairway.v1.MaintenanceHost\x12\x12\n\nstarted_by\x18\x08 \x01(\t\x12\x15\n\rended_unix_ms\x18\t \x01(\x03\x12\x13\n\x0bschedule_id\x18\n \x01(\t\x12\x1a\n\x12window_end_unix_ms\x18\x0b \x01(\x03\x12\x1a\n\x12paused_by_operator\x18\x0c \x01(\x08\"O\n\x05State\x12\x11\n\rSTATE_RUNNING\x10\x00\x12\x10\n\x0cSTATE_PAUSED\x10\x01\x12\x0e\n\nSTATE_DONE\x10\x02\x12\x11\n\rSTATE_ABORTED\x10\x03\"\xb8\x02\n\x13MaintenanceSchedule\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12)\n\x04spec\x18\x02 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x15\n\rsealed_script\x18\x03 \x01(\x0c\x12\x0f\n\x07windows\x18\x04 \x03(\t\x12\x11\n\ttime_zone\x18\x05 \x01(\t\x12\x11\n\tblackouts\x18\x06 \x03(\t\x12\'\n\ton_missed\x18\x07 \x01(\x0e\x32\x14.fairway.v1.OnMissed\x12\x1a\n\x12next_start_unix_ms\x18\x08 \x01(\x03\x12\x18\n\x10next_end_unix_ms\x18\t \x01(\x03\x12\x13\n\x0blast_result\x18\n \x01(\t\x12\x14\n\x0cmissed_count\x18\x0b \x01(\r\"y\n\x17StartMaintenanceRequest\x12)\n\x04spec\x18\x01 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x0e\n\x06script\x18\x02 \x01(\x0c\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"f\n\x15StartMaintenanceReply\x12$\n\x03run\x18\x01 \x01(\x0b\x32\x17.fairway.v1.Maintenance\x12\'\n\x05hosts\x18\x02 \x03(\x0b\x32\x18.fairway.v1.HostForecast\"[\n\x0cHostForecast\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0bmoved_count\x18\x02 \x01(\r\x12\x15\n\rinterruptions\x18\x03 \x03(\t\x12\x11\n\tobstacles\x18\x04 \x03(\t\"\xca\x01\n\x17SteerMaintenanceRequest\x12\x0b\n\x03run\x18\x01 \x01(\t\x12\x36\n\x04verb\x18\x02 \x01(\x0e\x32(.fairway.v1.SteerMaintenanceRequest.Verb\x12\x0c\n\x04host\x18\x03 \x01(\t\"\\\n\x04Verb\x12\x14\n\x10VERB_UNSPECIFIED\x10\x00\x12\x0e\n\nVERB_PAUSE\x10\x01\x12\x0f\n\x0bVERB_RESUME\x10\x02\x12\r\n\tVERB_SKIP\x10\x03\x12\x0e\n\nVERB_ABORT\x10\x04\"=\n\x15SteerMaintenanceReply\x12$\n\x03run\x18\x01 \x01(\x0b\x32\x17.fairway.v1.Maintenance\"R\n\x19ReadMaintenanceLogRequest\x12\x0e\n\x06run_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x14\n\x0coffset_bytes\x18\x03 \x01(\x04\"\'\n\x17ReadMaintenanceLogReply\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"G\n\x12SetScheduleRequest\x12\x31\n\x08schedule\x18\x01 \x01(\x0b\x32\x1f.fairway.v1.MaintenanceSchedule\"E\n\x10SetScheduleReply\x12\x31\n\x08schedule\x18\x01 \x01(\x0b\x32\x1f.fairway.v1.MaintenanceSchedule\"%\n\x15RemoveScheduleRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x15\n\x13RemoveScheduleReply\"\xdf\x01\n\x11RunProgramRequest\x12\x0e\n\x06run_id\x18\x01 \x01(\t\x12\x10\n\x08run_name\x18\x02 \x01(\t\x12\x0e\n\x06number\x18\x03 \x01(\r\x12\x13\n\x0bstatus_only\x18\x14 \x01(\x08\x12\x12\n\ntimeout_ms\x18\x04 \x01(\x03\x12\x11\n\x07\x63ommand\x18\x05 \x01(\tH\x00\x12\x10\n\x06script\x18\x06 \x01(\x0cH\x00\x12\x10\n\x06reboot\x18\x07 \x01(\x08H\x00\x12-\n\x07package\x18\x32 \x01(\x0b\x32\x1a.fairway.v1.FairwayPackageH\x00\x42\t\n\x07program\"\xd5\x01\n\rProgramStatus\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.fairway.v1.ProgramStatus.State\x12\x11\n\texit_code\x18\x02 \x01(\x05\x12\x10\n\x08rebooted\x18\x03 \x01(\x08\"o\n\x05State\x12\x15\n\x11STATE_NOT_STARTED\x10\x00\x12\x11\n\rSTATE_RUNNING\x10\x01\x12\x10\n\x0cSTATE_EXITED\x10\x02\x12\x15\n\x11STATE_INTERRUPTED\x10\x03\x12\x13\n\x0fSTATE_TIMED_OUT\x10\x04\"\x13\n\x11VerifyHostRequest\":\n\x0fVerifyHostReply\x12\x10\n\x08problems\x18\x01 \x03(\t\x12\x15\n\rreboot_needed\x18\x02 \x01(\x08*6\n\tOnBlocked\x12\x14\n\x10ON_BLOCKED_PAUSE\x10\x00\x12\x13\n\x0fON_BLOCKED_SKIP\x10\x01*1\n\x08OnMissed\x12\x12\n\x0eON_MISSED_SKIP\x10\x00\x12\x11\n\rON_MISSED_RUN\x10\x01*Z\n\x06OnlyIf\x12\x17\n\x13ONLY_IF_UNSPECIFIED\x10\x00\x12\x19\n\x15ONLY_IF_REBOOT_NEEDED\x10\x01\x12\x1c\n\x18ONLY_IF_SECURITY_UPDATES\x10\x02*\xdc\x02\n\x0fMaintenanceStep\x12 \n\x1cMAINTENANCE_STEP_UNSPECIFIED\x10\x00\x12\x1e\n\x1aMAINTENANCE_STEP_PREFLIGHT\x10\n\x12\x1b\n\x17MAINTENANCE_STEP_CORDON\x10\x14\x12\x1a\n\x16MAINTENANCE_STEP_DRAIN\x10\x1e\x12\x1e\n\x1aMAINTENANCE_STEP_HAND_OVER\x10(\x12\x1b\n\x17MAINTENANCE_STEP_ACTION\x10\x32\x12\x1c\n\x18MAINTENANCE_STEP_RECHECK\x10<\x12\x1b\n\x17MAINTENANCE_STEP_REBOOT\x10\x46\x12\x1b\n\x17MAINTENANCE_STEP_VERIFY\x10P\x12\x1a\n\x16MAINTENANCE_STEP_CHECK\x10Z\x12\x1d\n\x19MAINTENANCE_STEP_UNCORDON\x10\x64\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17proto/maintenance.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\x1a\x14proto/packages.proto\"\x8e\x03\n\x0fMaintenanceSpec\x12\r\n\x05hosts\x18\x01 \x03(\t\x12#\n\x07only_if\x18\x02 \x01(\x0e\x32\x12.fairway.v1.OnlyIf\x12\x0f\n\x07\x63ommand\x18\x03 \x01(\t\x12\x13\n\x0bscript_name\x18\x04 \x01(\t\x12\x0e\n\x06reboot\x18\x05 \x01(\x08\x12\x18\n\x10reboot_if_needed\x18\x06 \x01(\x08\x12\r\n\x05\x63heck\x18\x07 \x01(\t\x12\x10\n\x08no_drain\x18\x08 \x01(\x08\x12\x16\n\x0e\x61llow_downtime\x18\t \x01(\x08\x12\x17\n\x0funavailable_max\x18\n \x01(\r\x12\x13\n\x06\x63\x61nary\x18\x0b \x01(\rH\x00\x88\x01\x01\x12\x18\n\x10pause_between_ms\x18\x0c \x01(\x03\x12)\n\non_blocked\x18\r \x01(\x0e\x32\x15.fairway.v1.OnBlocked\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x0e \x01(\x03\x12+\n\x07package\x18\x32 \x01(\x0b\x32\x1a.fairway.v1.FairwayPackageB\t\n\x07_canary\"g\n\nStepRecord\x12)\n\x04step\x18\x01 \x01(\x0e\x32\x1b.fairway.v1.MaintenanceStep\x12\x17\n\x0fstarted_unix_ms\x18\x02 \x01(\x03\x12\x15\n\rended_unix_ms\x18\x03 \x01(\x03\"1\n\rSlotOfService\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x0c\n\x04slot\x18\x02 \x01(\r\"\xb7\x03\n\x0fMaintenanceHost\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x30\n\x05state\x18\x03 \x01(\x0e\x32!.fairway.v1.MaintenanceHost.State\x12%\n\x05steps\x18\x04 \x03(\x0b\x32\x16.fairway.v1.StepRecord\x12\x0f\n\x07message\x18\x05 \x01(\t\x12\x15\n\rended_unix_ms\x18\x06 \x01(\x03\x12\x1d\n\x15\x62locked_since_unix_ms\x18\x07 \x01(\x03\x12.\n\tcompleted\x18\x08 \x03(\x0e\x32\x1b.fairway.v1.MaintenanceStep\x12\x16\n\x0eprograms_ended\x18\t \x01(\r\x12(\n\x05slots\x18\n \x03(\x0b\x32\x19.fairway.v1.SlotOfService\x12\x0f\n\x07\x66\x61ilure\x18\x0b \x01(\x08\"b\n\x05State\x12\x11\n\rSTATE_WAITING\x10\x00\x12\x11\n\rSTATE_RUNNING\x10\x01\x12\x0e\n\nSTATE_DONE\x10\x02\x12\x10\n\x0cSTATE_FAILED\x10\x03\x12\x11\n\rSTATE_SKIPPED\x10\x04\"\xb3\x03\n\x0bMaintenance\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0e\n\x06number\x18\x02 \x01(\r\x12)\n\x04spec\x18\x03 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x15\n\rsealed_script\x18\x04 \x01(\x0c\x12,\n\x05state\x18\x05 \x01(\x0e\x32\x1d.fairway.v1.Maintenance.State\x12\x0f\n\x07message\x18\x06 \x01(\t\x12*\n\x05hosts\x18\x07 \x03(\x0b\x32\x1b.fairway.v1.MaintenanceHost\x12\x12\n\nstarted_by\x18\x08 \x01(\t\x12\x15\n\rended_unix_ms\x18\t \x01(\x03\x12\x13\n\x0bschedule_id\x18\n \x01(\t\x12\x1a\n\x12window_end_unix_ms\x18\x0b \x01(\x03\x12\x1a\n\x12paused_by_operator\x18\x0c \x01(\x08\"O\n\x05State\x12\x11\n\rSTATE_RUNNING\x10\x00\x12\x10\n\x0cSTATE_PAUSED\x10\x01\x12\x0e\n\nSTATE_DONE\x10\x02\x12\x11\n\rSTATE_ABORTED\x10\x03\"\xcd\x02\n\x13MaintenanceSchedule\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12)\n\x04spec\x18\x02 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x15\n\rsealed_script\x18\x03 \x01(\x0c\x12\x0f\n\x07windows\x18\x04 \x03(\t\x12\x11\n\ttime_zone\x18\x05 \x01(\t\x12\x11\n\tblackouts\x18\x06 \x03(\t\x12\'\n\ton_missed\x18\x07 \x01(\x0e\x32\x14.fairway.v1.OnMissed\x12\x1a\n\x12next_start_unix_ms\x18\x08 \x01(\x03\x12\x18\n\x10next_end_unix_ms\x18\t \x01(\x03\x12\x13\n\x0blast_result\x18\n \x01(\t\x12\x14\n\x0cmissed_count\x18\x0b \x01(\r\x12\x13\n\ncreated_by\x18\xe2\x04 \x01(\t\"y\n\x17StartMaintenanceRequest\x12)\n\x04spec\x18\x01 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x0e\n\x06script\x18\x02 \x01(\x0c\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"f\n\x15StartMaintenanceReply\x12$\n\x03run\x18\x01 \x01(\x0b\x32\x17.fairway.v1.Maintenance\x12\'\n\x05hosts\x18\x02 \x03(\x0b\x32\x18.fairway.v1.HostForecast\"[\n\x0cHostForecast\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0bmoved_count\x18\x02 \x01(\r\x12\x15\n\rinterruptions\x18\x03 \x03(\t\x12\x11\n\tobstacles\x18\x04 \x03(\t\"\xca\x01\n\x17SteerMaintenanceRequest\x12\x0b\n\x03run\x18\x01 \x01(\t\x12\x36\n\x04verb\x18\x02 \x01(\x0e\x32(.fairway.v1.SteerMaintenanceRequest.Verb\x12\x0c\n\x04host\x18\x03 \x01(\t\"\\\n\x04Verb\x12\x14\n\x10VERB_UNSPECIFIED\x10\x00\x12\x0e\n\nVERB_PAUSE\x10\x01\x12\x0f\n\x0bVERB_RESUME\x10\x02\x12\r\n\tVERB_SKIP\x10\x03\x12\x0e\n\nVERB_ABORT\x10\x04\"=\n\x15SteerMaintenanceReply\x12$\n\x03run\x18\x01 \x01(\x0b\x32\x17.fairway.v1.Maintenance\"R\n\x19ReadMaintenanceLogRequest\x12\x0e\n\x06run_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x14\n\x0coffset_bytes\x18\x03 \x01(\x04\"\'\n\x17ReadMaintenanceLogReply\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"G\n\x12SetScheduleRequest\x12\x31\n\x08schedule\x18\x01 \x01(\x0b\x32\x1f.fairway.v1.MaintenanceSchedule\"E\n\x10SetScheduleReply\x12\x31\n\x08schedule\x18\x01 \x01(\x0b\x32\x1f.fairway.v1.MaintenanceSchedule\"%\n\x15RemoveScheduleRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x15\n\x13RemoveScheduleReply\"\xdf\x01\n\x11RunProgramRequest\x12\x0e\n\x06run_id\x18\x01 \x01(\t\x12\x10\n\x08run_name\x18\x02 \x01(\t\x12\x0e\n\x06number\x18\x03 \x01(\r\x12\x13\n\x0bstatus_only\x18\x14 \x01(\x08\x12\x12\n\ntimeout_ms\x18\x04 \x01(\x03\x12\x11\n\x07\x63ommand\x18\x05 \x01(\tH\x00\x12\x10\n\x06script\x18\x06 \x01(\x0cH\x00\x12\x10\n\x06reboot\x18\x07 \x01(\x08H\x00\x12-\n\x07package\x18\x32 \x01(\x0b\x32\x1a.fairway.v1.FairwayPackageH\x00\x42\t\n\x07program\"\xd5\x01\n\rProgramStatus\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.fairway.v1.ProgramStatus.State\x12\x11\n\texit_code\x18\x02 \x01(\x05\x12\x10\n\x08rebooted\x18\x03 \x01(\x08\"o\n\x05State\x12\x15\n\x11STATE_NOT_STARTED\x10\x00\x12\x11\n\rSTATE_RUNNING\x10\x01\x12\x10\n\x0cSTATE_EXITED\x10\x02\x12\x15\n\x11STATE_INTERRUPTED\x10\x03\x12\x13\n\x0fSTATE_TIMED_OUT\x10\x04\"\x13\n\x11VerifyHostRequest\":\n\x0fVerifyHostReply\x12\x10\n\x08problems\x18\x01 \x03(\t\x12\x15\n\rreboot_needed\x18\x02 \x01(\x08*6\n\tOnBlocked\x12\x14\n\x10ON_BLOCKED_PAUSE\x10\x00\x12\x13\n\x0fON_BLOCKED_SKIP\x10\x01*1\n\x08OnMissed\x12\x12\n\x0eON_MISSED_SKIP\x10\x00\x12\x11\n\rON_MISSED_RUN\x10\x01*Z\n\x06OnlyIf\x12\x17\n\x13ONLY_IF_UNSPECIFIED\x10\x00\x12\x19\n\x15ONLY_IF_REBOOT_NEEDED\x10\x01\x12\x1c\n\x18ONLY_IF_SECURITY_UPDATES\x10\x02*\xdc\x02\n\x0fMaintenanceStep\x12 \n\x1cMAINTENANCE_STEP_UNSPECIFIED\x10\x00\x12\x1e\n\x1aMAINTENANCE_STEP_PREFLIGHT\x10\n\x12\x1b\n\x17MAINTENANCE_STEP_CORDON\x10\x14\x12\x1a\n\x16MAINTENANCE_STEP_DRAIN\x10\x1e\x12\x1e\n\x1aMAINTENANCE_STEP_HAND_OVER\x10(\x12\x1b\n\x17MAINTENANCE_STEP_ACTION\x10\x32\x12\x1c\n\x18MAINTENANCE_STEP_RECHECK\x10<\x12\x1b\n\x17MAINTENANCE_STEP_REBOOT\x10\x46\x12\x1b\n\x17MAINTENANCE_STEP_VERIFY\x10P\x12\x1a\n\x16MAINTENANCE_STEP_CHECK\x10Z\x12\x1d\n\x19MAINTENANCE_STEP_UNCORDON\x10\x64\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.maintenance_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_ONBLOCKED']._serialized_start=3274
-  _globals['_ONBLOCKED']._serialized_end=3328
-  _globals['_ONMISSED']._serialized_start=3330
-  _globals['_ONMISSED']._serialized_end=3379
-  _globals['_ONLYIF']._serialized_start=3381
-  _globals['_ONLYIF']._serialized_end=3471
-  _globals['_MAINTENANCESTEP']._serialized_start=3474
-  _globals['_MAINTENANCESTEP']._serialized_end=3822
+  _globals['_ONBLOCKED']._serialized_start=3295
+  _globals['_ONBLOCKED']._serialized_end=3349
+  _globals['_ONMISSED']._serialized_start=3351
+  _globals['_ONMISSED']._serialized_end=3400
+  _globals['_ONLYIF']._serialized_start=3402
+  _globals['_ONLYIF']._serialized_end=3492
+  _globals['_MAINTENANCESTEP']._serialized_start=3495
+  _globals['_MAINTENANCESTEP']._serialized_end=3843
   _globals['_MAINTENANCESPEC']._serialized_start=81
   _globals['_MAINTENANCESPEC']._serialized_end=479
   _globals['_STEPRECORD']._serialized_start=481
@@ -68,39 +68,39 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_MAINTENANCE_STATE']._serialized_start=1436
   _globals['_MAINTENANCE_STATE']._serialized_end=1515
   _globals['_MAINTENANCESCHEDULE']._serialized_start=1518
-  _globals['_MAINTENANCESCHEDULE']._serialized_end=1830
-  _globals['_STARTMAINTENANCEREQUEST']._serialized_start=1832
-  _globals['_STARTMAINTENANCEREQUEST']._serialized_end=1953
-  _globals['_STARTMAINTENANCEREPLY']._serialized_start=1955
-  _globals['_STARTMAINTENANCEREPLY']._serialized_end=2057
-  _globals['_HOSTFORECAST']._serialized_start=2059
-  _globals['_HOSTFORECAST']._serialized_end=2150
-  _globals['_STEERMAINTENANCEREQUEST']._serialized_start=2153
-  _globals['_STEERMAINTENANCEREQUEST']._serialized_end=2355
-  _globals['_STEERMAINTENANCEREQUEST_VERB']._serialized_start=2263
-  _globals['_STEERMAINTENANCEREQUEST_VERB']._serialized_end=2355
-  _globals['_STEERMAINTENANCEREPLY']._serialized_start=2357
-  _globals['_STEERMAINTENANCEREPLY']._serialized_end=2418
-  _globals['_READMAINTENANCELOGREQUEST']._serialized_start=2420
-  _globals['_READMAINTENANCELOGREQUEST']._serialized_end=2502
-  _globals['_READMAINTENANCELOGREPLY']._serialized_start=2504
-  _globals['_READMAINTENANCELOGREPLY']._serialized_end=2543
-  _globals['_SETSCHEDULEREQUEST']._serialized_start=2545
-  _globals['_SETSCHEDULEREQUEST']._serialized_end=2616
-  _globals['_SETSCHEDULEREPLY']._serialized_start=2618
-  _globals['_SETSCHEDULEREPLY']._serialized_end=2687
-  _globals['_REMOVESCHEDULEREQUEST']._serialized_start=2689
-  _globals['_REMOVESCHEDULEREQUEST']._serialized_end=2726
-  _globals['_REMOVESCHEDULEREPLY']._serialized_start=2728
-  _globals['_REMOVESCHEDULEREPLY']._serialized_end=2749
-  _globals['_RUNPROGRAMREQUEST']._serialized_start=2752
-  _globals['_RUNPROGRAMREQUEST']._serialized_end=2975
-  _globals['_PROGRAMSTATUS']._serialized_start=2978
-  _globals['_PROGRAMSTATUS']._serialized_end=3191
-  _globals['_PROGRAMSTATUS_STATE']._serialized_start=3080
-  _globals['_PROGRAMSTATUS_STATE']._serialized_end=3191
-  _globals['_VERIFYHOSTREQUEST']._serialized_start=3193
-  _globals['_VERIFYHOSTREQUEST']._serialized_end=3212
-  _globals['_VERIFYHOSTREPLY']._serialized_start=3214
-  _globals['_VERIFYHOSTREPLY']._serialized_end=3272
+  _globals['_MAINTENANCESCHEDULE']._serialized_end=1851
+  _globals['_STARTMAINTENANCEREQUEST']._serialized_start=1853
+  _globals['_STARTMAINTENANCEREQUEST']._serialized_end=1974
+  _globals['_STARTMAINTENANCEREPLY']._serialized_start=1976
+  _globals['_STARTMAINTENANCEREPLY']._serialized_end=2078
+  _globals['_HOSTFORECAST']._serialized_start=2080
+  _globals['_HOSTFORECAST']._serialized_end=2171
+  _globals['_STEERMAINTENANCEREQUEST']._serialized_start=2174
+  _globals['_STEERMAINTENANCEREQUEST']._serialized_end=2376
+  _globals['_STEERMAINTENANCEREQUEST_VERB']._serialized_start=2284
+  _globals['_STEERMAINTENANCEREQUEST_VERB']._serialized_end=2376
+  _globals['_STEERMAINTENANCEREPLY']._serialized_start=2378
+  _globals['_STEERMAINTENANCEREPLY']._serialized_end=2439
+  _globals['_READMAINTENANCELOGREQUEST']._serialized_start=2441
+  _globals['_READMAINTENANCELOGREQUEST']._serialized_end=2523
+  _globals['_READMAINTENANCELOGREPLY']._serialized_start=2525
+  _globals['_READMAINTENANCELOGREPLY']._serialized_end=2564
+  _globals['_SETSCHEDULEREQUEST']._serialized_start=2566
+  _globals['_SETSCHEDULEREQUEST']._serialized_end=2637
+  _globals['_SETSCHEDULEREPLY']._serialized_start=2639
+  _globals['_SETSCHEDULEREPLY']._serialized_end=2708
+  _globals['_REMOVESCHEDULEREQUEST']._serialized_start=2710
+  _globals['_REMOVESCHEDULEREQUEST']._serialized_end=2747
+  _globals['_REMOVESCHEDULEREPLY']._serialized_start=2749
+  _globals['_REMOVESCHEDULEREPLY']._serialized_end=2770
+  _globals['_RUNPROGRAMREQUEST']._serialized_start=2773
+  _globals['_RUNPROGRAMREQUEST']._serialized_end=2996
+  _globals['_PROGRAMSTATUS']._serialized_start=2999
+  _globals['_PROGRAMSTATUS']._serialized_end=3212
+  _globals['_PROGRAMSTATUS_STATE']._serialized_start=3101
+  _globals['_PROGRAMSTATUS_STATE']._serialized_end=3212
+  _globals['_VERIFYHOSTREQUEST']._serialized_start=3214
+  _globals['_VERIFYHOSTREQUEST']._serialized_end=3233
+  _globals['_VERIFYHOSTREPLY']._serialized_start=3235
+  _globals['_VERIFYHOSTREPLY']._serialized_end=3293
 # @@protoc_insertion_point(module_scope)

@@ -415,6 +415,7 @@ class MaintenanceSchedule(_message.Message):
     NEXT_END_UNIX_MS_FIELD_NUMBER: _builtins.int
     LAST_RESULT_FIELD_NUMBER: _builtins.int
     MISSED_COUNT_FIELD_NUMBER: _builtins.int
+    CREATED_BY_FIELD_NUMBER: _builtins.int
     sealed_script: _builtins.bytes
     time_zone: _builtins.str
     on_missed: Global___OnMissed.ValueType
@@ -424,6 +425,8 @@ class MaintenanceSchedule(_message.Message):
     last_result: _builtins.str
     """of the window before it, in words"""
     missed_count: _builtins.int
+    created_by: _builtins.str
+    """an actor; empty: not known"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -446,10 +449,11 @@ class MaintenanceSchedule(_message.Message):
         next_end_unix_ms: _builtins.int = ...,
         last_result: _builtins.str = ...,
         missed_count: _builtins.int = ...,
+        created_by: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blackouts", b"blackouts", "last_result", b"last_result", "meta", b"meta", "missed_count", b"missed_count", "next_end_unix_ms", b"next_end_unix_ms", "next_start_unix_ms", b"next_start_unix_ms", "on_missed", b"on_missed", "sealed_script", b"sealed_script", "spec", b"spec", "time_zone", b"time_zone", "windows", b"windows"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blackouts", b"blackouts", "created_by", b"created_by", "last_result", b"last_result", "meta", b"meta", "missed_count", b"missed_count", "next_end_unix_ms", b"next_end_unix_ms", "next_start_unix_ms", b"next_start_unix_ms", "on_missed", b"on_missed", "sealed_script", b"sealed_script", "spec", b"spec", "time_zone", b"time_zone", "windows", b"windows"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

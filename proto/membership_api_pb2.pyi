@@ -59,7 +59,7 @@ class InitialiseRequest(_message.Message):
     public_address: _builtins.str
     """ADDRESS[:PORT]; empty: that of fairwayd.toml, or none"""
     strict: _builtins.bool
-    """no tokens in the reply, strict ones later, and every limit of `Allow`"""
+    """no tokens in the reply, strict ones later, every limit of `Allow`, and"""
     @_builtins.property
     def network(self) -> _nodes_pb2.NetworkSettings:
         """empty fields: defaults"""
@@ -97,6 +97,8 @@ class InitialiseReply(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     VOTER_TOKEN_FIELD_NUMBER: _builtins.int
     WORKER_TOKEN_FIELD_NUMBER: _builtins.int
+    ENCRYPTED_FIELD_NUMBER: _builtins.int
+    ON_INTERNET_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node_id: _builtins.str
     operator_certificate_pem: _builtins.bytes
@@ -107,6 +109,10 @@ class InitialiseReply(_message.Message):
     """host:port of the API"""
     voter_token: _builtins.str
     worker_token: _builtins.str
+    encrypted: _builtins.bool
+    """traffic between hosts"""
+    on_internet: _builtins.bool
+    """the host's own address is a public one"""
     def __init__(
         self,
         *,
@@ -118,10 +124,12 @@ class InitialiseReply(_message.Message):
         address: _builtins.str = ...,
         voter_token: _builtins.str = ...,
         worker_token: _builtins.str = ...,
+        encrypted: _builtins.bool = ...,
+        on_internet: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "ca_certificate_pem", b"ca_certificate_pem", "cluster_id", b"cluster_id", "node_id", b"node_id", "operator_certificate_pem", b"operator_certificate_pem", "operator_private_key_pem", b"operator_private_key_pem", "voter_token", b"voter_token", "worker_token", b"worker_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "ca_certificate_pem", b"ca_certificate_pem", "cluster_id", b"cluster_id", "encrypted", b"encrypted", "node_id", b"node_id", "on_internet", b"on_internet", "operator_certificate_pem", b"operator_certificate_pem", "operator_private_key_pem", b"operator_private_key_pem", "voter_token", b"voter_token", "worker_token", b"worker_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -217,6 +225,50 @@ class JoinClusterReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___JoinClusterReply: _TypeAlias = JoinClusterReply  # noqa: Y015
+
+@_typing.final
+class ReconnectRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        addresses: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReconnectRequest: _TypeAlias = ReconnectRequest  # noqa: Y015
+
+@_typing.final
+class ReconnectReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ANSWERED_FIELD_NUMBER: _builtins.int
+    SILENT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def answered(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def silent(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        answered: _abc.Iterable[_builtins.str] | None = ...,
+        silent: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered", b"answered", "silent", b"silent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReconnectReply: _TypeAlias = ReconnectReply  # noqa: Y015
 
 @_typing.final
 class LocalStatusRequest(_message.Message):

@@ -31,6 +31,8 @@ from proto.permissions_pb2 import DisallowRequest as DisallowRequest
 from proto.permissions_pb2 import HostPermissions as HostPermissions
 from proto.permissions_pb2 import ListPermissionsReply as ListPermissionsReply
 from proto.permissions_pb2 import ListPermissionsRequest as ListPermissionsRequest
+from proto.permissions_pb2 import MakeStrictReply as MakeStrictReply
+from proto.permissions_pb2 import MakeStrictRequest as MakeStrictRequest
 from proto.permissions_pb2 import PERMISSION_SCOPE_ALL as PERMISSION_SCOPE_ALL
 from proto.permissions_pb2 import PERMISSION_SCOPE_DELEGATED as PERMISSION_SCOPE_DELEGATED
 from proto.permissions_pb2 import PERMISSION_SCOPE_TENANT as PERMISSION_SCOPE_TENANT
@@ -150,6 +152,8 @@ class _BuildFeatureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_BuildFea
     """it applies a change of a token to its old secrets too"""
     BUILD_FEATURE_BACKUP_QUOTA: _BuildFeature.ValueType  # 3
     """it enforces `Quota.backup_bytes`"""
+    BUILD_FEATURE_WHEELS: _BuildFeature.ValueType  # 4
+    """it can be upgraded with a wheel"""
 
 class BuildFeature(_BuildFeature, metaclass=_BuildFeatureEnumTypeWrapper):
     """what only some hosts must know, so that it needs no feature level"""
@@ -161,6 +165,8 @@ BUILD_FEATURE_TOKEN_OVERLAP: BuildFeature.ValueType  # 2
 """it applies a change of a token to its old secrets too"""
 BUILD_FEATURE_BACKUP_QUOTA: BuildFeature.ValueType  # 3
 """it enforces `Quota.backup_bytes`"""
+BUILD_FEATURE_WHEELS: BuildFeature.ValueType  # 4
+"""it can be upgraded with a wheel"""
 Global___BuildFeature: _TypeAlias = BuildFeature  # noqa: Y015
 
 @_typing.final
@@ -270,7 +276,7 @@ class Cluster(_message.Message):
     feature_level: _builtins.int
     """of commands and objects that are in use; 0 means 1; never falls (raft/features.py)"""
     strict: _builtins.bool
-    """all of its join tokens are strict"""
+    """by `init --strict` or `MakeStrict`; never unset"""
     confined: _builtins.bool
     """tasks have Fairway's AppArmor profile unless they name one; clusters of 0.1.0: false"""
     route_key_epoch: _builtins.int
@@ -708,6 +714,9 @@ class Node(_message.Message):
     RESERVED_FOR_FIELD_NUMBER: _builtins.int
     PUBLIC_KEY_FIELD_NUMBER: _builtins.int
     WRAPPED_CLUSTER_KEY_FIELD_NUMBER: _builtins.int
+    REFUSED_ADDRESS_FIELD_NUMBER: _builtins.int
+    REFUSED_ADDRESS_REASON_FIELD_NUMBER: _builtins.int
+    COPY_FIELD_NUMBER: _builtins.int
     role: Global___NodeRole.ValueType
     availability: Global___Availability.ValueType
     address: _builtins.str
@@ -745,6 +754,9 @@ class Node(_message.Message):
     """of a voter: DER SubjectPublicKeyInfo"""
     wrapped_cluster_key: _builtins.bytes
     """encrypted to that key; empty until the cluster key is first replaced"""
+    refused_address: _builtins.str
+    """that it has reported in place of `address`, and that is not accepted"""
+    refused_address_reason: _builtins.str
     @_builtins.property
     def meta(self) -> Global___Meta:
         """name: host name; labels: what constraints match as node.labels.X"""
@@ -774,6 +786,10 @@ class Node(_message.Message):
     @_builtins.property
     def reserved_for(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """tenants whose exclusive pool it is in"""
+
+    @_builtins.property
+    def copy(self) -> Global___NodeCopy:
+        """the last other machine that came with its key"""
 
     def __init__(
         self,
@@ -807,14 +823,43 @@ class Node(_message.Message):
         reserved_for: _abc.Iterable[_builtins.str] | None = ...,
         public_key: _builtins.bytes = ...,
         wrapped_cluster_key: _builtins.bytes = ...,
+        refused_address: _builtins.str = ...,
+        refused_address_reason: _builtins.str = ...,
+        copy: Global___NodeCopy | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["copy", b"copy", "description", b"description", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "cordons", b"cordons", "description", b"description", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "remove_after_ms", b"remove_after_ms", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "copy", b"copy", "cordons", b"cordons", "description", b"description", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "refused_address", b"refused_address", "refused_address_reason", b"refused_address_reason", "remove_after_ms", b"remove_after_ms", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Node: _TypeAlias = Node  # noqa: Y015
+
+@_typing.final
+class NodeCopy(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    MACHINE_ID_FIELD_NUMBER: _builtins.int
+    SEEN_UNIX_MS_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    machine_id: _builtins.str
+    seen_unix_ms: _builtins.int
+    """to within minutes; 0: it has not been seen for a while"""
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        machine_id: _builtins.str = ...,
+        seen_unix_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "machine_id", b"machine_id", "seen_unix_ms", b"seen_unix_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeCopy: _TypeAlias = NodeCopy  # noqa: Y015
 
 @_typing.final
 class Overload(_message.Message):
@@ -1274,6 +1319,7 @@ class JoinToken(_message.Message):
     USED_BY_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     REMOVE_AFTER_MS_FIELD_NUMBER: _builtins.int
+    CREATED_BY_FIELD_NUMBER: _builtins.int
     REPLACES_NODE_ID_FIELD_NUMBER: _builtins.int
     secret_sha256: _builtins.bytes
     """the secret itself is shown once and kept nowhere"""
@@ -1287,6 +1333,8 @@ class JoinToken(_message.Message):
     """hosts that may join with it; 0: any number"""
     remove_after_ms: _builtins.int
     """as Node's, for hosts that join with it; needs feature level 8"""
+    created_by: _builtins.str
+    """an actor; empty: not known"""
     replaces_node_id: _builtins.str
     """the host takes the place of this node; needs feature level 9"""
     @_builtins.property
@@ -1315,11 +1363,12 @@ class JoinToken(_message.Message):
         used_by: _abc.Iterable[_builtins.str] | None = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         remove_after_ms: _builtins.int = ...,
+        created_by: _builtins.str = ...,
         replaces_node_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_unix_ms", b"expires_unix_ms", "labels", b"labels", "meta", b"meta", "remove_after_ms", b"remove_after_ms", "replaces_node_id", b"replaces_node_id", "revoked", b"revoked", "role", b"role", "secret_sha256", b"secret_sha256", "strict", b"strict", "used_by", b"used_by", "used_count", b"used_count", "uses_max", b"uses_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_by", b"created_by", "expires_unix_ms", b"expires_unix_ms", "labels", b"labels", "meta", b"meta", "remove_after_ms", b"remove_after_ms", "replaces_node_id", b"replaces_node_id", "revoked", b"revoked", "role", b"role", "secret_sha256", b"secret_sha256", "strict", b"strict", "used_by", b"used_by", "used_count", b"used_count", "uses_max", b"uses_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -96,6 +96,7 @@ from proto.nodes_pb2 import BUILD_FEATURE_BACKUP_QUOTA as BUILD_FEATURE_BACKUP_Q
 from proto.nodes_pb2 import BUILD_FEATURE_PROMOTION as BUILD_FEATURE_PROMOTION
 from proto.nodes_pb2 import BUILD_FEATURE_TOKEN_OVERLAP as BUILD_FEATURE_TOKEN_OVERLAP
 from proto.nodes_pb2 import BUILD_FEATURE_UNSPECIFIED as BUILD_FEATURE_UNSPECIFIED
+from proto.nodes_pb2 import BUILD_FEATURE_WHEELS as BUILD_FEATURE_WHEELS
 from proto.nodes_pb2 import BuildFeature as BuildFeature
 from proto.nodes_pb2 import Cluster as Cluster
 from proto.nodes_pb2 import Cordon as Cordon
@@ -119,6 +120,7 @@ from proto.nodes_pb2 import NODE_STATE_UNSPECIFIED as NODE_STATE_UNSPECIFIED
 from proto.nodes_pb2 import NetworkSettings as NetworkSettings
 from proto.nodes_pb2 import Node as Node
 from proto.nodes_pb2 import NodeCondition as NodeCondition
+from proto.nodes_pb2 import NodeCopy as NodeCopy
 from proto.nodes_pb2 import NodeDescription as NodeDescription
 from proto.nodes_pb2 import NodeNetwork as NodeNetwork
 from proto.nodes_pb2 import NodeRole as NodeRole
@@ -135,6 +137,8 @@ from proto.permissions_pb2 import DisallowRequest as DisallowRequest
 from proto.permissions_pb2 import HostPermissions as HostPermissions
 from proto.permissions_pb2 import ListPermissionsReply as ListPermissionsReply
 from proto.permissions_pb2 import ListPermissionsRequest as ListPermissionsRequest
+from proto.permissions_pb2 import MakeStrictReply as MakeStrictReply
+from proto.permissions_pb2 import MakeStrictRequest as MakeStrictRequest
 from proto.permissions_pb2 import PERMISSION_SCOPE_ALL as PERMISSION_SCOPE_ALL
 from proto.permissions_pb2 import PERMISSION_SCOPE_DELEGATED as PERMISSION_SCOPE_DELEGATED
 from proto.permissions_pb2 import PERMISSION_SCOPE_TENANT as PERMISSION_SCOPE_TENANT

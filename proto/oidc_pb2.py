@@ -38,7 +38,7 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x10proto/oidc.proto\x12\nfairway.v1\x1a\x14proto/accounts.proto\x1a\x11proto/nodes.proto\"\xe3\x02\n\x0cOidcProvider\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12+\n\x04kind\x18\x02 \x01(\x0e\x32\x1d.fairway.v1.OidcProvider.Kind\x12\x0e\n\x06issuer\x18\x03 \x01(\t\x12\x10\n\x08\x61udience\x18\x04 \x01(\t\x12\x0e\n\x06\x63\x61_pem\x18\x05 \x01(\t\x12\x10\n\x08valid_ms\x18\x06 \x01(\r\x12\x1a\n\x12sealed_session_key\x18\x08 \x01(\x0c\x12\x1c\n\x14sealed_client_secret\x18\x07 \x01(\x0c\x12\x0e\n\x06scopes\x18\t \x03(\t\x12\x14\n\x0cgroups_claim\x18\n \x01(\t\x12\x12\n\nname_claim\x18\x0b \x01(\t\"N\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\x0e\n\nKIND_LOGIN\x10\x01\x12\x0f\n\x0bKIND_GITHUB\x10\x02\x12\x0f\n\x0bKIND_GITLAB\x10\x03\"\x94\x02\n\x08OidcRule\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x10\n\x08provider\x18\x02 \x01(\t\x12 \n\x05grant\x18\x03 \x01(\x0b\x32\x11.fairway.v1.Grant\x12\r\n\x05group\x18\x04 \x01(\t\x12\x12\n\nrepository\x18\x05 \x01(\t\x12\x0e\n\x06\x62ranch\x18\x06 \x01(\t\x12\x0b\n\x03tag\x18\x07 \x01(\t\x12\x13\n\x0b\x65nvironment\x18\x08 \x01(\t\x12\x30\n\x06\x63laims\x18\t \x03(\x0b\x32 .fairway.v1.OidcRule.ClaimsEntry\x1a-\n\x0b\x43laimsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"o\n\x08OidcLink\x12\x10\n\x08provider\x18\x01 \x01(\t\x12+\n\x04kind\x18\x02 \x01(\x0e\x32\x1d.fairway.v1.OidcProvider.Kind\x12\x10\n\x08\x61udience\x18\x03 \x01(\t\x12\x12\n\npublic_key\x18\x04 \x01(\x0c\"E\n\x0bOidcRequest\x12\x10\n\x08provider\x18\x01 \x01(\t\x12\x12\n\npublic_key\x18\x02 \x01(\x0c\x12\x10\n\x08\x65nvelope\x18\x03 \x01(\x0c\"\xfc\x01\n\x08OidcStep\x12\x18\n\x0e\x63ode_challenge\x18\x01 \x01(\tH\x00\x12)\n\x04poll\x18\x02 \x01(\x0b\x32\x19.fairway.v1.OidcStep.PollH\x00\x12*\n\x07refresh\x18\x03 \x01(\x0b\x32\x17.fairway.v1.OidcSessionH\x00\x12)\n\x06logout\x18\x04 \x01(\x0b\x32\x17.fairway.v1.OidcSessionH\x00\x12\x18\n\x0epipeline_token\x18\x05 \x01(\tH\x00\x1a\x32\n\x04Poll\x12\x13\n\x0b\x64\x65vice_code\x18\x01 \x01(\t\x12\x15\n\rcode_verifier\x18\x02 \x01(\tB\x06\n\x04step\"?\n\x0bOidcSession\x12\x12\n\naccount_id\x18\x01 \x01(\t\x12\x1c\n\x14sealed_refresh_token\x18\x02 \x01(\x0c\"\xcf\x03\n\tOidcReply\x12.\n\x07outcome\x18\x01 \x01(\x0e\x32\x1d.fairway.v1.OidcReply.Outcome\x12\x0f\n\x07problem\x18\x02 \x01(\t\x12,\n\x06\x64\x65vice\x18\x03 \x01(\x0b\x32\x1c.fairway.v1.OidcReply.Device\x12(\n\x07session\x18\x04 \x01(\x0b\x32\x17.fairway.v1.OidcSession\x1a\x97\x01\n\x06\x44\x65vice\x12\x13\n\x0b\x64\x65vice_code\x18\x01 \x01(\t\x12\x11\n\tuser_code\x18\x02 \x01(\t\x12\x18\n\x10verification_uri\x18\x03 \x01(\t\x12!\n\x19verification_uri_complete\x18\x04 \x01(\t\x12\x14\n\x0c\x65xpires_in_s\x18\x05 \x01(\r\x12\x12\n\ninterval_s\x18\x06 \x01(\r\"\x8e\x01\n\x07Outcome\x12\x17\n\x13OUTCOME_UNSPECIFIED\x10\x00\x12\x10\n\x0cOUTCOME_DONE\x10\x01\x12\x13\n\x0fOUTCOME_PENDING\x10\x02\x12\x15\n\x11OUTCOME_SLOW_DOWN\x10\x03\x12\x17\n\x13OUTCOME_UNAVAILABLE\x10\x04\x12\x13\n\x0fOUTCOME_REFUSED\x10\x05\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x10proto/oidc.proto\x12\nfairway.v1\x1a\x14proto/accounts.proto\x1a\x11proto/nodes.proto\"\xe3\x02\n\x0cOidcProvider\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12+\n\x04kind\x18\x02 \x01(\x0e\x32\x1d.fairway.v1.OidcProvider.Kind\x12\x0e\n\x06issuer\x18\x03 \x01(\t\x12\x10\n\x08\x61udience\x18\x04 \x01(\t\x12\x0e\n\x06\x63\x61_pem\x18\x05 \x01(\t\x12\x10\n\x08valid_ms\x18\x06 \x01(\r\x12\x1a\n\x12sealed_session_key\x18\x08 \x01(\x0c\x12\x1c\n\x14sealed_client_secret\x18\x07 \x01(\x0c\x12\x0e\n\x06scopes\x18\t \x03(\t\x12\x14\n\x0cgroups_claim\x18\n \x01(\t\x12\x12\n\nname_claim\x18\x0b \x01(\t\"N\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\x0e\n\nKIND_LOGIN\x10\x01\x12\x0f\n\x0bKIND_GITHUB\x10\x02\x12\x0f\n\x0bKIND_GITLAB\x10\x03\"\xa9\x02\n\x08OidcRule\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x10\n\x08provider\x18\x02 \x01(\t\x12 \n\x05grant\x18\x03 \x01(\x0b\x32\x11.fairway.v1.Grant\x12\r\n\x05group\x18\x04 \x01(\t\x12\x12\n\nrepository\x18\x05 \x01(\t\x12\x0e\n\x06\x62ranch\x18\x06 \x01(\t\x12\x0b\n\x03tag\x18\x07 \x01(\t\x12\x13\n\x0b\x65nvironment\x18\x08 \x01(\t\x12\x30\n\x06\x63laims\x18\t \x03(\x0b\x32 .fairway.v1.OidcRule.ClaimsEntry\x12\x13\n\ncreated_by\x18\xe2\x04 \x01(\t\x1a-\n\x0b\x43laimsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"o\n\x08OidcLink\x12\x10\n\x08provider\x18\x01 \x01(\t\x12+\n\x04kind\x18\x02 \x01(\x0e\x32\x1d.fairway.v1.OidcProvider.Kind\x12\x10\n\x08\x61udience\x18\x03 \x01(\t\x12\x12\n\npublic_key\x18\x04 \x01(\x0c\"E\n\x0bOidcRequest\x12\x10\n\x08provider\x18\x01 \x01(\t\x12\x12\n\npublic_key\x18\x02 \x01(\x0c\x12\x10\n\x08\x65nvelope\x18\x03 \x01(\x0c\"\xfc\x01\n\x08OidcStep\x12\x18\n\x0e\x63ode_challenge\x18\x01 \x01(\tH\x00\x12)\n\x04poll\x18\x02 \x01(\x0b\x32\x19.fairway.v1.OidcStep.PollH\x00\x12*\n\x07refresh\x18\x03 \x01(\x0b\x32\x17.fairway.v1.OidcSessionH\x00\x12)\n\x06logout\x18\x04 \x01(\x0b\x32\x17.fairway.v1.OidcSessionH\x00\x12\x18\n\x0epipeline_token\x18\x05 \x01(\tH\x00\x1a\x32\n\x04Poll\x12\x13\n\x0b\x64\x65vice_code\x18\x01 \x01(\t\x12\x15\n\rcode_verifier\x18\x02 \x01(\tB\x06\n\x04step\"?\n\x0bOidcSession\x12\x12\n\naccount_id\x18\x01 \x01(\t\x12\x1c\n\x14sealed_refresh_token\x18\x02 \x01(\x0c\"\xcf\x03\n\tOidcReply\x12.\n\x07outcome\x18\x01 \x01(\x0e\x32\x1d.fairway.v1.OidcReply.Outcome\x12\x0f\n\x07problem\x18\x02 \x01(\t\x12,\n\x06\x64\x65vice\x18\x03 \x01(\x0b\x32\x1c.fairway.v1.OidcReply.Device\x12(\n\x07session\x18\x04 \x01(\x0b\x32\x17.fairway.v1.OidcSession\x1a\x97\x01\n\x06\x44\x65vice\x12\x13\n\x0b\x64\x65vice_code\x18\x01 \x01(\t\x12\x11\n\tuser_code\x18\x02 \x01(\t\x12\x18\n\x10verification_uri\x18\x03 \x01(\t\x12!\n\x19verification_uri_complete\x18\x04 \x01(\t\x12\x14\n\x0c\x65xpires_in_s\x18\x05 \x01(\r\x12\x12\n\ninterval_s\x18\x06 \x01(\r\"\x8e\x01\n\x07Outcome\x12\x17\n\x13OUTCOME_UNSPECIFIED\x10\x00\x12\x10\n\x0cOUTCOME_DONE\x10\x01\x12\x13\n\x0fOUTCOME_PENDING\x10\x02\x12\x15\n\x11OUTCOME_SLOW_DOWN\x10\x03\x12\x17\n\x13OUTCOME_UNAVAILABLE\x10\x04\x12\x13\n\x0fOUTCOME_REFUSED\x10\x05\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -52,23 +52,23 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_OIDCPROVIDER_KIND']._serialized_start=351
   _globals['_OIDCPROVIDER_KIND']._serialized_end=429
   _globals['_OIDCRULE']._serialized_start=432
-  _globals['_OIDCRULE']._serialized_end=708
-  _globals['_OIDCRULE_CLAIMSENTRY']._serialized_start=663
-  _globals['_OIDCRULE_CLAIMSENTRY']._serialized_end=708
-  _globals['_OIDCLINK']._serialized_start=710
-  _globals['_OIDCLINK']._serialized_end=821
-  _globals['_OIDCREQUEST']._serialized_start=823
-  _globals['_OIDCREQUEST']._serialized_end=892
-  _globals['_OIDCSTEP']._serialized_start=895
-  _globals['_OIDCSTEP']._serialized_end=1147
-  _globals['_OIDCSTEP_POLL']._serialized_start=1089
-  _globals['_OIDCSTEP_POLL']._serialized_end=1139
-  _globals['_OIDCSESSION']._serialized_start=1149
-  _globals['_OIDCSESSION']._serialized_end=1212
-  _globals['_OIDCREPLY']._serialized_start=1215
-  _globals['_OIDCREPLY']._serialized_end=1678
-  _globals['_OIDCREPLY_DEVICE']._serialized_start=1382
-  _globals['_OIDCREPLY_DEVICE']._serialized_end=1533
-  _globals['_OIDCREPLY_OUTCOME']._serialized_start=1536
-  _globals['_OIDCREPLY_OUTCOME']._serialized_end=1678
+  _globals['_OIDCRULE']._serialized_end=729
+  _globals['_OIDCRULE_CLAIMSENTRY']._serialized_start=684
+  _globals['_OIDCRULE_CLAIMSENTRY']._serialized_end=729
+  _globals['_OIDCLINK']._serialized_start=731
+  _globals['_OIDCLINK']._serialized_end=842
+  _globals['_OIDCREQUEST']._serialized_start=844
+  _globals['_OIDCREQUEST']._serialized_end=913
+  _globals['_OIDCSTEP']._serialized_start=916
+  _globals['_OIDCSTEP']._serialized_end=1168
+  _globals['_OIDCSTEP_POLL']._serialized_start=1110
+  _globals['_OIDCSTEP_POLL']._serialized_end=1160
+  _globals['_OIDCSESSION']._serialized_start=1170
+  _globals['_OIDCSESSION']._serialized_end=1233
+  _globals['_OIDCREPLY']._serialized_start=1236
+  _globals['_OIDCREPLY']._serialized_end=1699
+  _globals['_OIDCREPLY_DEVICE']._serialized_start=1403
+  _globals['_OIDCREPLY_DEVICE']._serialized_end=1554
+  _globals['_OIDCREPLY_OUTCOME']._serialized_start=1557
+  _globals['_OIDCREPLY_OUTCOME']._serialized_end=1699
 # @@protoc_insertion_point(module_scope)

@@ -138,6 +138,7 @@ class OidcRule(_message.Message):
     TAG_FIELD_NUMBER: _builtins.int
     ENVIRONMENT_FIELD_NUMBER: _builtins.int
     CLAIMS_FIELD_NUMBER: _builtins.int
+    CREATED_BY_FIELD_NUMBER: _builtins.int
     provider: _builtins.str
     """its name"""
     group: _builtins.str
@@ -147,6 +148,8 @@ class OidcRule(_message.Message):
     branch: _builtins.str
     tag: _builtins.str
     environment: _builtins.str
+    created_by: _builtins.str
+    """an actor; empty: not known"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -165,10 +168,11 @@ class OidcRule(_message.Message):
         tag: _builtins.str = ...,
         environment: _builtins.str = ...,
         claims: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        created_by: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["grant", b"grant", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["branch", b"branch", "claims", b"claims", "environment", b"environment", "grant", b"grant", "group", b"group", "meta", b"meta", "provider", b"provider", "repository", b"repository", "tag", b"tag"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branch", b"branch", "claims", b"claims", "created_by", b"created_by", "environment", b"environment", "grant", b"grant", "group", b"group", "meta", b"meta", "provider", b"provider", "repository", b"repository", "tag", b"tag"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -59,8 +59,11 @@ class Signer(_message.Message):
 
     META_FIELD_NUMBER: _builtins.int
     PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    CREATED_BY_FIELD_NUMBER: _builtins.int
     public_key: _builtins.str
     """Ed25519: the line of base64 in its PEM file"""
+    created_by: _builtins.str
+    """an actor; empty: not known"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     def __init__(
@@ -68,10 +71,11 @@ class Signer(_message.Message):
         *,
         meta: _nodes_pb2.Meta | None = ...,
         public_key: _builtins.str = ...,
+        created_by: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "public_key", b"public_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_by", b"created_by", "meta", b"meta", "public_key", b"public_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

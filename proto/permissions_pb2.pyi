@@ -340,3 +340,62 @@ class DisallowReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DisallowReply: _TypeAlias = DisallowReply  # noqa: Y015
+
+@_typing.final
+class MakeStrictRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    dry_run: _builtins.bool
+    def __init__(
+        self,
+        *,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MakeStrictRequest: _TypeAlias = MakeStrictRequest  # noqa: Y015
+
+@_typing.final
+class MakeStrictReply(_message.Message):
+    """each list has sentences for people"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WAS_STRICT_FIELD_NUMBER: _builtins.int
+    STOPS_FIELD_NUMBER: _builtins.int
+    KEEPS_FIELD_NUMBER: _builtins.int
+    FROM_THEN_ON_FIELD_NUMBER: _builtins.int
+    STILL_OPEN_FIELD_NUMBER: _builtins.int
+    was_strict: _builtins.bool
+    """before this call, which then changed nothing"""
+    @_builtins.property
+    def stops(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def keeps(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """permissions that running services got"""
+
+    @_builtins.property
+    def from_then_on(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def still_open(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        was_strict: _builtins.bool = ...,
+        stops: _abc.Iterable[_builtins.str] | None = ...,
+        keeps: _abc.Iterable[_builtins.str] | None = ...,
+        from_then_on: _abc.Iterable[_builtins.str] | None = ...,
+        still_open: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_then_on", b"from_then_on", "keeps", b"keeps", "still_open", b"still_open", "stops", b"stops", "was_strict", b"was_strict"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MakeStrictReply: _TypeAlias = MakeStrictReply  # noqa: Y015

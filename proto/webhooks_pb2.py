@@ -38,7 +38,7 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/webhooks.proto\x12\nfairway.v1\x1a\x12proto/alerts.proto\x1a\x11proto/nodes.proto\"\xb4\x04\n\x07Webhook\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x12\n\nsealed_url\x18\x02 \x01(\x0c\x12\x15\n\rsealed_secret\x18\x03 \x01(\x0c\x12\x0c\n\x04host\x18\x04 \x01(\t\x12\x0e\n\x06\x65vents\x18\x05 \x03(\t\x12\x10\n\x08only_app\x18\x06 \x01(\t\x12\x0f\n\x07problem\x18\x07 \x01(\t\x12\x11\n\x08\x63onfined\x18\xb6\x02 \x01(\x08\x12\x17\n\x0e\x61udit_revision\x18\xb7\x02 \x01(\x04\x12&\n\x04type\x18\x08 \x01(\x0e\x32\x18.fairway.v1.Webhook.Type\x12\x17\n\x0fsealed_template\x18\t \x01(\x0c\x12\x16\n\x0esealed_headers\x18\n \x01(\x0c\x12\x0c\n\x04user\x18\x0b \x01(\t\x12\x17\n\x0fsealed_password\x18\x0c \x01(\x0c\x12\x0e\n\x06\x63\x61_pem\x18\r \x01(\t\x12\x12\n\nrecipients\x18\x0e \x03(\t\x12\x0e\n\x06sender\x18\x0f \x01(\t\x12\x13\n\x0binterval_ms\x18\x10 \x01(\r\"\xa7\x01\n\x04Type\x12\r\n\tTYPE_JSON\x10\x00\x12\x0e\n\nTYPE_SLACK\x10\x01\x12\x10\n\x0cTYPE_DISCORD\x10\x02\x12\r\n\tTYPE_NTFY\x10\x03\x12\x11\n\rTYPE_TELEGRAM\x10\x04\x12\x15\n\x11TYPE_ALERTMANAGER\x10\x05\x12\x11\n\rTYPE_TEMPLATE\x10\x06\x12\x0e\n\nTYPE_EMAIL\x10\x07\x12\x12\n\x0eTYPE_HEARTBEAT\x10\x08\"t\n\x06Notice\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x12\n\nwebhook_id\x18\x02 \x01(\t\x12 \n\x05\x61lert\x18\x03 \x01(\x0b\x32\x11.fairway.v1.Alert\x12\x14\n\x0csent_unix_ms\x18\x04 \x01(\x03\"$\n\x13TestWebhooksRequest\x12\r\n\x05names\x18\x01 \x03(\t\"\xbd\x01\n\x11TestWebhooksReply\x12\x35\n\x07results\x18\x01 \x03(\x0b\x32$.fairway.v1.TestWebhooksReply.Result\x1aq\n\x06Result\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06tenant\x18\x02 \x01(\t\x12&\n\x04type\x18\x03 \x01(\x0e\x32\x18.fairway.v1.Webhook.Type\x12\x11\n\tdelivered\x18\x04 \x01(\x08\x12\x0e\n\x06\x61nswer\x18\x05 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/webhooks.proto\x12\nfairway.v1\x1a\x12proto/alerts.proto\x1a\x11proto/nodes.proto\"\xc9\x04\n\x07Webhook\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x12\n\nsealed_url\x18\x02 \x01(\x0c\x12\x15\n\rsealed_secret\x18\x03 \x01(\x0c\x12\x0c\n\x04host\x18\x04 \x01(\t\x12\x0e\n\x06\x65vents\x18\x05 \x03(\t\x12\x10\n\x08only_app\x18\x06 \x01(\t\x12\x0f\n\x07problem\x18\x07 \x01(\t\x12\x11\n\x08\x63onfined\x18\xb6\x02 \x01(\x08\x12\x17\n\x0e\x61udit_revision\x18\xb7\x02 \x01(\x04\x12&\n\x04type\x18\x08 \x01(\x0e\x32\x18.fairway.v1.Webhook.Type\x12\x17\n\x0fsealed_template\x18\t \x01(\x0c\x12\x16\n\x0esealed_headers\x18\n \x01(\x0c\x12\x0c\n\x04user\x18\x0b \x01(\t\x12\x17\n\x0fsealed_password\x18\x0c \x01(\x0c\x12\x0e\n\x06\x63\x61_pem\x18\r \x01(\t\x12\x12\n\nrecipients\x18\x0e \x03(\t\x12\x0e\n\x06sender\x18\x0f \x01(\t\x12\x13\n\x0binterval_ms\x18\x10 \x01(\r\x12\x13\n\ncreated_by\x18\xe2\x04 \x01(\t\"\xa7\x01\n\x04Type\x12\r\n\tTYPE_JSON\x10\x00\x12\x0e\n\nTYPE_SLACK\x10\x01\x12\x10\n\x0cTYPE_DISCORD\x10\x02\x12\r\n\tTYPE_NTFY\x10\x03\x12\x11\n\rTYPE_TELEGRAM\x10\x04\x12\x15\n\x11TYPE_ALERTMANAGER\x10\x05\x12\x11\n\rTYPE_TEMPLATE\x10\x06\x12\x0e\n\nTYPE_EMAIL\x10\x07\x12\x12\n\x0eTYPE_HEARTBEAT\x10\x08\"t\n\x06Notice\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x12\n\nwebhook_id\x18\x02 \x01(\t\x12 \n\x05\x61lert\x18\x03 \x01(\x0b\x32\x11.fairway.v1.Alert\x12\x14\n\x0csent_unix_ms\x18\x04 \x01(\x03\"$\n\x13TestWebhooksRequest\x12\r\n\x05names\x18\x01 \x03(\t\"\xbd\x01\n\x11TestWebhooksReply\x12\x35\n\x07results\x18\x01 \x03(\x0b\x32$.fairway.v1.TestWebhooksReply.Result\x1aq\n\x06Result\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06tenant\x18\x02 \x01(\t\x12&\n\x04type\x18\x03 \x01(\x0e\x32\x18.fairway.v1.Webhook.Type\x12\x11\n\tdelivered\x18\x04 \x01(\x08\x12\x0e\n\x06\x61nswer\x18\x05 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -46,15 +46,15 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.webhooks_pb2', _globa
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_WEBHOOK']._serialized_start=76
-  _globals['_WEBHOOK']._serialized_end=640
-  _globals['_WEBHOOK_TYPE']._serialized_start=473
-  _globals['_WEBHOOK_TYPE']._serialized_end=640
-  _globals['_NOTICE']._serialized_start=642
-  _globals['_NOTICE']._serialized_end=758
-  _globals['_TESTWEBHOOKSREQUEST']._serialized_start=760
-  _globals['_TESTWEBHOOKSREQUEST']._serialized_end=796
-  _globals['_TESTWEBHOOKSREPLY']._serialized_start=799
-  _globals['_TESTWEBHOOKSREPLY']._serialized_end=988
-  _globals['_TESTWEBHOOKSREPLY_RESULT']._serialized_start=875
-  _globals['_TESTWEBHOOKSREPLY_RESULT']._serialized_end=988
+  _globals['_WEBHOOK']._serialized_end=661
+  _globals['_WEBHOOK_TYPE']._serialized_start=494
+  _globals['_WEBHOOK_TYPE']._serialized_end=661
+  _globals['_NOTICE']._serialized_start=663
+  _globals['_NOTICE']._serialized_end=779
+  _globals['_TESTWEBHOOKSREQUEST']._serialized_start=781
+  _globals['_TESTWEBHOOKSREQUEST']._serialized_end=817
+  _globals['_TESTWEBHOOKSREPLY']._serialized_start=820
+  _globals['_TESTWEBHOOKSREPLY']._serialized_end=1009
+  _globals['_TESTWEBHOOKSREPLY_RESULT']._serialized_start=896
+  _globals['_TESTWEBHOOKSREPLY_RESULT']._serialized_end=1009
 # @@protoc_insertion_point(module_scope)

@@ -72,6 +72,7 @@ class Webhook(_message.Message):
     RECIPIENTS_FIELD_NUMBER: _builtins.int
     SENDER_FIELD_NUMBER: _builtins.int
     INTERVAL_MS_FIELD_NUMBER: _builtins.int
+    CREATED_BY_FIELD_NUMBER: _builtins.int
     sealed_url: _builtins.bytes
     """AES-256-GCM under the cluster key: chat services put a key into the URL"""
     sealed_secret: _builtins.bytes
@@ -100,6 +101,8 @@ class Webhook(_message.Message):
     """of e-mail"""
     interval_ms: _builtins.int
     """of a heartbeat"""
+    created_by: _builtins.str
+    """an actor; empty: not known"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -131,10 +134,11 @@ class Webhook(_message.Message):
         recipients: _abc.Iterable[_builtins.str] | None = ...,
         sender: _builtins.str = ...,
         interval_ms: _builtins.int = ...,
+        created_by: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_revision", b"audit_revision", "ca_pem", b"ca_pem", "confined", b"confined", "events", b"events", "host", b"host", "interval_ms", b"interval_ms", "meta", b"meta", "only_app", b"only_app", "problem", b"problem", "recipients", b"recipients", "sealed_headers", b"sealed_headers", "sealed_password", b"sealed_password", "sealed_secret", b"sealed_secret", "sealed_template", b"sealed_template", "sealed_url", b"sealed_url", "sender", b"sender", "type", b"type", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_revision", b"audit_revision", "ca_pem", b"ca_pem", "confined", b"confined", "created_by", b"created_by", "events", b"events", "host", b"host", "interval_ms", b"interval_ms", "meta", b"meta", "only_app", b"only_app", "problem", b"problem", "recipients", b"recipients", "sealed_headers", b"sealed_headers", "sealed_password", b"sealed_password", "sealed_secret", b"sealed_secret", "sealed_template", b"sealed_template", "sealed_url", b"sealed_url", "sender", b"sender", "type", b"type", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -15,6 +15,9 @@ API_NAME = "api.fairway"  # in the certificate of every voter: what clients of t
 # AWS, Google, Azure, OpenStack and others; over IPv6 AWS and Google.
 METADATA_SERVICES = ("169.254.169.254", "fd00:ec2::254", "fd20:ce::254")
 _HOST_NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9.-]{0,252})")
+# RFC 1918, 6598 and 4193
+PRIVATE_RANGES = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")
+_BENCHMARK_RANGE = "198.18.0.0/15"  # RFC 2544
 _NAT64 = IPv6Network("64:ff9b::/96")
 
 
@@ -59,6 +62,12 @@ def is_metadata(host: str) -> bool:
     """Also every other link-local address: clouds have further services for the host there."""
     address = address_in(host)
     return address is not None and (address.is_link_local or str(address) in METADATA_SERVICES)
+
+
+def is_on_internet(address: str) -> bool:
+    """Whether packets to a host's address may cross a public network."""
+    local = is_in(address, (*PRIVATE_RANGES, _BENCHMARK_RANGE)) or is_loopback(address) or is_metadata(address)
+    return address_in(address) is not None and not local
 
 
 def host_port_text(host: str, port: int) -> str:

@@ -76,7 +76,7 @@ METHODS: dict[str, dict[str, Rule]] = {
     "fairway.v1.Local": _each(
         LOCAL_ROOT,
         "Initialise Join Leave Status Restore Recover ExamineHost CheckHost "
-        "ListOwnImages ReadOwnSpace CollectOwnGarbage CreateContext",
+        "ListOwnImages ReadOwnSpace CollectOwnGarbage CreateContext Reconnect",
     ),
     "fairway.v1.Control": {
         # Any caller
@@ -129,11 +129,11 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateTenant UpdateTenant RemoveTenant SetQuota RemoveQuota"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "Allow Disallow Rebalance CollectGarbage SetWebPage RetryCertificate"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "UpdateNode RemoveNode CreateToken RevokeToken TransferLeadership"),
-        **_changes(Verb.ADMIN, Scope.CLUSTER, "PromoteNode"),
+        **_changes(Verb.ADMIN, Scope.CLUSTER, "PromoteNode MakeStrict"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartMaintenance SteerMaintenance SetSchedule RemoveSchedule GrowPools"),
     },
     "fairway.v1.Host": {
-        **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations"),
+        **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations Announce"),
         **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets ListPoints CheckScraper", changes=False),
         **_each(HOSTS, "ListReadyTasks", changes=False),
         **_each(HOSTS, "RenewClaims Promise KeepSummary", changes=False),

@@ -12,4 +12,5 @@ CA_REPLACED = "ca-replaced"  # as REFUSAL_CODE: the caller needs a certificate f
 REVOKED, EXPIRED = "revoked", "expired"  # as values of REFUSAL_CODE: the account or the certificate
 REGION = "fairway-region"  # of a call: the region that it is passed on to; absent: this one
 REGION_SILENT = "region silent"  # as REFUSAL_CODE: that region gave no answer
+COPY_OF_HOST = "copy of a host"  # as REFUSAL_CODE, to a machine that has the key of another
 NOT_PAIRED = "not paired"  # as REFUSAL_CODE, to the leader of another region

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import cache
 
 from proto import objects_pb2 as objects
-from proto.rules.addresses import host_port_text, is_in, parse_address
+from proto.rules.addresses import host_port_text, is_in, is_on_internet, parse_address
 
 ZONE_LABEL = "zone"
 # The second half of the benchmarks' addresses (RFC 2544), and a ULA (RFC 4193): never seen outside of the tunnel.
@@ -58,7 +58,8 @@ def path_between(here: objects.Node, there: objects.Node, stretched: bool) -> Pa
 def address_from(here: objects.Node | None, there: objects.Node, stretched: bool) -> str:
     """At which `here` reaches `there`. With None, at which the world outside does: empty if it does not."""
     if here is None:
-        return there.public_address if stretched else there.address
+        own = there.address if not stretched or is_on_internet(there.address) else ""
+        return (there.public_address if stretched else "") or own
     return there.address if path_between(here, there, stretched) is Path.DIRECT else site_address(there)
 
 
