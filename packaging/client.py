@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from building import SOURCE, say, settings, wheel_of
+from building import SOURCE, say, settings, wheel_of, whole_wheel
 
 PACKAGE = "fairway_client"
 FOLDERS = ("cli", "spec", "proto", "web", "docs")
@@ -27,20 +27,21 @@ def main() -> None:
     output = parser.parse_args().output
     try:
         with tempfile.TemporaryDirectory(prefix="fairway-client-") as work:
-            wheel = build_wheel(Path(work))
+            wheel = build_wheel(Path(work, "client"), whole_wheel(Path(work)))
             output.mkdir(parents=True, exist_ok=True)
             sys.stdout.write(f"{shutil.copy(wheel, output)}\n")
     except (OSError, subprocess.SubprocessError) as error:
         sys.exit(f"./run package --client: {error}")
 
 
-def build_wheel(work: Path) -> Path:
-    """The launcher holds the other folders, as in the whole package."""
+def build_wheel(work: Path, whole: Path) -> Path:
+    """The launcher holds the other folders, as in the whole package, and the whole wheel for `init` and `upgrade`."""
     say("building the wheel of the client")
     left_out = shutil.ignore_patterns(*LEFT_OUT)
     shutil.copytree(SOURCE / "fairway", work / PACKAGE, ignore=left_out)
     for folder in FOLDERS:
         shutil.copytree(SOURCE / folder, work / PACKAGE / folder, ignore=left_out)
+    shutil.copy(whole, work / PACKAGE)
     for name in ("README.md", "LICENSE", "pyproject.toml"):
         shutil.copy(SOURCE / name, work)
     with (work / "setup.cfg").open("w") as file:
@@ -50,23 +51,28 @@ def build_wheel(work: Path) -> Path:
 
 def _settings() -> configparser.ConfigParser:
     whole, own = settings(), configparser.ConfigParser()
-    required = {re.split(r"[\s<>=]", line)[0]: line for line in whole["options"]["install_requires"].splitlines()}
+    required = whole["options"]["install_requires"].splitlines()
+    re2 = next(line for line in required if _name(line) == RE2)
     own["metadata"] = {
         **whole["metadata"],
         "name": PACKAGE.replace("_", "-"),
         "description": "The command line of Fairway, a container orchestrator",
         "classifiers": whole["metadata"]["classifiers"].replace("POSIX :: Linux", "OS Independent"),
     }
-    by_system = [f'{required[RE2]}; sys_platform != "linux"', 'tzdata; sys_platform != "darwin"']
+    by_system = [f'{re2}; sys_platform != "linux"', 'tzdata; sys_platform != "darwin"']
     own["options"] = {
         "python_requires": whole["options"]["python_requires"],
         "packages": PACKAGE,
-        "install_requires": "\n".join(["", *(required[name] for name in LIBRARIES), *by_system]),
+        "install_requires": "\n".join(["", *(line for line in required if _name(line) in LIBRARIES), *by_system]),
     }
-    own["options.extras_require"] = {"re2": required[RE2]}
+    own["options.extras_require"] = {"re2": re2}
     own["options.package_data"] = {PACKAGE: "**"}
     own["options.entry_points"] = {"console_scripts": f"\nfairway = {PACKAGE}.launch:fairway"}
     return own
+
+
+def _name(requirement: str) -> str:
+    return re.split(r"[\s<>=;]", requirement)[0]
 
 
 if __name__ == "__main__":

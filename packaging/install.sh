@@ -1,5 +1,5 @@
 #!/bin/bash
-# Installs Fairway on this Debian host (12 or 13): packages it needs, a virtual environment of its own in /opt/fairway, the
+# Installs Fairway on this Debian or Ubuntu host: packages it needs, a virtual environment of its own in /opt/fairway, the
 # service, a sample configuration. Safe to repeat: it then updates Fairway and keeps what you have configured.
 #
 #   install.sh [SOURCE]              SOURCE: a source folder or a wheel; default: the folder that has this script
@@ -21,6 +21,12 @@ declare -A completions=(
     [zsh]=/usr/local/share/zsh/site-functions/_fairway
     [fish]=/etc/fish/completions/fairway.fish
 )
+# Settings for other programs that would disturb Fairway: file in packaging/host, and its place.
+declare -A host_files=(
+    [needrestart.conf]=/etc/needrestart/conf.d/fairway.conf
+    [networkd.conf]=/etc/systemd/networkd.conf.d/fairway.conf
+    [NetworkManager.conf]=/etc/NetworkManager/conf.d/fairway.conf
+)
 packages=(containerd runc nftables iproute2 python3 python3-venv tini util-linux sqlite3 ca-certificates btrfs-progs e2fsprogs xfsprogs restic)
 
 say() { printf '%s\n' "$*"; }
@@ -31,9 +37,9 @@ config_option=()
 [ ! -e "$config" ] || config_option=(--config "$config")
 
 install_fairway() {
-    local source=$1 locks package_folder program
+    local source=$1 locks package_folder program name
     [ -e "$source" ] || fail "$source does not exist: name a source folder or a wheel of Fairway"
-    command -v apt-get >/dev/null || fail "this script is for Debian: there is no apt-get here"
+    command -v apt-get >/dev/null || fail "this script is for Debian and Ubuntu: there is no apt-get here"
     local missing=() package
     # Hosts of a cluster that encrypts need WireGuard: the kernel's, else the one in user space.
     [ -d /sys/module/wireguard ] || modprobe -n -q wireguard 2>/dev/null || packages+=(wireguard-go)
@@ -75,9 +81,13 @@ install_fairway() {
     [ -e "$config" ] || install -m 0644 "$package_folder/packaging/fairwayd.toml" "$config"
     install -m 0644 "$package_folder/packaging/fairwayd.service" "$unit"
     sed -i "s|/usr/lib/fairway/|$prefix/|" "$unit"
+    for name in "${!host_files[@]}"; do
+        [ ! -e "$package_folder/packaging/host/$name" ] || install -D -m 0644 "$package_folder/packaging/host/$name" "${host_files[$name]}"
+    done
     install_completions
     if has_systemd; then
         systemctl daemon-reload
+        ! systemctl is-active --quiet NetworkManager || systemctl reload NetworkManager || true
         systemctl enable --quiet containerd.service fairwayd.service
         systemctl start containerd.service
         systemctl restart fairwayd.service # containers go on: they are not the daemon's children
@@ -136,7 +146,7 @@ uninstall_fairway() {
         ctr -n fairway images ls -q 2>/dev/null | xargs -r ctr -n fairway images rm >/dev/null 2>&1 || true
         ctr namespaces rm fairway >/dev/null 2>&1 || true
     fi
-    rm -f "$unit" "${programs[@]/#//usr/local/bin/}" "${completions[@]}"
+    rm -f "$unit" "${programs[@]/#//usr/local/bin/}" "${completions[@]}" "${host_files[@]}"
     ! has_systemd || systemctl daemon-reload
     rm -rf "$prefix" "$versions" "$docs" /run/fairway /run/fairwayd.started
     if [ "$purge" = --purge ]; then

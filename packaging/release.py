@@ -14,6 +14,7 @@ from pathlib import Path
 import apt_repository
 import client
 import deb
+import deb_contents
 import libraries
 from building import digest, say, settings, whole_wheel
 
@@ -46,11 +47,13 @@ def _build(work: Path, arguments: argparse.Namespace, signer: apt_repository.Sig
     output: Path = arguments.output
     output.mkdir(parents=True, exist_ok=True)
     version, whole = settings()["metadata"]["version"], whole_wheel(work)
-    package = deb.build_package(work, whole, output, arguments.sign)
-    wheels = [Path(shutil.copy(wheel, output)) for wheel in (whole, client.build_wheel(work / "client"))]
+    package = deb_contents.build_package(work, whole, libraries.Wheels(), output)
+    wheels = [Path(shutil.copy(wheel, output)) for wheel in (whole, client.build_wheel(work / "client", whole))]
+    for each in (package, wheels[0]):
+        deb.sign(each, arguments.sign)
     say("writing the SBOM and the checksums")
     sbom, sums = package.with_suffix(".cdx.json"), output / "SHA256SUMS"
-    sbom.write_text(json.dumps(libraries.sbom(libraries.shipped(), version, package), indent=2) + "\n")
+    sbom.write_text(json.dumps(libraries.sbom(libraries.Wheels().libraries(), version, package), indent=2) + "\n")
     files = [package, *wheels, sbom]
     sums.write_text("".join(f"{digest(path)}  {path.name}\n" for path in files))
     signer.sign(sums, sums.with_suffix(".asc"))

@@ -16,9 +16,14 @@ UPGRADE = Command(
     "upgrade",
     "cli.commands.upgrade:upgrade",
     "Upgrade Fairway on one host after the other. Containers keep running, and a host that fails goes back.",
-    ("fairway upgrade fairway_0.9.0_amd64.deb", "fairway upgrade fairway_0.9.0_amd64.deb --hosts zone=a"),
+    ("fairway upgrade", "fairway upgrade fairway_0.10.0_amd64.deb --hosts zone=a"),
     (
-        option("package", metavar="FILE", help="a Debian package of Fairway; its signature is read from FILE.sig"),
+        option(
+            "package",
+            metavar="FILE",
+            nargs="?",
+            help="a .deb or wheel of Fairway, with its signature in FILE.sig (default: this client's version)",
+        ),
         SHA256,
         flag("--dry-run", help="only check digest, signature and hosts"),
         DETACH,

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import re
+from collections.abc import Collection
 from pathlib import Path
 
 from cli.connection import Cluster
@@ -11,13 +13,15 @@ from cli.failure import EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.shipping.packing import CannotPack, pack
 from cli.shipping.sending import send_if_missing
+from proto import control_pb2, objects_pb2
+from proto.formats.packages import DEB_MAGIC, WHEEL_MAGIC
 from proto.maintenance_pb2 import StartMaintenanceRequest
 from proto.rules.levels import COMPOSE_LEVEL
 from spec.maintenance.runs import may_reboot
+from spec.words import names_text
 
 OPERATION = "upgrade Fairway"
 BESIDE_BYTES_MAX = 4096  # of a digest's or signature's file
-_MAGIC = b"!<arch>\ndebian-binary"  # deb(5)
 
 
 def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: argparse.Namespace) -> None:
@@ -29,8 +33,9 @@ def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: arg
     path, package = Path(options.package), request.spec.package
     request.spec.no_drain |= not may_reboot(request.spec)
     try:
-        if not _start_of(path).startswith(_MAGIC):
-            raise CommandFailed(OPERATION, f"{path} is no Debian package; `./run package` builds one", EXIT_USAGE)
+        if not (start := _start_of(path)).startswith((DEB_MAGIC, WHEEL_MAGIC)):
+            why = f"{path} is no Debian package and no wheel; without a file, hosts get the version of this client"
+            raise CommandFailed(OPERATION, why, EXIT_USAGE)
         package.name, package.sha256 = path.name, _expected_digest(path, options.sha256)
         with contextlib.suppress(FileNotFoundError):
             package.signature = _start_of(Path(f"{path}.sig"))
@@ -44,12 +49,37 @@ def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: arg
             raise CommandFailed(OPERATION, f"{path} is damaged: its SHA-256 is {found}, not {package.sha256!r}")
         package.files_digest = packed.digest
         require_level(cluster, OPERATION, COMPOSE_LEVEL, "upgrades by one command")
+        trial = StartMaintenanceRequest(spec=request.spec, script=request.script, dry_run=True)
+        # What the cluster refuses is not uploaded.
+        chosen = {host.name for host in cluster.ask(OPERATION, repeatable=True).StartMaintenance(trial).hosts}
+        if start.startswith(WHEEL_MAGIC):
+            _check_hosts(cluster, chosen, getattr(options, "own_version", ""))
         if not options.dry_run:
-            trial = StartMaintenanceRequest(spec=request.spec, script=request.script, dry_run=True)
-            # What the cluster refuses is not uploaded.
-            cluster.ask(OPERATION, repeatable=True).StartMaintenance(trial)
             cluster.tenant = ""  # the package is the cluster's, whatever FAIRWAY_TENANT says
             send_if_missing(cluster, OPERATION, packed)
+
+
+def _check_hosts(cluster: Cluster, names: Collection[str], own_version: str) -> None:
+    """Refuses a wheel for hosts that cannot take one, and the client's own version for hosts that have a later one."""
+    nodes = cluster.read(OPERATION).GetCluster(control_pb2.GetClusterRequest()).nodes
+    hosts = {node.meta.name: node.description for node in nodes if node.meta.name in names}
+    if old := [name for name, each in hosts.items() if objects_pb2.BUILD_FEATURE_WHEELS not in each.build_features]:
+        raise CommandFailed(
+            OPERATION,
+            f"the version on {names_text(sorted(old), 'hosts')} can only be upgraded with a Debian package; "
+            "build one with `./run package`, and give it to this command",
+        )
+    for name, each in hosts.items():
+        if own_version and _numbers(each.fairway_version) > _numbers(own_version):
+            raise CommandFailed(
+                OPERATION,
+                f"{name} has Fairway {each.fairway_version}, and this client has only {own_version}; "
+                "upgrade the client first. To downgrade the hosts, name a package",
+            )
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", version)[:3]))
 
 
 def _expected_digest(path: Path, given: str | None) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import signal
 import sys
@@ -27,32 +28,38 @@ def main() -> int:
     for number in ENDING_SIGNALS:
         signal.signal(number, _interrupted)
     versions = Versions()
-    try:
-        with versions.locked():
-            name = _upgrade(versions, arguments)
-    except (NotUpgraded, OSError) as error:
-        print_line(f"not upgraded: {error}")
-        return EXIT_NOT_BACK if isinstance(error, RollbackFailed) else EXIT_NOT_UPGRADED
-    if arguments.sha256 and not arguments.no_restart and booted() and package.known_to_dpkg():
+    with contextlib.ExitStack() as files:
         try:
-            package.register(arguments.package)
+            with versions.locked():
+                name, source = _upgrade(versions, arguments, files)
         except (NotUpgraded, OSError) as error:
-            print_line(f"warning: {error}. The new build runs; install the package with apt to update unit and manual")
+            print_line(f"not upgraded: {error}")
+            return EXIT_NOT_BACK if isinstance(error, RollbackFailed) else EXIT_NOT_UPGRADED
+        if arguments.sha256 and not arguments.no_restart and booted() and package.known_to_dpkg():
+            try:
+                package.register(source)
+            except (NotUpgraded, OSError) as error:
+                print_line(
+                    f"warning: {error}. The new build runs; install the package with apt to update unit and manual"
+                )
     print_line(f"this host has Fairway {name}")
     return 0
 
 
-def _upgrade(versions: Versions, arguments: argparse.Namespace) -> str:
-    """Upgrades the host, and returns the name of the build that is now current."""
+def _upgrade(versions: Versions, arguments: argparse.Namespace, files: contextlib.ExitStack) -> tuple[str, Path]:
+    """Upgrades the host. Returns the name of the build that is now current, and its source, which `files` keeps."""
     running, before = service.last_started(), versions.current()
     if running is None and not arguments.no_restart:
         raise NotUpgraded("fairwayd was not started by its systemd unit, so nothing would start it again")
     kept = [before, running.build if running is not None else None]
+    source: Path = arguments.package.absolute()
     if arguments.unpacked:
-        build = package.copy(arguments.package, versions)
+        build = package.copy(source, versions)
     else:
         print_line("checking and unpacking the package")
-        build = package.unpack(arguments.package.absolute(), arguments.sha256.removeprefix("sha256:").lower(), versions)
+        sha256 = arguments.sha256.removeprefix("sha256:").lower()
+        source = files.enter_context(package.debian_package(source, sha256, versions))
+        build = package.unpack(source, versions)
     if running is None or arguments.no_restart or running.build == build.folder == before:
         versions.try_out(build.folder)
         versions.accept()
@@ -64,7 +71,7 @@ def _upgrade(versions: Versions, arguments: argparse.Namespace) -> str:
             raise
     if build.folder != before:
         versions.keep_only(kept)
-    return build.folder.name
+    return build.folder.name, source
 
 
 def _interrupted(number: int, _frame: FrameType | None) -> None:
@@ -77,7 +84,7 @@ def _parser() -> argparse.ArgumentParser:
         description="Upgrade Fairway on this host, and go back unless the new fairwayd becomes healthy.",
         epilog="Exit status 0: upgraded. 1: not upgraded. 3: not upgraded, and the old build is not healthy either.",
     )
-    parser.add_argument("package", type=Path, metavar="PACKAGE", help="a .deb of Fairway")
+    parser.add_argument("package", type=Path, metavar="PACKAGE", help="a .deb or a wheel of Fairway")
     source = parser.add_mutually_exclusive_group(required=True)
     source.add_argument("--sha256", metavar="DIGEST", help="the digest that the package must have")
     source.add_argument("--unpacked", action="store_true", help="PACKAGE is the folder that dpkg has unpacked")

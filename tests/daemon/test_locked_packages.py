@@ -32,6 +32,8 @@ def test_the_lock_has_what_setup_cfg_asks_for() -> None:
     for line in lines:
         if line and not line.startswith("#"):
             wanted = Requirement(line)
+            if wanted.marker is not None and not wanted.marker.evaluate({"sys_platform": "linux"}):
+                continue
             assert all(wanted.specifier.contains(each) for each in versions[canonicalize_name(wanted.name)]), line
     assert "setuptools" in locked("build.lock")
 

@@ -32,6 +32,9 @@ assert (web.files.FOLDER / "index.html").is_relative_to(sys.argv[1]) and (web.fi
 INSTALLED = (
     "/etc/fairway/fairwayd.toml",
     "/etc/fish/completions/fairway.fish",
+    "/etc/needrestart/conf.d/fairway.conf",
+    "/etc/NetworkManager/conf.d/fairway.conf",
+    "/etc/systemd/networkd.conf.d/fairway.conf",
     "/etc/systemd/system/fairwayd.service",
     "/opt/fairway/install.sh",
     "/usr/local/bin/fairway",

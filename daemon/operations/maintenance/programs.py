@@ -87,6 +87,7 @@ class Programs:
                 "HOME": "/root",
                 "LANG": "C.UTF-8",
                 "DEBIAN_FRONTEND": "noninteractive",
+                "NEEDRESTART_SUSPEND": "1",  # it would restart services, this program's unit among them
                 "FAIRWAY_HOST": host_name,
                 "FAIRWAY_RUN": request.run_name,
             },

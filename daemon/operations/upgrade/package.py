@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import os
@@ -9,15 +10,20 @@ import re
 import shutil
 import subprocess
 import tempfile
+import zipfile
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from daemon.operations.upgrade.versions import NotUpgraded, Versions
+from proto.formats.packages import BUILD_SCRIPT, WHEEL_MAGIC
 from proto.process import durable
 
 BUILD_IN_PACKAGE = "usr/lib/fairway/build"
 COMMAND_S_MAX = 300.0
+BUILD_S_MAX = 1500.0
 CHECK_S_MAX = 60.0
+WHEEL_BYTES_MAX = 256 << 20  # unpacked
 SPARE_BYTES_MIN = 256 << 20  # the Raft log is often on the same disk
 STDERR_LINES_MAX = 3
 _NAME = re.compile(r"[0-9][0-9A-Za-z.+~-]{0,63}")
@@ -45,11 +51,40 @@ def run(what: str, *command: str | Path, seconds_max: float = COMMAND_S_MAX) -> 
     return done.stdout.strip()
 
 
-def unpack(package: Path, sha256: str, versions: Versions) -> Build:
+@contextlib.contextmanager
+def debian_package(package: Path, sha256: str, versions: Versions) -> Iterator[Path]:
+    """Checks the digest, and yields the file, or the package that was built from it if it is a wheel."""
     with package.open("rb") as file:
+        is_wheel = file.read(len(WHEEL_MAGIC)) == WHEEL_MAGIC
+        file.seek(0)
         found = hashlib.file_digest(file, "sha256").hexdigest()
     if found != sha256:
         raise NotUpgraded(f"the package is damaged: its SHA-256 is {found}, not {sha256}")
+    if not is_wheel:
+        yield package
+        return
+    work = versions.folder.with_name("fairway-build")
+    shutil.rmtree(work, ignore_errors=True)  # left by a power cut
+    try:
+        _unzip(package, work)
+        run("the package cannot be built", "nice", "sh", work / BUILD_SCRIPT, package, work, seconds_max=BUILD_S_MAX)
+        yield work / "fairway.deb"
+    finally:
+        shutil.rmtree(work, ignore_errors=True)
+
+
+def _unzip(wheel: Path, folder: Path) -> None:
+    try:
+        with zipfile.ZipFile(wheel) as archive:
+            size_bytes = sum(each.file_size for each in archive.infolist())
+            if BUILD_SCRIPT not in archive.namelist() or size_bytes > WHEEL_BYTES_MAX:
+                raise NotUpgraded("the wheel is not one of Fairway 0.10.0 or later")
+            archive.extractall(folder)
+    except zipfile.BadZipFile as error:
+        raise NotUpgraded(f"the package is damaged: {error}") from error
+
+
+def unpack(package: Path, versions: Versions) -> Build:
     fields = "--showformat=${Package}/${Architecture}/${Installed-Size}"
     name, architecture, size_kib = run("the package is damaged", "dpkg-deb", fields, "--show", package).split("/", 2)
     if name != "fairway" or not size_kib.isdigit():
