@@ -142,7 +142,7 @@ def ls(options: argparse.Namespace) -> int:
         options,
         tokens,
         lambda token: token.meta.id,
-        ("ID", "NAME", "ROLE", "STATE", "USED", "AGE"),
+        ("ID", "NAME", "ROLE", "STATE", "USED", "AGE", "CREATED BY"),
         lambda token: (
             token.meta.id,
             token.meta.name or "-",
@@ -150,6 +150,7 @@ def ls(options: argparse.Namespace) -> int:
             state_words(token, now),
             f"{len(token.used_by)} of {token.uses_max}" if token.uses_max else str(token.used_count),
             words.age(token.meta.created_unix_ms, now),
+            token.created_by or "-",
         ),
     )
 

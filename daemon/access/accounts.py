@@ -7,6 +7,7 @@ import secrets
 from collections.abc import Callable, Iterable
 from copy import deepcopy
 
+from daemon.access.leftovers import is_by, leftover_warnings
 from daemon.access.privileged_services import strictness_warnings
 from daemon.access.revocations import add_revocation, revocation_id_of
 from daemon.access.rights import actor_of
@@ -321,12 +322,13 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
     if actor_of(account) == actor:
         reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context create`")
     others = (each for each in store.table(Account) if each not in (before, *old_secrets))
-    made = [each for each in others if actor_of(account) in (each.created_by, each.created_by.partition(":old-")[0])]
+    made = [each for each in others if is_by(each, actor_of(account))]
     if usable := [
         each.meta.name for each in made if state_of(each, draft.now_unix_ms) in (State.ACTIVE, State.INVITED)
     ]:
         names = names_text(sorted(usable), "accounts", NAMES_SHOWN_MAX)
         reply.warnings.append(f"{actor_of(account)} created {names}, which this does not revoke")
+    reply.warnings.extend(leftover_warnings(store, actor_of(account), draft.now_unix_ms))
     return reply
 
 

@@ -1,18 +1,27 @@
-"""Records the caller in the service revisions that its change creates. Pure."""
+"""Records the caller in the service revisions and the objects that its change creates. Pure."""
 
 from __future__ import annotations
 
-from typing import cast
+from typing import Any, cast
 
+from daemon.access.leftovers import COMMANDS
 from proto.objects_pb2 import Service
+from raft.schema import kind_of_message
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 
+_WITH_CREATOR = frozenset(kind_of_message(kind).table for kind in COMMANDS)
 
-def set_revision_actor(builder: TransactionBuilder, store: Store, actor: str) -> None:
-    """Sets the actor of each service version that `builder` creates, for `service history`."""
+
+def set_actor(builder: TransactionBuilder, store: Store, actor: str) -> None:
+    """Sets the actor of each new service version, for `service history`, and of what `auth revoke` lists."""
     for change in builder.changes(store.get, ("services",)):
         before, after = cast(Service | None, change.before), cast(Service | None, change.after)
         if after is not None and (before is None or before.generation != after.generation):
             (after.rollout if after.rollout.generation == after.generation else after).actor = actor
             builder.amend(after)
+    for change in builder.changes(store.get, _WITH_CREATOR):
+        old, new = cast(Any, change.before), cast(Any, change.after)
+        if new is not None:
+            new.created_by = actor if old is None else old.created_by
+            builder.amend(new)

@@ -76,6 +76,12 @@ def parse(text: str) -> ParsedToken:
     return ParsedToken(_ROLE_WORDS[role], token_id, secret, ca_sha256)
 
 
+def is_usable(token: objects.JoinToken, now_unix_ms: int) -> bool:
+    """Returns whether another host can still join with the token."""
+    used_up = token.uses_max and len(token.used_by) >= token.uses_max
+    return not (token.revoked or used_up) and now_unix_ms < token.expires_unix_ms
+
+
 def check(token: objects.JoinToken | None, secret: bytes, now_unix_ms: int, node_id: str = "") -> str | None:
     """Returns an error message unless `secret` admits the host `node_id` now.
 

@@ -1,0 +1,51 @@
+"""Lists what an account has created that still lets somebody in or sends data out. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from typing import Any
+
+from daemon.node.identity.tokens import is_usable
+from daemon.state.tenants import advice_on
+from proto.data_backups_pb2 import BackupTarget
+from proto.maintenance_pb2 import MaintenanceSchedule
+from proto.objects_pb2 import JoinToken
+from proto.oidc_pb2 import OidcRule
+from proto.packages_pb2 import Signer
+from proto.webhooks_pb2 import Webhook
+from raft.store import Store
+from spec.words import plural
+
+LINES_MAX = 50
+# Kinds with `created_by`: what each is called, and the command that ends one.
+COMMANDS: dict[Any, tuple[str, str]] = {
+    JoinToken: ("join token", "token revoke"),
+    OidcRule: ("rule", "auth rule rm"),
+    Webhook: ("webhook", "webhook rm"),
+    BackupTarget: ("backup target", "backup target rm"),
+    MaintenanceSchedule: ("maintenance schedule", "maintenance schedule rm"),
+    Signer: ("signer", "signer rm"),
+}
+
+
+def is_by(stored: Any, actor: str) -> bool:
+    """Returns whether the actor created the object, also with an earlier secret of its token."""
+    return actor in (stored.created_by, stored.created_by.partition(":old-")[0])
+
+
+def leftover_warnings(store: Store, actor: str, now_unix_ms: int) -> Iterator[str]:
+    for kind, (noun, command) in COMMANDS.items():
+        active = [each for each in store.table(kind) if kind is not JoinToken or is_usable(each, now_unix_ms)]
+        own = sorted((each for each in active if is_by(each, actor)), key=lambda each: each.meta.name)
+        for each in own[:LINES_MAX]:
+            name = each.meta.id if kind is JoinToken else each.meta.name
+            advice = f"`fairway {command} {shlex.quote(name)}` ends it"
+            yield f"{actor} created the {noun} {name}, which stays; " + (
+                advice_on(each, advice) if kind is Webhook and each.confined else advice
+            )
+        listing = f"`fairway {command.rpartition(' ')[0]} ls`"
+        if len(own) > LINES_MAX:
+            yield f"{actor} created {plural(len(own) - LINES_MAX, f'more {noun}')}; see {listing}"
+        if unknown := sum(not each.created_by for each in active):
+            yield f"the cluster does not know who created {plural(unknown, noun)}; check {listing}"
