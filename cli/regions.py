@@ -20,13 +20,16 @@ READ_SECONDS_MAX = 4.0  # for each call of a listing in another region
 
 
 def list_regions(cluster: Cluster) -> ListRegionsReply:
-    """A daemon without regions has no peers."""
+    """A daemon without regions has no peers. The command's tenant is left out: it may exist only in another region."""
+    tenant, cluster.tenant = cluster.tenant, ""
     try:
         return cluster.read("list regions").ListRegions(ListRegionsRequest())
     except CommandFailed as failure:
         if is_unimplemented(failure.__cause__):
             return ListRegionsReply()
         raise
+    finally:
+        cluster.tenant = tenant
 
 
 def region_names(listed: ListRegionsReply) -> list[str]:

@@ -9,14 +9,17 @@ import time
 from pathlib import Path
 
 from cli.commands.volumes.backups import at_unix_ms, connected, follow
-from cli.connection import connect
+from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output, words
+from cli.transport.call_errors import is_denied
 from proto import data_backups_pb2 as messages
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.control_pb2 import RestoreRequest
+from proto.objects_pb2 import Meta
 from proto.rules.levels import RECOVERY_LEVEL
+from proto.tenants_api_pb2 import ListTenantsRequest
 from spec.problems import At, Findings
 from spec.volumes.backups import ACCESS_BYTES_MAX, POLICY, access_problems, check_policy, location_of, retention_words
 
@@ -111,9 +114,13 @@ def change_password(options: argparse.Namespace) -> int:
 
 def ls(options: argparse.Namespace) -> int:
     operation, now = "list backup targets", time.time_ns() // 1_000_000
-    targets = (
-        connected(options, operation).read(operation).ListBackupTargets(messages.ListBackupTargetsRequest()).targets
-    )
+    cluster = connected(options, operation)
+    try:
+        targets = list(cluster.read(operation).ListBackupTargets(messages.ListBackupTargetsRequest()).targets)
+    except CommandFailed as failure:
+        if not is_denied(failure.__cause__):
+            raise
+        return _ls_names(options, cluster, operation)
 
     def row(target: messages.BackupTarget) -> tuple[str, ...]:
         policy, status = target.policy, target.status
@@ -129,6 +136,21 @@ def ls(options: argparse.Namespace) -> int:
 
     headings = ("TARGET", "REPOSITORY", "TENANTS", "CLUSTER SCHEDULE", "CLUSTER BACKUP", "VERIFIED", "MESSAGE")
     return output.print_list(options, targets, lambda each: each.meta.name, headings, row)
+
+
+def _ls_names(options: argparse.Namespace, cluster: Cluster, operation: str) -> int:
+    """Lists what others than admins may know: the names of the targets that their tenants can use."""
+    found: dict[str, messages.BackupTarget] = {}
+    for view in cluster.read(operation).ListTenants(ListTenantsRequest(name=cluster.tenant)).tenants:
+        for name in view.tenant.backup_targets:
+            found.setdefault(name, messages.BackupTarget(meta=Meta(name=name))).tenants.append(view.tenant.meta.name)
+    return output.print_list(
+        options,
+        [found[name] for name in sorted(found)],
+        lambda each: each.meta.name,
+        ("TARGET", "TENANTS"),
+        lambda each: (each.meta.name, ", ".join(each.tenants)),
+    )
 
 
 def remove(options: argparse.Namespace) -> int:

@@ -23,6 +23,10 @@ def is_unimplemented(error: Any) -> bool:
     return hasattr(error, "code") and error.code() == grpc.StatusCode.UNIMPLEMENTED
 
 
+def is_denied(error: Any) -> bool:
+    return hasattr(error, "code") and error.code() == grpc.StatusCode.PERMISSION_DENIED
+
+
 def refusal_code(error: Any) -> str:
     """Empty unless a daemon refused the call."""
     return _trailing(error, REFUSAL_CODE)

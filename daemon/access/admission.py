@@ -46,11 +46,11 @@ class Access:
         return tenant_of(stored)
 
 
-def admit(store: Store, rights: Rights, rule: Rule, asked: str, named: str = "") -> Access:
+def admit(store: Store, rights: Rights, rule: Rule, asked: str, named: str = "", *, forwarded: bool = False) -> Access:
     """Authorises a call. `asked` is the tenant in its metadata, `named` the one in the request. Raises Refused.
 
     A caller with cluster-wide rights who asks for no tenant reaches all non-isolated tenants, as before roles
-    existed.
+    existed. A `forwarded` call goes to another region, which has tenants of its own.
     """
     verb = rule.verb
     if rule.scope is Scope.CLUSTER:
@@ -71,7 +71,7 @@ def admit(store: Store, rights: Rights, rule: Rule, asked: str, named: str = "")
     if not rights.has_within(verb, tenant):
         apps = {grant.app for grant in rights.grants if grant.tenant == tenant}
         raise rights.refusal(verb, tenant, apps.pop() if len(apps) == 1 else "")
-    if asked and store.table(objects.Tenant).unique("name", asked) is None:
+    if asked and not forwarded and store.table(objects.Tenant).unique("name", asked) is None:
         raise Refused(f"there is no tenant {asked!r}; `fairway tenant ls` lists them", Kind.NOT_FOUND)
     isolated = isolated_tenants(store)
     if asked or tenant in isolated or not rights.has(verb):

@@ -8,13 +8,14 @@ from functools import cached_property
 from typing import Any, Protocol, TypeVar
 
 from daemon.access.admission import Access, admit
-from daemon.access.authorship import set_revision_actor
+from daemon.access.authorship import set_actor
 from daemon.access.privileged_services import check_entry
 from daemon.access.rate_limits import Meter
 from daemon.access.rights import rights_of
 from daemon.access.views import planning_view, reading_view
 from daemon.access.writes import check_action, check_writes
 from daemon.leader.context import VoterContext
+from daemon.node.identity.authority import cluster_of
 from daemon.node.ids import new_id
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import Method
@@ -56,7 +57,8 @@ class Call(VoterContext):
     def access_now(self) -> Access:
         store = self.member.store
         rights = rights_of(store, self.caller.peer, clock.unix_ms())
-        return admit(store, rights, self.method.rule, self.caller.tenant, self.named_tenant)
+        forwarded = bool(self.caller.region) and self.caller.region != cluster_of(store).region
+        return admit(store, rights, self.method.rule, self.caller.tenant, self.named_tenant, forwarded=forwarded)
 
     @property
     def actor(self) -> str:
@@ -132,7 +134,7 @@ class Call(VoterContext):
     def run_plan(self, plan: Plan[R], draft: Draft) -> tuple[TransactionBuilder, R]:
         """Runs a plan for the writer, with the rights that the caller has at this moment."""
         builder, value = self._checked(plan, draft)
-        set_revision_actor(builder, draft.store, self.actor)
+        set_actor(builder, draft.store, self.actor)
         return (builder if self.auditor is None else self.auditor.with_record(self, builder, draft.store)), value
 
     def _checked(self, plan: Plan[R], whole: Draft) -> tuple[TransactionBuilder, R]:

@@ -17,6 +17,8 @@ from daemon.state.tasks import data_mounts, wanted
 from proto import control_pb2 as control
 from proto.objects_pb2 import App, Mount, Node, Origin, Service, ServiceSpec, Task, Volume
 from raft.store import Store
+from raft.view import unfiltered
+from spec.app import DEFAULT_TENANT
 from spec.volumes.storage import full_name
 from spec.words import names_text
 
@@ -80,6 +82,18 @@ def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin 
                 f"app {app.name} starts with the empty {new}; if it was called {other} before, its data are in "
                 f"{_format_volume(filled)}"
             )
+
+
+def left_in_default(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
+    """Warns an admin who deploys an app into a tenant while its data are still in the default one."""
+    table = unfiltered(store).table(Volume)
+    if tenant == DEFAULT_TENANT or not app.volumes or table.by("app", (tenant, app.name)):
+        return
+    if filled := sorted(full_name(each) for each in table.by("app", (DEFAULT_TENANT, app.name)) if _has_data(each)):
+        yield (
+            f"app {app.name} starts with empty volumes in tenant {tenant}, and tenant default has data in "
+            f"{_format_volume(filled)}; to move them, use `fairway volume export` and `fairway volume import`"
+        )
 
 
 class _Change:

@@ -11,6 +11,7 @@ from proto import objects_pb2 as objects
 from proto.accounts_pb2 import ROLE_ADMIN, ROLE_DEVELOPER, Account, Grant
 from proto.oidc_pb2 import OidcRule
 from proto.rules.roles import Verb, verbs_of
+from proto.webhooks_pb2 import Webhook
 from raft.store import Store
 from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
@@ -25,6 +26,8 @@ def tenant_of(stored: Any) -> str:
 
 def app_of(stored: Any) -> str:
     """Returns the name of an object's app; empty if it belongs to none."""
+    if isinstance(stored, Webhook):
+        return stored.only_app if stored.confined else ""
     return stored.meta.name if isinstance(stored, objects.App) else getattr(stored, "app", "")
 
 

@@ -125,6 +125,13 @@ def test_a_worker_serves_those_it_knows_while_no_voter_answers(pair: Cluster) ->
     assert get(pair, worker, other).status == 503
 
 
+def test_a_host_without_a_vote_asks_a_voter_about_new_tokens(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=2)
+    cluster.sleep(60)
+    token = viewer(cluster)
+    assert [get(cluster, host, token).status for host in cluster.hosts] == [200, 200]
+
+
 def test_viewers_see_only_their_own(pair: Cluster) -> None:
     add_tenant(pair, "red")
     pair.deploy(APP.format(name="blog"))

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from daemon.node.identity.variable_sealing import VariableCipher
+from daemon.state.data_changes import left_in_default
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.workloads.deploy.images import Pins
@@ -30,6 +31,7 @@ class Deployer:
     files: Sequence[objects.TaskFile] = ()
     checked: bool = False
     plan_only: bool = False
+    is_admin: bool = False  # of the cluster
 
 
 def plan_request(
@@ -42,7 +44,7 @@ def plan_request(
     if request.HasField("commit"):
         release.commit.CopyFrom(request.commit)
     to_build: Sequence[str] = request.images_to_build
-    warnings: list[str] = []
+    warnings = list(left_in_default(store, app.tenant, app)) if by.is_admin else []
     if request.HasField("from_release"):
         require_level(store, RELEASES_LEVEL, "releases")
         promotion = promote(store, app, request.from_release, to_build, draft.now_unix_ms)

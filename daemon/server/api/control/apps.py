@@ -37,7 +37,13 @@ class ControlApps:
         files = prepared_files(request.app, call.identity)
 
         def plan(draft: Draft) -> control.PlanAppReply:
-            by = Deployer(call.actor, variable_cipher(draft.store, call.identity), files, plan_only=True)
+            by = Deployer(
+                call.actor,
+                variable_cipher(draft.store, call.identity),
+                files,
+                plan_only=True,
+                is_admin=call.access.rights.is_admin,
+            )
             return plan_request(draft, request, by)[0]
 
         changes = await call.dry_run(plan)
@@ -56,7 +62,13 @@ class ControlApps:
         def plan(draft: Draft) -> Deployed:
             nonlocal planned_at
             planned_at = draft.store.revision
-            by = Deployer(call.actor, variable_cipher(draft.store, call.identity), files, checked)
+            by = Deployer(
+                call.actor,
+                variable_cipher(draft.store, call.identity),
+                files,
+                checked,
+                is_admin=call.access.rights.is_admin,
+            )
             changes, app = plan_request(draft, request, by)
             check_held(draft.store, request.app)
             if changes.other_project and not request.take_over:
