@@ -15,9 +15,22 @@ def refusal(store: Store, url: str, address: str) -> str:
         return problem
     if not permissions.is_strict(store) or not reaches_this_host(address):
         return ""
+    return _unless_allowed(store, permissions.Requester("", "", ""), url, f"{address} belongs to the leader")
+
+
+def limited_refusal(store: Store, tenant: str, url: str, address: str) -> str:
+    """Returns `tenant_refusal` for a tenant that is not isolated, where an admin may allow the URL. Raises OSError."""
+    if not tenant_refusal(store, address):
+        return ""
+    problem = f"{address} belongs to the cluster, and others than admins deploy in tenant {tenant}"
+    asker = permissions.Requester(tenant, "", "", strict=True)
+    return address_problem(address) or _unless_allowed(store, asker, url, problem)
+
+
+def _unless_allowed(store: Store, asker: permissions.Requester, url: str, problem: str) -> str:
     ask = permissions.HostAccess(permissions.LOG_RECEIVER, origin_of(url))
-    if permissions.refused([ask], permissions.Requester("", "", ""), "", None, permissions.permissions_of(store)):
-        return f"{address} belongs to the leader; allow it with `fairway allow log-receiver {ask.value}`"
+    if permissions.refused([ask], asker, "", None, permissions.permissions_of(store)):
+        return f"{problem}; allow it with `fairway allow log-receiver {ask.value}`"
     return ""
 
 

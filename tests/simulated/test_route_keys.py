@@ -16,7 +16,7 @@ from daemon.state import address_guards
 from net.proxy import validation
 from net.proxy.model import DesiredProxy
 from proto.key_sets_pb2 import KeySet
-from tests.simulated.access.accounts import add_tenant
+from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.world.cluster import Cluster
 
 APP = """
@@ -84,6 +84,22 @@ def test_keys_rotate_outlast_their_server_for_a_time_and_go_with_their_route(clu
     cluster.wait(lambda: world.on_hosts() == {("new",)}, "they are back", 11)
     cluster.deploy((APP % "").partition("    x-fairway")[0])
     cluster.wait(lambda: not len(cluster.store.table(KeySet)), "they are removed", 5)
+
+
+def test_a_limited_deployer_cannot_have_the_leader_connect_inside_the_cluster(single: Cluster, world: World) -> None:
+    def stored() -> KeySet:
+        return next(iter(single.store.table(KeySet)), KeySet())
+
+    single.load_image()
+    world.address = "127.0.0.1"
+    add_account(single, "ci", grant("deployer", "default", "shop")).deploy(APP % "id.invalid:9902")
+    single.wait(lambda: stored().problem, "it is refused")
+    assert not world.fetches and "fairway allow log-receiver https://id.invalid:9902" in stored().problem
+    single.fairway("allow", "log-receiver", "https://id.invalid:9902")
+    single.wait(lambda: stored().keys, "an admin has allowed it")
+    single.fairway("allow", "rm", "log-receiver", "https://id.invalid:9902")
+    single.sleep(30)
+    assert not stored().problem  # as after an upgrade: what has worked goes on
 
 
 def test_a_tenant_cannot_have_the_leader_connect_inside_the_cluster(single: Cluster, world: World) -> None:

@@ -21,7 +21,7 @@ from daemon.node.errors import Refused
 from daemon.node.identity.file_sealing import content_of
 from daemon.node.outgoing import AddressRefused, Guard
 from daemon.state import address_guards
-from daemon.state.tenants import isolated_tenant
+from daemon.state.tenants import Strictness, isolated_tenant
 from net.proxy import validation
 from net.proxy.model import DesiredProxy, ProxySettings
 from proto import objects_pb2 as objects
@@ -77,7 +77,7 @@ class KeySetController:
         before = context.store.table(KeySet).unique("name", key) or KeySet()
         try:
             use_proxy = isolated_tenant(context.store, key[0]) is None  # a proxy evades a tenant's guard
-            check = partial(guard, context.store, key[0], auth.url)
+            check = partial(guard, context.store, key[0], auth.url, proven=bool(before.keys))
             fetched = await fetch_keys(auth.url, self._ca_pem(auth), check, use_proxy)
             if fetched not in ("", before.keys):
                 await trio.to_thread.run_sync(
@@ -106,11 +106,16 @@ class KeySetController:
         return pem
 
 
-def guard(store: Store, tenant: str, url: str, address: str) -> str:
-    """Returns why keys may not be fetched from the address, or "", by the rules for webhooks. Raises OSError."""
-    if isolated_tenant(store, tenant) is None:
-        return address_guards.refusal(store, url, address)
-    return address_guards.tenant_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
+def guard(store: Store, tenant: str, url: str, address: str, *, proven: bool = False) -> str:
+    """Returns why keys may not be fetched from the address, or "", by the rules for webhooks. Raises OSError.
+
+    `proven`: the URL has served keys before, so a grant to a deployer or an upgrade must not cut its routes off.
+    """
+    if isolated_tenant(store, tenant) is not None:
+        return address_guards.tenant_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
+    if tenant in Strictness(store) and not proven:
+        return address_guards.limited_refusal(store, tenant, url, address)
+    return address_guards.refusal(store, url, address)
 
 
 async def fetch_keys(url: str, ca_pem: str, refused: Guard, use_proxy: bool = False) -> str:
