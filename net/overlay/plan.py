@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from net.addresses import GATEWAY_ADDRESS, ipv6_block_of, ipv6_of
 from net.host_marks import MARK_MASK, TAG_MASK, host_mark
+from net.ipv6_support import IPV6_MTU_BYTES_MIN
 from net.model import DesiredNetwork, Host
 from net.netlink.addresses import SCOPE_GLOBAL, SCOPE_LINK, Address
 from net.netlink.links import CONF_NAMES, CONF_REVERSE_PATH_FILTER, LOOSE_FILTER
@@ -29,7 +30,6 @@ from net.overlay.wireguard_plan import remote_address, routes_of
 
 # Outer Ethernet-less: IP, UDP and VXLAN headers, and the inner Ethernet header (RFC 7348, section 5).
 TUNNEL_OVERHEAD_BYTES, TUNNEL_OVERHEAD_IPV6_BYTES = 50, 70
-IPV6_MTU_BYTES_MIN = 1280  # RFC 8200, section 5; smaller ones of routes the kernel does not take seriously
 RETURN_TABLE_FIRST = 0x46570000  # "FW": the table of host N is this plus N
 PREFERENCE_SKIP, PREFERENCE_RETURN, PREFERENCE_END = 9000, 9001, 9002
 # A marked packet passes the rules one by one, so all but the first hosts are in groups that it jumps to. These come
@@ -146,8 +146,12 @@ def _add_local(overlay: Overlay, desired: DesiredNetwork, family: _Family, devic
 
 def _add_host(overlay: Overlay, host: Host, source: str, family: _Family, device: int, path_mtu: int) -> None:
     tunnel, table = family.address(host.tunnel_address), RETURN_TABLE_FIRST + host.ordinal
-    mtu = max(path_mtu, IPV6_MTU_BYTES_MIN) if path_mtu and family.number == socket.AF_INET6 else path_mtu
-    overlay.routes.add(Route(TABLE_MAIN, family.block(host.block), ROUTE_UNICAST, tunnel, device, source, mtu))
+    too_small = family.number == socket.AF_INET6 and 0 < path_mtu < IPV6_MTU_BYTES_MIN
+    mtu = IPV6_MTU_BYTES_MIN if too_small else path_mtu
+    if too_small:  # large packets would vanish; a client that is refused at once falls back to IPv4
+        overlay.routes.add(Route(TABLE_MAIN, family.block(host.block), ROUTE_UNREACHABLE, "", 0, ""))
+    else:
+        overlay.routes.add(Route(TABLE_MAIN, family.block(host.block), ROUTE_UNICAST, tunnel, device, source, mtu))
     overlay.routes.add(Route(table, family.everywhere, ROUTE_UNICAST, tunnel, device, "", mtu))
     overlay.neighbours.add(Neighbour(device, tunnel, host.tunnel_mac))
     group = host.ordinal // GROUP_HOSTS

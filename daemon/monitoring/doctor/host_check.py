@@ -9,7 +9,7 @@ import trio
 
 from daemon.leader.leadership import Leadership
 from daemon.monitoring.doctor.findings.host import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
-from daemon.monitoring.doctor.findings.sites import SiteFacts, configured_findings, site_findings
+from daemon.monitoring.doctor.findings.sites import SiteFacts, configured_findings, site_findings, small_path_findings
 from daemon.monitoring.doctor.host_context import HostContext
 from daemon.node.host.description import fairway_version
 from daemon.node.host.listeners import THE_KERNEL
@@ -128,6 +128,10 @@ def _site_findings(context: HostContext | None) -> Iterator[Finding]:
     yield from configured_findings(
         config.host.public_address, peer_addresses.own or context.view.node(peer_addresses.node_id)
     )
+    if (desired := context.network.desired) is not None and desired.config.ipv6_prefix:
+        yield from small_path_findings(
+            {node.meta.name: context.network.mtu_bytes_to(node.meta.id) for node in context.view.nodes}
+        )
     if peer_addresses.sites is not None and (own := peer_addresses.own) is not None:
         listening = {"api": config.api.listen_address}
         if context.member is not None:

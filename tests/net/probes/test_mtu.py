@@ -23,7 +23,7 @@ from net.probes.mtu_plan import (
     sample,
     sections,
 )
-from tests.net.world import CONFIG, DEADLINE_SECONDS, HOSTS, World, connect, running_world, shell, wait_until
+from tests.net.world import CONFIG, DEADLINE_SECONDS, HOSTS, World, ask, connect, ipv6, running_world, shell, wait_until
 
 PLAIN = DesiredNetwork(CONFIG, HOSTS[0], HOSTS)
 ENCRYPTED = replace(PLAIN, config=replace(CONFIG, encryption=Encryption(1, (1,))))
@@ -191,3 +191,21 @@ def test_a_hole_for_large_packets_is_found_and_connections_go_on(world: World) -
     assert world.hosts[0].call("check") == []
     swallow(world, 0)
     wait_until(lambda: route_mtu(world, HOSTS[1].block) == 0, "the path is whole again")
+
+
+@pytest.mark.root
+def test_ipv6_is_refused_at_once_on_a_path_that_is_too_small_for_it(world: World) -> None:
+    caller, server = world.tasks["web1"], ipv6("10.112.2.11")
+    assert ask(caller, server)[0] == "web.2"
+    swallow(world, 1300)
+    try:
+        wait_until(lambda: route_mtu(world, HOSTS[1].block) == 1250, "the route says what the path carries")
+        with pytest.raises(OSError, match=r"unreachable|No route"):
+            connect(caller, server)
+        assert ask(caller, "10.112.2.11")[0] == "web.2"
+        assert world.hosts[0].call("check") == []
+    finally:
+        swallow(world, 0)
+    wait_until(lambda: route_mtu(world, HOSTS[1].block) == 0, "the path is whole again")
+    wait_until(lambda: "mtu" not in world.hosts[1].shell(f"ip route show {HOSTS[0].block}"), "and so is the way back")
+    assert ask(caller, server)[0] == "web.2"

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from daemon.monitoring.doctor.findings.builders import error, format_list, note, warning
+from daemon.monitoring.doctor.findings.builders import error, format_list, note, shown_note, warning
 from daemon.monitoring.doctor.findings.cluster import CLUSTER
+from net.ipv6_support import IPV6_MTU_BYTES_MIN
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
 from proto.rules.paths import AUTOMATIC, SITE_PORT, Path, path_between, public_place, read_public_place, zone_of
@@ -66,6 +67,17 @@ def site_findings(facts: SiteFacts) -> Iterator[Finding]:
     kinds = ([node for node in far if path_between(own, node, True) is path] for path in Path)
     if paths := [_format_kind(facts, nodes) for nodes in kinds if nodes]:
         yield note(CHECK, f"from zone {zone_of(own) or '(none)'}: {format_list(paths)}")
+
+
+def small_path_findings(mtu_bytes: Mapping[str, int]) -> Iterator[Finding]:
+    """Takes the overlay's MTU by host name, in a cluster with IPv6."""
+    if names := sorted(name for name, size in mtu_bytes.items() if 0 < size < IPV6_MTU_BYTES_MIN):
+        yield shown_note(
+            "paths",
+            f"the path to {names_text(names, 'hosts')} is too small for IPv6, which needs {IPV6_MTU_BYTES_MIN} bytes: "
+            "IPv6 connections to tasks there are refused, and clients use IPv4",
+            "raise the MTU of the network in between, if tasks need IPv6",
+        )
 
 
 def _voters_first(node: objects.Node) -> tuple[bool, str]:
