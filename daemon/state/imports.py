@@ -14,6 +14,7 @@ from proto import objects_pb2 as objects
 from proto.exports_pb2 import Import, PeerGateway, PeerRegion
 from proto.host_pb2 import HostItem
 from proto.regions_pb2 import Region
+from proto.rules.addresses import address_in, is_on_internet
 from raft.store import ChangeBatch, Store
 
 IMPORT_VIP = objects.Lease.KIND_IMPORT_VIP
@@ -23,6 +24,16 @@ LEASES_AT_ONCE_MAX = 500
 def is_routable(region: Region) -> bool:
     """Returns whether calls pass to and from the region. They still do while its leader is silent."""
     return region.state in (Region.STATE_ANSWERING, Region.STATE_SILENT)
+
+
+def gateways_of(region: Region) -> list[str]:
+    """Returns the addresses at which the region's gateways are tried. A region behind NAT knows only its private
+    ones, so the public addresses that it was paired at come first. Proxies use only those that answer."""
+    reported = list(region.report.gateway_addresses)
+    if not reported or any(map(is_on_internet, reported)):
+        return reported
+    given = (address_in(each.host) for each in region.fixed_addresses if is_on_internet(each.host))
+    return [*dict.fromkeys(map(str, given)), *reported]
 
 
 def concerns_imports(batch: ChangeBatch) -> bool:
@@ -42,7 +53,7 @@ def region_items(store: Store) -> dict[str, HostItem]:
             name=name,
             cluster_id=region.cluster_id,
             ca_pem=report.ca_pem.decode(),
-            gateways=[PeerGateway(address=each, port=GATEWAY_PORT) for each in report.gateway_addresses],
+            gateways=[PeerGateway(address=each, port=GATEWAY_PORT) for each in gateways_of(region)],
             round_trip_ms=region.round_trip_ms,
         )
         items.append(HostItem(key=f"region/{region.meta.id}", region=peer))

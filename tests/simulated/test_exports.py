@@ -7,8 +7,14 @@ import shutil
 
 import pytest
 
+from daemon.monitoring.doctor.trace.ends import find_source, find_target
+from daemon.monitoring.doctor.trace.isolation import Verdict
+from daemon.monitoring.doctor.trace.plan import Evidence, trace
+from daemon.state.imports import gateways_of
+from proto.accounts_api_pb2 import VoterAddress
+from proto.doctor_pb2 import ConnectResult, PathObservation
 from proto.objects_pb2 import Lease
-from proto.regions_pb2 import Region
+from proto.regions_pb2 import Region, RegionReport
 
 PORT = 8000
 
@@ -68,3 +74,37 @@ def test_an_export_ends_with_its_pairing_or_its_permission(world):
     world["eu"].wait_stored(lambda: not leases.by("kind", Lease.KIND_IMPORT_VIP), "its address is free again")
     world["us"].fairway("allow", "rm", "export", "shop")
     assert world.wait(lambda: not answerer(world, "ap", "api.shop.us"), "the export has ended") < 1
+
+
+@pytest.mark.parametrize(
+    ("reported", "tried"),
+    [(["10.0.0.5"], ["203.0.113.7", "10.0.0.5"]), (["198.51.100.5"], ["198.51.100.5"]), ([], [])],
+)
+def test_a_region_behind_nat_is_called_at_the_address_of_its_pairing(reported, tried):
+    given = [VoterAddress(host="203.0.113.7"), VoterAddress(host="us.example.test")]
+    assert gateways_of(Region(report=RegionReport(gateway_addresses=reported), fixed_addresses=given)) == tried
+
+
+def test_a_trace_follows_a_call_to_the_gateways(world):
+    for region in world.clusters.values():
+        region.deploy(shop())
+    world.wait(lambda: answerer(world, "eu", "api.shop.us"), "calls arrive")
+    store, gateway = world["eu"].store, world["us"].hosts[0].address
+    source = find_source(store, "shop/web")
+    [vip, *_] = world["eu"].hosts[0].kernel.resolve("api.shop.us", source.address)
+
+    def traced(port, connected):
+        target = find_target(store, vip, source, port, "tcp")
+        assert [each.address for each in target.exported.peer.gateways] == [gateway]
+        here = PathObservation(connects=[ConnectResult(address=vip, port=port, connected=True)])
+        far = PathObservation(
+            connects=[ConnectResult(address=gateway, port=7456, connected=connected, error="no answer")]
+        )
+        return {
+            each.hop: each.message
+            for each in trace(Evidence(source, target, Verdict(True, ""), here, {}, {}, "", gateways=far)).hops
+        }
+
+    assert "accepts" in traced(PORT, True)["gateway"] and "address" not in traced(PORT, True)
+    assert traced(PORT, False)["gateway"] == f"{gateway}:7456: no answer"
+    assert traced(81, True)["export"] == "shop/api of region us is exported at the TCP ports 8000"

@@ -10,11 +10,13 @@ from dataclasses import dataclass, replace
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
 from daemon.state.endpoints import endpoint_of
+from daemon.state.imports import region_items
 from daemon.state.services import network_of
 from daemon.state.site_rules import is_any_stretched
 from daemon.state.task_spec import spec_of
 from net.addresses import ipv6_of
 from proto import objects_pb2 as objects
+from proto.exports_pb2 import PeerRegion, RegionExport
 from proto.rules.addresses import parse_address, parse_network
 from proto.rules.paths import Path, path_between
 from raft.store import Store
@@ -22,6 +24,7 @@ from raft.view import unfiltered
 
 BACKENDS_MAX = 4  # are traced; the rest behave alike
 SERVICE, TASK, HOST, OUTSIDE, UNASSIGNED, NAME = "service", "task", "host", "outside", "nobody", "name"
+EXPORT = "export"
 
 
 @dataclass(frozen=True)
@@ -37,6 +40,14 @@ class Source:
     def address(self) -> str:
         """Returns the source address of its packets to tasks."""
         return self.task.address if self.task is not None else self.node.network.tunnel_address
+
+
+@dataclass(frozen=True)
+class Exported:
+    """Holds a service of another region."""
+
+    peer: PeerRegion
+    export: RegionExport
 
 
 @dataclass(frozen=True)
@@ -56,6 +67,7 @@ class Target:
     networks: tuple[str, ...] = ()  # ids
     similar: tuple[str, ...] = ()  # names that were perhaps meant
     ipv6_prefix: str = ""  # the cluster's prefix, if the path uses IPv6
+    exported: Exported | None = None
 
     def over(self, address: str) -> str:
         """Returns a cluster IPv4 address unchanged, or its IPv6 counterpart if the path uses IPv6."""
@@ -145,6 +157,11 @@ def _by_address(store: Store, address: str, port: int, protocol: str, here: obje
     for node in store.table(objects.Node):
         if address == node.network.tunnel_address or (address == node.address and _is_near(store, here, node)):
             return Target(HOST, node.meta.name, "", (address,), port, protocol, node=node)
+    items = region_items(unfiltered(store)).values()
+    for imported in (each.imported for each in items if each.imported.vip == address):
+        peer, export = next(each.region for each in items if each.region.name == imported.region), imported.export
+        label = f"{export.app}/{export.service} of region {peer.name}"
+        return Target(EXPORT, label, "", (address,), port, protocol, exported=Exported(peer, export))
     for cluster in store.table(objects.Cluster):
         for pool in (cluster.network.host_pool, cluster.network.vip_pool):
             if pool and parsed.version == 4 and parsed in parse_network(pool):

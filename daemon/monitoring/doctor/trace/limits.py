@@ -5,7 +5,7 @@ from __future__ import annotations
 from copy import deepcopy
 from dataclasses import replace
 
-from daemon.monitoring.doctor.trace.ends import HOST, OUTSIDE, UNASSIGNED, Source, Target, find_target
+from daemon.monitoring.doctor.trace.ends import EXPORT, HOST, OUTSIDE, UNASSIGNED, Source, Target, find_target
 from daemon.network.policies.evaluation import hidden_address
 from daemon.node.errors import Kind, Refused
 from daemon.state.tenants import isolated_tenants
@@ -24,7 +24,7 @@ def check_source(source: Source, sees_hosts: bool) -> None:
 
 def checked_target(store: Store, source: Source, target: Target, sees_hosts: bool) -> Target:
     """Returns the target to trace. Raises Refused, before any packet is sent, if the caller may not probe it."""
-    if target.kind in (HOST, OUTSIDE) and not sees_hosts:
+    if target.kind in (HOST, OUTSIDE, EXPORT) and not sees_hosts:
         raise Refused(f"a trace to a host or an external address {_NEEDS_CLUSTER}", Kind.DENIED)
     if target.kind == UNASSIGNED:
         address = target.addresses[0]

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from daemon.monitoring.doctor.trace import end_hops as hops
 from daemon.monitoring.doctor.trace import path_hops as path
 from daemon.monitoring.doctor.trace.ends import HOST, NAME, OUTSIDE, SERVICE, UNASSIGNED, Source, Target
+from daemon.monitoring.doctor.trace.export_hops import to_export
 from daemon.monitoring.doctor.trace.isolation import Verdict
 from daemon.monitoring.doctor.trace.walk import HopRecorder
 from daemon.state.endpoints import ALL, ENDPOINTS_LABEL
@@ -29,6 +30,7 @@ class Evidence:
     tunnel_ports: str  # the underlay's UDP ports, formatted for messages
     partial: bool = False  # the source's host receives only the endpoints that it needs
     sites: objects.Sites | None = None  # of a stretched cluster
+    gateways: PathObservation | str = ""  # as the source's host reaches them, if the target is in another region
 
 
 def trace(evidence: Evidence) -> TracePathReply:
@@ -71,6 +73,9 @@ def _walk(evidence: Evidence, walk: HopRecorder) -> None:
     if target.name:
         hops.name(walk, name, target, here, evidence.policy)
     if target.kind == NAME or not (target.addresses or target.backends or target.kind == SERVICE):
+        return
+    if target.exported is not None:
+        to_export(walk, name, target, target.exported, here, evidence.gateways)
         return
     if target.kind == UNASSIGNED:
         walk.fail(

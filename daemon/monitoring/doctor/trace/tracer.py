@@ -73,11 +73,20 @@ class PathTracer:
                 nursery.start_soon(self._observe_local, source, target, seen)
             questions = self._target_requests(store, source, target)
             await ask_each(questions, lambda question: self._observe_remote(*question, there))
+        gateways = await self._observe_gateways(source, target)
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         ports = next((_tunnel_ports(cluster) for cluster in store.table(objects.Cluster)), "of the tunnel")
         partial = is_partial(source.node, partial_by_default(store))
         sites = next((cluster.sites for cluster in store.table(objects.Cluster) if is_stretched(cluster)), None)
-        return trace(Evidence(source, target, policy, seen[-1], there, nodes, ports, partial, sites))
+        return trace(Evidence(source, target, policy, seen[-1], there, nodes, ports, partial, sites, gateways))
+
+    async def _observe_gateways(self, source: Source, target: Target) -> doctor.PathObservation | str:
+        if target.exported is None:
+            return ""
+        question = doctor.ObservePathRequest(protocol="tcp")
+        for gateway in target.exported.peer.gateways[:CONNECTS_MAX]:
+            question.connects.add(address=gateway.address, port=gateway.port)
+        return await self._observe(source.node, question)
 
     async def _observe_local(self, source: Source, target: Target, seen: list[doctor.PathObservation | str]) -> None:
         seen.append(await self._observe(source.node, self._source_request(source, target)))
