@@ -22,10 +22,15 @@ DOCTOR: tuple[Command, ...] = (
         "check",
         "cli.commands.doctor:check",
         "Check whether this host is ready to run Fairway. Covers ports, networks, firewalls, containerd, kernel, "
-        "clock and disks. Changes nothing. Run it before 'fairway init' or 'fairway join', or at any time. "
+        "clock and disks. Changes nothing without --try. Run it before 'init' or 'join', or at any time. "
         "Exits with 0 if ready, 5 on warnings and 6 on errors.",
-        ("fairway check", "fairway check --all"),
-        (flag("-a", "--all", help="include passed checks"), OUTPUT),
+        ("fairway check", "fairway check --all", "fairway check --try"),
+        (
+            flag("-a", "--all", help="include passed checks"),
+            flag("--try", help="run and remove a task with exec, a health check, a route and a volume; print a report"),
+            option("--image", metavar="NAME|FILE", default="", help="for --try: BusyBox (default: busybox:stable)"),
+            OUTPUT,
+        ),
     ),
     Command(
         "net trace",

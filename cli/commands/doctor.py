@@ -75,7 +75,14 @@ def _expiring_contexts(cluster: Cluster) -> list[str]:
 
 def check(options: argparse.Namespace) -> int:
     """The same of this host alone, in a cluster or not."""
-    return _say(_check(connect_local(options)), options, notes=True)
+    if options.image and not getattr(options, "try"):
+        raise CommandFailed("check", "--image needs --try", EXIT_USAGE)
+    reply = _check(host := connect_local(options))
+    if getattr(options, "try"):
+        from cli.commands.try_host import try_host  # `status` and `init` load this module too
+
+        return try_host(options, host, reply)
+    return _say(reply, options, notes=True)
 
 
 def warn_about_host(host: Cluster) -> None:

@@ -1,4 +1,4 @@
-"""The workflow that publishes a release."""
+"""The workflows for GitHub."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from lab.trees import SOURCE
 pytestmark = pytest.mark.release
 
 
-def test_actionlint_accepts_it() -> None:
-    command = [program("actionlint"), SOURCE / ".github/workflows/release.yml"]
+def test_actionlint_accepts_them() -> None:
+    command = [program("actionlint"), *sorted(SOURCE.glob(".github/workflows/*.yml"))]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

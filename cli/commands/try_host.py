@@ -1,0 +1,155 @@
+"""`check --try`: runs a small app on this host, removes it again, and prints a report for a bug tracker."""
+
+from __future__ import annotations
+
+import argparse
+import http.client
+import json
+import secrets
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from cli.connection import Cluster
+from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.printing import output
+from cli.printing.plain_text import harmless
+from cli.shipping.own_wheel import ROOT
+from proto import control_pb2, doctor_pb2
+
+IMAGE = "busybox:stable"
+STEP_S_MAX, ROUTE_S_MAX = 300, 10
+PROBLEM_CHARACTERS_MAX = 2000
+_OPERATION = "check --try"
+_FAIRWAY = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from cli.main import program; sys.exit(program())"
+_SHOWN = ("fairway_version", "operating_system", "kernel", "architecture", "containerd_version", "cgroup_version")
+
+
+class _Failed(Exception):
+    """Holds what a step has printed."""
+
+
+@dataclass(frozen=True)
+class _Result:
+    step: str
+    problem: str = ""
+
+
+class _Trial:
+    """Runs the commands that a user would type, so that a failure reads as it would for them."""
+
+    def __init__(self, socket: str, folder: Path, image: str) -> None:
+        self.host: dict[str, str] = {}
+        self.results: list[_Result] = []
+        self._socket, self._folder, self._image = socket, folder, image
+        self._app, self._word = f"try-{secrets.token_hex(3)}", secrets.token_hex(8)
+        self._undo: list[tuple[str, ...]] = []
+
+    def run(self, *, in_cluster: bool) -> None:
+        try:
+            started = in_cluster or self._step("create a cluster", self._create_cluster)
+            if started and self._step("run a task with a health check", self._deploy):
+                self._step("exec, and signals between processes", self._exec)
+                self._step("keep a volume over a restart", self._restart)
+                self._step("serve a route", self._request)
+        finally:
+            for command in reversed(self._undo):
+                self._step(f"clean up: fairway {' '.join(command)}", lambda: self._fairway(*command))  # noqa: B023
+
+    def _step(self, name: str, action: Callable[[], object]) -> bool:
+        print(f"{name} ...", file=sys.stderr, flush=True)
+        try:
+            action()
+        except (_Failed, OSError, subprocess.SubprocessError, http.client.HTTPException) as error:
+            self.results.append(_Result(name, str(error).strip()[-PROBLEM_CHARACTERS_MAX:] or type(error).__name__))
+            return False
+        self.results.append(_Result(name))
+        return True
+
+    def _fairway(self, *arguments: str) -> str:
+        done = subprocess.run(
+            [sys.executable, "-c", _FAIRWAY, "--socket", self._socket, *arguments],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            errors="replace",
+            timeout=STEP_S_MAX,
+            cwd=self._folder,
+            check=False,
+        )
+        if done.returncode:
+            raise _Failed(done.stdout + done.stderr)
+        return done.stdout
+
+    def _create_cluster(self) -> None:
+        self._fairway("init", "--name", self._app, "--no-context", "--strict")
+        self._undo.append(("leave", "--force"))
+
+    def _deploy(self) -> None:
+        image, status = self._image, json.loads(self._fairway("status", "-o", "json"))
+        if Path(image).is_file():
+            self._fairway("image", "load", str(Path(image).absolute()), "--name", image := f"{self._app}:1")
+            self._undo.append(("image", "rm", "--force", image))
+        service = {
+            "image": image,
+            "entrypoint": ["httpd", "-f", "-p", "8000", "-h", "/data"],
+            "init": True,
+            "volumes": ["data:/data"],
+            "healthcheck": {"test": ["CMD", "true"], "interval": "1s"},
+            "deploy": {
+                "placement": {"constraints": [f"node.id == {status['host']['node_id']}"]},
+                "resources": {"limits": {"memory": "64m"}},
+            },
+            "x-fairway": {"http": {"port": 8000, "routes": [f"{self._app}.invalid"]}},
+        }
+        compose = {"name": self._app, "services": {"web": service}, "volumes": {"data": {}}}
+        (self._folder / "compose.yaml").write_text(json.dumps(compose))
+        self._undo.append(("rm", self._app, "--volumes"))
+        try:
+            self._fairway("deploy", "--timeout", "3m")
+        finally:
+            node = json.loads(self._fairway("node", "show", status["host"]["node_id"], "-o", "json"))["node"]
+            self.host = {name: node.get("description", {}).get(name, "") for name in _SHOWN}
+
+    def _exec(self) -> None:
+        self._fairway("exec", f"{self._app}/web", "--", "sh", "-ec", f"sleep 9 & kill $!; echo {self._word} >/data/try")
+
+    def _restart(self) -> None:
+        self._fairway("restart", f"{self._app}/web")
+        self._expect(self._fairway("exec", f"{self._app}/web", "--", "cat", "/data/try"))
+
+    def _request(self) -> None:
+        connection = http.client.HTTPConnection("127.0.0.1", timeout=ROUTE_S_MAX)
+        try:
+            connection.request("GET", "/try", headers={"Host": f"{self._app}.invalid"})
+            self._expect(connection.getresponse().read(PROBLEM_CHARACTERS_MAX).decode(errors="replace"))
+        finally:
+            connection.close()
+
+    def _expect(self, text: str) -> None:
+        if text.strip() != self._word:
+            raise _Failed(f"it gave {text!r} instead of what was written")
+
+
+def try_host(options: argparse.Namespace, host: Cluster, checked: doctor_pb2.DoctorReply) -> int:
+    if not host.target.socket:
+        raise CommandFailed(_OPERATION, "run it on the host itself", EXIT_USAGE)
+    status = host.ask_local(_OPERATION).Status(control_pb2.LocalStatusRequest())
+    if status.auto_join or status.identity_lost or status.phase == "starting":
+        raise CommandFailed(_OPERATION, status.message or "this host is entering its cluster; try again in a moment")
+    if status.phase == "member" and status.raft_role == "none":
+        raise CommandFailed(_OPERATION, "a worker cannot deploy; run it on a voter, or before the host joins")
+    with tempfile.TemporaryDirectory(prefix="fairway-try-") as folder:
+        trial = _Trial(host.target.socket, Path(folder), options.image or IMAGE)
+        trial.run(in_cluster=status.phase == "member")
+    facts = {"fairway_version": status.fairway_version, "python": sys.version.split()[0]} | trial.host
+    findings = [f"{each.check}: {each.message}" for each in checked.findings]
+    lines = [f"{name.removesuffix('_version').replace('_', ' ')}: {value}" for name, value in facts.items()]
+    lines += ["", *(f"{'FAILED' if each.problem else 'ok':<7} {each.step}" for each in trial.results)]
+    lines += [f"\n{each.step}:\n{each.problem}" for each in trial.results if each.problem]
+    lines += ["", "fairway check:", *findings] if findings else []
+    text = "\n".join(harmless(line) for each in lines for line in each.split("\n"))
+    output.print_result(options, {"host": facts, "steps": [*map(asdict, trial.results)], "findings": findings}, text)
+    return EXIT_FOUND_BROKEN if any(each.problem for each in trial.results) else EXIT_OK
