@@ -13,16 +13,19 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from cli.shipping.own_wheel import own_wheel, version_of
 from cli.transport import ssh
+from proto.formats.packages import BUILD_SCRIPT, BUILT_ON_HOST, DEB_MAGIC
 from proto.rules.apt_repository import COMPONENT, KEY_FILE, SUITE
+from proto.rules.levels import FEATURE_LEVEL
 
 INSTALL_SECONDS_MAX = 1800
+LOCK_SECONDS_MAX = 600
 FETCH_SECONDS_MAX = 30
 KEY_BYTES_MAX = 1 << 20
-_EXIT_ABSENT, _EXIT_NO_SUDO, _EXIT_NO_APT = 90, 91, 92
+_EXIT_ABSENT, _EXIT_NO_SUDO, _EXIT_NO_APT, _EXIT_BUILT_ON_HOST = 90, 91, 92, 93
 _REPOSITORY = re.compile(r"https?://[\w.:\[\]-]+(/[\w./~%+-]*)?", re.ASCII)
 _KEY = re.compile(rb"-----BEGIN PGP PUBLIC KEY BLOCK-----.*-----END PGP PUBLIC KEY BLOCK-----", re.DOTALL)
-_DEB_MAGIC = b"!<arch>\ndebian-binary"
 
 # The scripts pass through the user's login shell, so they are sent as one line and have no backslashes.
 _AS_ROOT = f"""
@@ -30,31 +33,46 @@ _AS_ROOT = f"""
 sudo -n true || exit {_EXIT_NO_SUDO}
 exec sudo -n sh -ec "$@"
 """
-_START = """
-systemctl is-active --quiet fairwayd || systemctl start fairwayd || { journalctl -u fairwayd -n 10 -o cat; exit 1; }
+_START = f"""
+systemctl is-active --quiet fairwayd || systemctl start fairwayd || {{ journalctl -u fairwayd -n 10 -o cat; exit 1; }}
+[ ! -e {BUILT_ON_HOST} ] || exit {_EXIT_BUILT_ON_HOST}
 """
 # A package whose installation was interrupted counts as absent; Fairway from install.sh counts as present.
 _LOOK = f"""
 state=$(dpkg-query -W -f '${{db:Status-Status}}' fairway 2>/dev/null || true)
 [ "$state" = installed ] || [ -x /usr/local/bin/fairwayd ] || exit {_EXIT_ABSENT}
 {_START}"""
+# On a new server, cloud-init or apt-daily may be running. apt waits for dpkg's lock, but not for that of the lists.
+# /var/tmp is often mounted noexec, which would keep a build from loading its libraries.
 _PREPARE = f"""
 command -v apt-get >/dev/null || exit {_EXIT_NO_APT}
-export DEBIAN_FRONTEND=noninteractive
-apt="apt-get -q -y -o DPkg::Lock::Timeout=600 -o Dpkg::Options::=--force-confold"
-folder=$(mktemp -d /var/tmp/fairway.XXXXXX)
+export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+apt="apt-get -q -y -o DPkg::Lock::Timeout={LOCK_SECONDS_MAX} -o Dpkg::Options::=--force-confold"
+folder=$(mktemp -d /var/lib/fairway-install.XXXXXX)
 trap 'rm -rf "$folder"' EXIT
 trap 'exit 1' HUP INT TERM PIPE
 chmod 755 "$folder"
 umask 022
 cat >"$folder/input"
+lists="$(stat -c :%i /var/lib/apt/lists/lock 2>/dev/null || echo none) "
+wait_for_lists() {{ for _ in $(seq {LOCK_SECONDS_MAX}); do grep -qsF "$lists" /proc/locks || break; sleep 1; done; }}
 dpkg --force-confold --configure -a || true
+wait_for_lists
 $apt update || true
+[ -d /sys/module/wireguard ] || modprobe -n -q wireguard || $apt install --no-remove wireguard-go || true
 """
-_FROM_FILE = f"""{_PREPARE}
-mv "$folder/input" "$folder/fairway.deb"
+_INSTALL_FILE = f"""
 $apt install --reinstall --no-remove "$folder/fairway.deb"
 {_START}"""
+_FROM_FILE = f"""{_PREPARE}
+mv "$folder/input" "$folder/fairway.deb"
+{_INSTALL_FILE}"""
+_FROM_WHEEL = f"""{_PREPARE}
+/usr/bin/python3 -c 'import zipfile' 2>/dev/null || $apt install --no-remove python3
+/usr/bin/python3 -m zipfile -e "$folder/input" "$folder"
+mv "$folder/input" "$folder/fairway.whl"
+sh "$folder/{BUILD_SCRIPT}" "$folder/fairway.whl" "$folder"
+{_INSTALL_FILE}"""
 # The source is added only once it works, or it would break the host's own updates.
 _FROM_REPOSITORY = f"""{_PREPARE}
 [ -s /etc/ssl/certs/ca-certificates.crt ] || $apt install ca-certificates
@@ -65,6 +83,7 @@ update="$apt update --error-on=any -o Dir::Etc::SourceParts=- -o APT::Get::List-
 $update -o Dir::Etc::SourceList="$folder/trial.list" -o Dir::State::Lists="$folder/lists"
 install -D -m 644 "$folder/key.asc" /etc/apt/keyrings/{KEY_FILE}
 echo "deb [signed-by=/etc/apt/keyrings/{KEY_FILE}] $1 {SUITE} {COMPONENT}" >/etc/apt/sources.list.d/fairway.list
+wait_for_lists
 $update -o Dir::Etc::SourceList=/etc/apt/sources.list.d/fairway.list
 $apt install --reinstall --no-remove fairway
 {_START}"""
@@ -72,10 +91,11 @@ $apt install --reinstall --no-remove fairway
 
 @dataclass(frozen=True)
 class Source:
-    """A package on this machine, or a repository with its public key."""
+    """A package on this machine, a repository with its public key, or a wheel with its version."""
 
     place: str
     key: bytes = b""
+    version: str = ""
 
 
 def source_of(place: str, key_file: str) -> Source | None:
@@ -88,7 +108,7 @@ def source_of(place: str, key_file: str) -> Source | None:
         return Source(place, _key(place, key_file))
     if key_file:
         raise CommandFailed("--repository-key", "it needs --from URL", EXIT_USAGE)
-    if place and _read(place, len(_DEB_MAGIC)) != _DEB_MAGIC:
+    if place and _read(place, len(DEB_MAGIC)) != DEB_MAGIC:
         raise CommandFailed("--from", f"{place} is not a Debian package", EXIT_USAGE)
     return Source(place) if place else None
 
@@ -133,27 +153,46 @@ def url_of(host: str) -> str:
     raise CommandFailed("ssh", "write a host as [USER@]HOST[:PORT], without a password", EXIT_USAGE)
 
 
-def install(url: str, source: Source | None) -> None:
-    """Leaves fairwayd running there. A Fairway that is already installed keeps its version."""
-    destination = ssh.Destination.parse(url)
-    operation = f"install Fairway on {destination.host}"
-    status, said = _run(operation, destination, _LOOK)
-    if status == _EXIT_ABSENT:
-        if source is None:
-            raise CommandFailed(
-                operation, "it is not installed there; give --from with a repository's URL or a .deb file"
-            )
-        print(f"{destination.host}: installing Fairway from {source.place}", file=sys.stderr, flush=True)
-        status, said = _run(operation, destination, _FROM_REPOSITORY if source.key else _FROM_FILE, source)
-    if status == _EXIT_NO_SUDO:
-        rule = f"{destination.user or 'USER'} ALL=(root) NOPASSWD: ALL"
-        raise CommandFailed(operation, f"{said}; log in as root, or allow sudo without a password in sudoers: {rule}")
-    if status == _EXIT_NO_APT:
-        raise CommandFailed(operation, "it has no apt-get; hosts need Debian 12 or 13")
-    if status == ssh.EXIT_SSH_FAILED:
-        raise CommandFailed(operation, f"ssh failed: {said}", EXIT_UNREACHABLE)
-    if status:
-        raise CommandFailed(operation, f"it failed, and can be run again. Its last output:\n{said}", EXIT_FAILED)
+class Installer:
+    """Installs from the source that --from names, or else this client's own version. Close it after use."""
+
+    def __init__(self, place: str = "", key_file: str = "") -> None:
+        self._source = source_of(place, key_file)
+        self._files = contextlib.ExitStack()
+        self.level_min = 0  # the feature level of the cluster that the hosts are for
+
+    def close(self) -> None:
+        self._files.close()
+
+    def install(self, url: str) -> bool:
+        """Leaves fairwayd running there; a Fairway that is already installed keeps its version. Returns whether the
+        host has built its package itself, now or earlier."""
+        destination = ssh.Destination.parse(url)
+        operation = f"install Fairway on {destination.host}"
+        status, said = _run(operation, destination, _LOOK)
+        if status == _EXIT_ABSENT:
+            source = self._source = self._source or self._own_version(operation)
+            what = f"{source.version}; this takes a few minutes" if source.version else f"from {source.place}"
+            print(f"{destination.host}: installing Fairway {what}", file=sys.stderr, flush=True)
+            script = _FROM_REPOSITORY if source.key else _FROM_WHEEL if source.version else _FROM_FILE
+            status, said = _run(operation, destination, script, source)
+        if status == _EXIT_NO_SUDO:
+            rule = f"{destination.user or 'USER'} ALL=(root) NOPASSWD: ALL"
+            advice = f"log in as root, or allow sudo without a password in sudoers: {rule}"
+            raise CommandFailed(operation, f"{said}; {advice}")
+        if status == _EXIT_NO_APT:
+            raise CommandFailed(operation, "it has no apt-get; hosts need Debian, Ubuntu or Raspberry Pi OS")
+        if status == ssh.EXIT_SSH_FAILED:
+            raise CommandFailed(operation, f"ssh failed: {said}", EXIT_UNREACHABLE)
+        if status not in (0, _EXIT_BUILT_ON_HOST):
+            raise CommandFailed(operation, f"it failed, and can be run again. Its last output:\n{said}", EXIT_FAILED)
+        return status == _EXIT_BUILT_ON_HOST
+
+    def _own_version(self, operation: str) -> Source:
+        if self.level_min > FEATURE_LEVEL:
+            raise CommandFailed(operation, "this client is too old for the cluster; upgrade it, or give --from")
+        wheel = self._files.enter_context(own_wheel())
+        return Source(str(wheel), version=version_of(wheel))
 
 
 def _run(operation: str, destination: ssh.Destination, script: str, source: Source | None = None) -> tuple[int, str]:

@@ -95,6 +95,19 @@ PERMISSIONS: tuple[Command, ...] = (
         (option("kind", choices=LIMITED, help="what to limit"), _APP, _NODE, OUTPUT),
     ),
     Command(
+        "strict",
+        "cli.commands.strict:run",
+        "Make the cluster strict. Lists what stops working, and asks first on a terminal. Running services keep what "
+        "they use.",
+        ("fairway strict --dry-run", "fairway strict"),
+        (
+            flag("--dry-run", help="only list what would change, and what stays open"),
+            flag("-y", "--yes", help="do not ask on a terminal"),
+            OUTPUT,
+        ),
+        method="MakeStrict",
+    ),
+    Command(
         "allow ls",
         f"{_RUN}ls",
         "List permissions.",

@@ -12,8 +12,8 @@ _TERMS = (
     option(
         "--role",
         choices=["none", *ROLES],
-        default="viewer",
-        help="the most that the other region's people may do here; with --tenant, only there (default viewer)",
+        help="the most that the other region's people may do here; with --tenant, only there "
+        "(default: none in a strict cluster, else viewer, which includes logs)",
     ),
     ADDRESS,
 )

@@ -32,7 +32,13 @@ MEMBERSHIP_SECONDS_MAX = 120.0
 TOKEN_CHARACTERS_MAX = 4096
 
 
-def initialise_request(options: argparse.Namespace) -> control_pb2.InitialiseRequest:
+def initialise_request(
+    options: argparse.Namespace, *, strict_by_default: bool = False
+) -> control_pb2.InitialiseRequest:
+    if options.strict and options.no_strict:
+        raise CommandFailed("init", "give --strict or --no-strict, not both", EXIT_USAGE)
+    strict = options.strict or (strict_by_default and not options.no_strict)
+    chosen = options.encryption or ("" if strict else "none")
     if not 0 <= options.vxlan_port <= 65535:
         raise CommandFailed("--vxlan-port", f"{options.vxlan_port} is not between 1 and 65535", EXIT_USAGE)
     return control_pb2.InitialiseRequest(
@@ -46,10 +52,10 @@ def initialise_request(options: argparse.Namespace) -> control_pb2.InitialiseReq
             vxlan_port=options.vxlan_port,
             trusted_cidrs=options.trusted_cidr,
             ipv6_prefix=options.ipv6_prefix,
-            encryption=ENCRYPTIONS[options.encryption],
+            encryption=ENCRYPTIONS.get(chosen),
         ),
         labels=labels_of(options.label),
-        strict=options.strict,
+        strict=strict,
     )
 
 
@@ -62,10 +68,31 @@ def make_cluster(daemon: Cluster, request: control_pb2.InitialiseRequest) -> con
     return reply
 
 
+def say_choices(
+    options: argparse.Namespace, request: control_pb2.InitialiseRequest, reply: control_pb2.InitialiseReply
+) -> list[str]:
+    """Returns lines about what protects the new cluster, and warns if its traffic may cross the internet as it is."""
+    if reply.on_internet and not reply.encrypted and not options.encryption:
+        output.warn(
+            "this host has a public address, and tasks' traffic to other hosts will not be encrypted; "
+            "run `fairway net encryption set wireguard` before you add any"
+        )
+    if reply.encrypted:
+        encryption = "Traffic between hosts is encrypted with WireGuard; open UDP 51871 and 51872 between them."
+    elif request.network.encryption or reply.on_internet:
+        encryption = "Traffic between hosts is not encrypted."
+    else:
+        encryption = "Traffic between hosts is not encrypted while all have private addresses."
+    if reply.voter_token:
+        return [encryption, "The cluster is not strict; 'fairway strict --dry-run' says what that leaves open."]
+    return [encryption, "The cluster is strict: a deploy names the 'fairway allow' commands that its tasks need."]
+
+
 def init(options: argparse.Namespace) -> int:
     request = initialise_request(options)
     reply = make_cluster(connect_local(options), request)
     context = "" if options.no_context else store_context(options.name, reply)
+    choices = say_choices(options, request, reply)
     if options.output == "json":
         output.print_json({**output.plain(reply), "context": context})
         return EXIT_OK
@@ -81,6 +108,7 @@ def init(options: argparse.Namespace) -> int:
         )
     else:
         print("To add a host, create a token for it: fairway token create --role voter (or worker)")
+    print(*choices, sep="\n")
     if options.public_address:
         print("Give each host its site too, with --label zone=NAME, and with --public-address if it has one.")
     if context:

@@ -5,13 +5,22 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+from collections.abc import Sequence
+from typing import Any
 
 from cli import contexts, installing
-from cli.commands.cluster import MEMBERSHIP_SECONDS_MAX, initialise_request, labels_of, make_cluster, store_context
+from cli.commands.cluster import (
+    MEMBERSHIP_SECONDS_MAX,
+    initialise_request,
+    labels_of,
+    make_cluster,
+    say_choices,
+    store_context,
+)
 from cli.commands.cluster import init as init_here
 from cli.commands.doctor import warn_about_host
 from cli.commands.tokens import ROLES, join_addresses
-from cli.connection import Cluster, connect
+from cli.connection import Cluster, connect, feature_level_of
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level, require_public_addresses
 from cli.printing import output
@@ -27,35 +36,52 @@ TOKEN_VALID_MS = 10 * 60_000
 
 def init(options: argparse.Namespace) -> int:
     """Without a host, on this one."""
-    if options.host is None:
+    if not options.hosts:
         if options.source or options.repository_key:
             raise CommandFailed("init", "--from and --repository-key need a host: fairway init USER@HOST", EXIT_USAGE)
         return init_here(options)
-    request, url = initialise_request(options), installing.url_of(options.host)
-    operation = f"make a cluster on {options.host}"
+    first, *others = options.hosts
+    if others and (options.node_name or options.address or options.public_address):
+        problem = "--node-name, --address and --public-address are for one host; add the others with `fairway node add`"
+        raise CommandFailed("init", problem, EXIT_USAGE)
+    initialise_request(options)  # checks the options before any host is changed
+    url, *_ = map(installing.url_of, options.hosts)
     if not options.no_context:
         contexts.check_name(options.name)
-    installing.install(url, installing.source_of(options.source, options.repository_key))
-    with contextlib.closing(Cluster(Target(addresses=[url]))) as host:
-        cluster_id = _cluster_of(host, operation).cluster_id
-        created = not cluster_id
-        if created:
-            reply = make_cluster(host, request)
-            cluster_id, context = reply.cluster_id, "" if options.no_context else store_context(options.name, reply)
-        else:
-            name = host.read(operation).GetCluster(control_pb2.GetClusterRequest()).cluster.meta.name
-            if name != options.name:
-                raise CommandFailed(
-                    operation, f"it is in the cluster {name}; for a context of that one, add --name {name}"
-                )
-            context = "" if options.no_context else _context_of(host, name, cluster_id)
-    text = f"The cluster {options.name} is up on {options.host}."
-    if not created:
-        text = f"{options.host} is already in the cluster {options.name}; its settings were not changed."
-    if context:
-        _use(context, url)
-        text += f"\nCommands now go to the context {context}.\nNext: fairway node add USER@HOST, fairway status"
-    return output.print_result(options, {"cluster_id": cluster_id, "context": context, "created": created}, text)
+    with contextlib.closing(installing.Installer(options.source, options.repository_key)) as installer:
+        # Scripts for versions before 0.10 name one host, which has a package. They keep the defaults that they had.
+        request = initialise_request(options, strict_by_default=installer.install(url) or bool(others))
+        with contextlib.closing(Cluster(Target(addresses=[url]))) as host:
+            result, lines = _create(host, first, request, options)
+            if result["context"]:
+                _use(result["context"], url)
+                lines.append(f"Commands now go to the context {result['context']}.")
+            if options.output != "json":
+                print(*lines, sep="\n", flush=True)
+            result["nodes"] = _add(
+                host, installer, others, control_pb2.JoinClusterRequest(labels=request.labels), options
+            )
+    following = "fairway status, fairway deploy" if others else "fairway node add USER@HOST, fairway status"
+    return output.print_result(options, result, f"Next: {following}")
+
+
+def _create(
+    host: Cluster, given: str, request: control_pb2.InitialiseRequest, options: argparse.Namespace
+) -> tuple[dict[str, Any], list[str]]:
+    """Creates the cluster unless the host is in it already. Returns the result as data, and as lines."""
+    operation = f"make a cluster on {given}"
+    cluster_id = _cluster_of(host, operation).cluster_id
+    if created := not cluster_id:
+        reply = make_cluster(host, request)
+        cluster_id, context = reply.cluster_id, "" if options.no_context else store_context(options.name, reply)
+        lines = [f"The cluster {options.name} is up on {given}.", *say_choices(options, request, reply)]
+    else:
+        name = host.read(operation).GetCluster(control_pb2.GetClusterRequest()).cluster.meta.name
+        if name != options.name:
+            raise CommandFailed(operation, f"it is in the cluster {name}; for a context of that one, add --name {name}")
+        context = "" if options.no_context else _context_of(host, name, cluster_id)
+        lines = [f"{given} is already in the cluster {options.name}; its settings were not changed."]
+    return {"cluster_id": cluster_id, "context": context, "created": created}, lines
 
 
 def _cluster_of(host: Cluster, operation: str) -> control_pb2.LocalStatusReply:
@@ -100,19 +126,32 @@ def add(options: argparse.Namespace) -> int:
         public_address=options.public_address,
         labels=labels_of(options.label),
     )
-    source, cluster = installing.source_of(options.source, options.repository_key), connect(options, all_tenants=True)
-    require_level(cluster, "add a node", COMPOSE_LEVEL, "tokens for one host")
-    results = []
-    for given, url in zip(options.hosts, urls, strict=True):
-        installing.install(url, source)
-        with contextlib.closing(Cluster(Target(addresses=[url]))) as host:
-            node_id, role = _join(cluster, host, f"add {given}", request, options.role)
-        results.append({"host": given, "node_id": node_id, "joined": bool(role)})
-        if options.output != "json":
-            print(f"{given} joined as a {role}." if role else f"{given} is already in the cluster.", flush=True)
+    with contextlib.closing(installing.Installer(options.source, options.repository_key)) as installer:
+        cluster = connect(options, all_tenants=True)
+        require_level(cluster, "add a node", COMPOSE_LEVEL, "tokens for one host")
+        installer.level_min = feature_level_of(cluster, "add a node")
+        results = _add(cluster, installer, options.hosts, request, options)
     if options.output == "json":
         output.print_json(results)
     return EXIT_OK
+
+
+def _add(
+    cluster: Cluster,
+    installer: installing.Installer,
+    hosts: Sequence[str],
+    request: control_pb2.JoinClusterRequest,
+    options: argparse.Namespace,
+) -> list[dict[str, Any]]:
+    results = []
+    for given in hosts:
+        installer.install(url := installing.url_of(given))
+        with contextlib.closing(Cluster(Target(addresses=[url]))) as host:
+            node_id, role = _join(cluster, host, f"add {given}", request, getattr(options, "role", None))
+        results.append({"host": given, "node_id": node_id, "joined": bool(role)})
+        if options.output != "json":
+            print(f"{given} joined as a {role}." if role else f"{given} is already in the cluster.", flush=True)
+    return results
 
 
 def _join(
@@ -134,10 +173,14 @@ def _join(
         raise CommandFailed(operation, "no voter has an address that new hosts reach; use 'fairway join' on the host")
     require_public_addresses(host, template.public_address)
     warn_about_host(host)
-    wanted = control_pb2.CreateTokenRequest(role=ROLES[role], valid_ms=TOKEN_VALID_MS, uses_max=1)
+    # The token carries the labels, since the hosts of a strict cluster may not label themselves.
+    wanted = control_pb2.CreateTokenRequest(
+        role=ROLES[role], valid_ms=TOKEN_VALID_MS, uses_max=1, labels=template.labels
+    )
     token = cluster.ask(operation).CreateToken(wanted)
     request = control_pb2.JoinClusterRequest(address=addresses[0], token=token.text)
     request.MergeFrom(template)
+    request.ClearField("labels")
     try:
         reply = host.ask_local(operation).Join(request, timeout=MEMBERSHIP_SECONDS_MAX)
     except CommandFailed:

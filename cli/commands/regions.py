@@ -17,6 +17,7 @@ from cli.printing.output import details_text
 from cli.regions import list_regions, region_names
 from proto import regions_api_pb2 as api
 from proto.accounts_pb2 import Grant, Role
+from proto.control_pb2 import GetClusterRequest
 from proto.formats import tickets
 from proto.regions_pb2 import Region
 
@@ -24,10 +25,11 @@ _JOIN = "join the region"
 
 
 def invite(options: argparse.Namespace) -> int:
-    operation, request = "invite a region", api.InviteRegionRequest(terms=_terms(options))
+    operation, cluster = "invite a region", _admin(options)
+    request = api.InviteRegionRequest(terms=_terms(cluster, options))
     if options.valid is not None:
         request.valid_ms = option_duration_ms("--valid", options.valid, needs_unit=True)
-    reply = _admin(options, operation).ask(operation).InviteRegion(request)
+    reply = cluster.ask(operation).InviteRegion(request)
     _warn(reply.warnings)
     if options.output != "json" and not options.quiet:
         until = words.timestamp(reply.expires_unix_ms)[:16].replace("T", " ")
@@ -42,8 +44,9 @@ def join(options: argparse.Namespace) -> int:
         token = tickets.encode(tickets.REGION, tickets.decode(tickets.REGION, text))
     except ValueError as error:
         raise CommandFailed(_JOIN, str(error), EXIT_USAGE) from None
-    request = api.JoinRegionRequest(token=token, terms=_terms(options))
-    reply = _admin(options, _JOIN).ask(_JOIN).JoinRegion(request)
+    cluster = _admin(options)
+    request = api.JoinRegionRequest(token=token, terms=_terms(cluster, options))
+    reply = cluster.ask(_JOIN).JoinRegion(request)
     _warn(reply.warnings)
     text = f"Paired {reply.own_name} with {reply.region.meta.name}, which is {_rights(request.terms)} here."
     return output.print_result(options, _plain(reply.region), text)
@@ -92,36 +95,47 @@ def update(options: argparse.Namespace) -> int:
         [parse_address("--address", each) for each in options.address],
     )
     request = api.UpdateRegionRequest(name=options.name, addresses=addresses)
-    region = _admin(options, operation).ask(operation, repeatable=True).UpdateRegion(request).region
+    region = _admin(options).ask(operation, repeatable=True).UpdateRegion(request).region
     places = ", ".join(map(api_place, [*region.fixed_addresses, *region.report.voters]))
     return output.print_result(options, _plain(region), f"Region {options.name} is tried at {places}.")
 
 
 def remove(options: argparse.Namespace) -> int:
     operation = f"remove region {options.name}"
-    reply = _admin(options, operation).ask(operation).RemoveRegion(api.RemoveRegionRequest(name=options.name))
+    reply = _admin(options).ask(operation).RemoveRegion(api.RemoveRegionRequest(name=options.name))
     text = f"Removed region {options.name}."
     if reply.region.state != Region.STATE_REFUSING:
         text += f" Also run this there: fairway region rm {reply.own_name}"
     return output.print_result(options, _plain(reply.region), text)
 
 
-def _admin(options: argparse.Namespace, operation: str) -> Cluster:
+def _admin(options: argparse.Namespace) -> Cluster:
     cluster = connect(options)
     cluster.tenant = ""
     return cluster
 
 
-def _terms(options: argparse.Namespace) -> api.PairingTerms:
+def _terms(cluster: Cluster, options: argparse.Namespace) -> api.PairingTerms:
     """FAIRWAY_TENANT does not count, as for other grants."""
     terms = api.PairingTerms(
         name=options.name, addresses=[parse_address("--address", each) for each in options.address]
     )
-    if options.role != "none":
-        terms.grant.CopyFrom(Grant(role=Role.Value(f"ROLE_{options.role.upper()}"), tenant=options.tenant))
+    if (role := options.role or _default_role(cluster, options.tenant)) != "none":
+        terms.grant.CopyFrom(Grant(role=Role.Value(f"ROLE_{role.upper()}"), tenant=options.tenant))
     elif options.tenant:
         raise CommandFailed("--tenant", "it limits a role, and --role none gives none", EXIT_USAGE)
     return terms
+
+
+def _default_role(cluster: Cluster, tenant: str) -> str:
+    if tenant:
+        return "viewer"
+    if cluster.read("pair regions").GetCluster(GetClusterRequest(brief=True)).cluster.strict:
+        return "none"
+    output.warn(
+        "without --role, the other region's people read the apps and logs of all tenants; --role none shows nothing"
+    )
+    return "viewer"
 
 
 def _rights(terms: api.PairingTerms) -> str:

@@ -188,8 +188,12 @@ def permissions_of(store: Store) -> tuple[Permission, ...]:
 
 
 def is_strict(store: Store) -> bool:
-    """Returns whether the cluster was created by `fairway init --strict`."""
     return any(cluster.strict for cluster in store.table(objects.Cluster))
+
+
+def all_limits(actor: str, now_unix_ms: int) -> list[Permission]:
+    """Returns the limits of a strict cluster."""
+    return [Permission(kind=kind, limit=True, actor=actor, since_unix_ms=now_unix_ms) for kind in LIMITED]
 
 
 def confines(cluster: objects.Cluster) -> bool:

@@ -25,6 +25,9 @@ KEY = b"-----BEGIN PGP PUBLIC KEY BLOCK-----\n\nAAAA\n-----END PGP PUBLIC KEY BL
         ("init root@host --from missing.deb", "No such file"),
         ("init root@host --repository-key text", "needs --from"),
         ("node add root@one root@two --name same", "one host at a time"),
+        ("init root@one root@two --address 192.0.2.1", "are for one host"),
+        ("init root@one root:secret@two", "without a password"),
+        ("init root@one --strict --no-strict", "not both"),
     ],
 )
 def test_bad_arguments_are_refused_before_ssh(
@@ -49,4 +52,4 @@ def test_a_failure_of_ssh_is_reported_in_its_words(tmp_path: Path, monkeypatch: 
     (tmp_path / "ssh").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(CommandFailed, match="ssh failed: Host key verification"):
-        installing.install("ssh://root@host", None)
+        installing.Installer().install("ssh://root@host")

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.matrix import booted, emulated, neighbours, over_ssh, short, tutorial, user_mode, walk
+from tests.matrix import booted, emulated, from_clone, neighbours, over_ssh, short, tutorial, user_mode, walk
 
 
 @dataclass(frozen=True)
@@ -44,6 +44,10 @@ ROWS |= {
         "port 22, names and traffic beside Docker, unbound, sshd", partial(neighbours.run, release, firewall)
     )
     for release, firewall in (("12", "ufw"), ("13", "firewalld"))
+}
+ROWS |= {
+    f"{release}-clone": Row("from a Git URL to three hosts, and an upgrade", partial(from_clone.run, release))
+    for release in ("12", "testing")
 }
 ROWS |= {
     "12-ssh": Row("a release; init and node add over ssh, also after failures", partial(over_ssh.run, "12")),

@@ -32,6 +32,11 @@ systemctl daemon-reload
 systemctl start ssh
 cat /etc/ssh/ssh_host_ed25519_key.pub
 """
+LOCKED_WHEELS = """
+from libraries import Wheels
+for minor in Wheels().minors:
+    print(next(iter(Wheels().of(minor).values())).parent)
+"""
 
 
 def release(folder: Path) -> Path:
@@ -79,6 +84,20 @@ class Laptop:
             finally:
                 server.kill()
 
+    def offer_libraries(self) -> None:
+        """Stands in for PyPI, with the locked libraries for every version of Python."""
+        (folder := self.dist / "apt/wheels").mkdir()
+        paths = [sys.executable, "-c", LOCKED_WHEELS]
+        for cache in subprocess.check_output(paths, cwd=SOURCE / "packaging", text=True).splitlines():
+            shutil.copytree(cache, folder, dirs_exist_ok=True)
+        download = [sys.executable, "-m", "pip", "-qq", "download", "-d", folder, "-r", SOURCE / "packaging/build.lock"]
+        subprocess.run(download, check=True, timeout=STEP_SECONDS_MAX)
+        links = [f'<a href="{each.name}">{each.name}</a>' for each in folder.iterdir()]
+        (folder / "index.html").write_text("\n".join(["<!DOCTYPE html>", *links]))
+        settings = f"[global]\nno-index = true\nfind-links = {REPOSITORY}/wheels/\ntrusted-host = {client_address(1)}\n"
+        for host in self.servers.hosts:
+            self.servers.shell(host, f"printf %s {shlex.quote(settings)} >/etc/pip.conf")
+
     def set_up_ssh(self) -> None:
         folder, known, config = self.folder, [], []
         self.type("ssh-keygen -q -t ed25519 -N '' -f key")
@@ -100,6 +119,7 @@ def laptop_and_servers(debian: str, released: Path, folder: Path) -> Iterator[La
     with Lab.make(f"t{secrets.token_hex(3)}", 3, debian=debian, systemd=True, progress=print) as lab:
         lab.client()
         laptop = Laptop(Booted(lab, folder), released, folder)
+        (laptop.dist / "apt").mkdir(parents=True, exist_ok=True)
         web = ("busybox", "httpd", "-f", "-p", f"{client_address(1)}:8000", "-h", laptop.dist / "apt")
         with laptop.serving(*web):
             laptop.set_up_ssh()

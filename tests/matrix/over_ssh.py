@@ -22,7 +22,7 @@ def set_up(laptop: Laptop) -> None:
         assert words in said
 
     shell, source, package = laptop.servers.shell, laptop.source, next(laptop.dist.glob("*.deb"))
-    says("init root@host-1", "give --from", 1)
+    says("init root@host-1", "pip could not download from PyPI", 1)
     says(f"init bob@host-1 --from {source}", "sudo without a password", 1)
     other_key = shell("host-1", "cat /etc/apt/trusted.gpg.d/debian-archive-bookworm-stable.asc")
     (laptop.folder / "other.asc").write_text(other_key)

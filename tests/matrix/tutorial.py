@@ -1,6 +1,6 @@
 """The commands of docs/tutorial.md, in order, typed on a laptop.
 
-A lab has no internet, so the repository, the bucket and the webhook are the lab's, the certificate is from the
+A lab has no internet, so the libraries, the bucket and the webhook are the lab's, the certificate is from the
 cluster's CA, and the images are loaded in place of being pulled.
 """
 
@@ -40,6 +40,7 @@ def run(debian: str, folder: Path) -> dict[str, str]:
     images = tutorial_images.write(IMAGES, folder)
     with laptop_and_servers(debian, release(folder), folder) as laptop:
         found = versions(laptop.lab, "host-1", "runc")
+        laptop.offer_libraries()
         follow(laptop, images)
         return found
 
@@ -51,7 +52,6 @@ def follow(laptop: Laptop, images: list[Path]) -> None:
     (folder / "keys.env").write_text("".join(f"{name}={value}\n" for name, value in KEYS.items()))
     with object_store(Cluster(laptop.lab, folder)) as bucket, laptop.serving(sys.executable, "-c", RECEIVER):
         replaced = {
-            r"https://apt\.example\.com\S*": laptop.source,
             r"s3:s3\.example\.com\S*": bucket,
             r"https://hooks\.slack\.com\S*": f"http://{client_address(1)}:8001/",
         }

@@ -78,19 +78,21 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
 
 
 def permissions_to_keep(store: Store, tenant: objects.Tenant) -> list[Permission]:
-    """Returns admin-only permissions to replace those that the tenant's services use but would lose by isolation."""
+    """Returns admin-only permissions for what the tenant's services use but would lose: by its isolation, if `tenant`
+    is isolated, and else in a strict cluster."""
     held, permissions, nodes = Holdings(store, tenant.meta.name), permissions_of(store), list(store.table(objects.Node))
     running = [(each.app, each.meta.name, each.spec) for each in held.all(objects.Service)]
     running += [(each.app, each.service, spec_of(each)) for each in held.all(objects.Task) if alive(each)]
     asked: dict[tuple[Requester, HostAccess], None] = {}
     for app, service, spec in running:
         asker = Requester(tenant.meta.name, app, permitted_as(service, spec))
-        implied = implied_asks(store, tenant, spec, deployed_specs(store, asker))
+        implied = implied_asks(store, tenant if tenant.isolated else None, spec, deployed_specs(store, asker))
         asked.update(dict.fromkeys((asker, ask) for ask in (*reachable_access(spec.container), *implied)))
     found = []
     for asker, ask in asked:
         allowing = [node for node in nodes if not refused_on(node, [ask], asker, permissions)]
-        if any(refused_on(node, [ask], replace(asker, scope=TENANT_SCOPE), permissions) for node in allowing):
+        later = replace(asker, scope=TENANT_SCOPE) if tenant.isolated else replace(asker, strict=True)
+        if any(refused_on(node, [ask], later, permissions) for node in allowing):
             kept = Permission(kind=ask.kind, value=ask.value, tenant=asker.tenant, app=asker.app, service=asker.service)
             kept.read_only = ask.kind == MOUNT and not ask.writable
             for node_id in [""] if len(allowing) == len(nodes) else [node.meta.id for node in allowing]:

@@ -26,17 +26,20 @@ from daemon.node.ids import new_id
 from daemon.operations.join.plan import host_network
 from daemon.state import site_rules as rules
 from daemon.state.allocator import LeasePool
-from daemon.state.permissions import LIMITED
+from daemon.state.exposure import encrypts_for
+from daemon.state.permissions import all_limits
 from proto import control_pb2
 from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process.sockets import Sockets
-from proto.rules.addresses import host_port_text
+from proto.rules.addresses import host_port_text, is_on_internet
 from proto.rules.levels import FEATURE_LEVEL, RELEASES_LEVEL
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
+
+FOUNDER = "local/init"  # the actor of what a cluster begins with
 
 
 @dataclass(frozen=True)
@@ -72,13 +75,15 @@ def initialise(
         network=settings,
         ca_certificate_pem=authority.certificate_pem(),
         ca_private_key_sealed=sealed_ca_key(authority, cluster_id, cluster_key),
-        encryption=state_at_start(settings, now_unix_ms),
         feature_level=FEATURE_LEVEL,
         confined=True,
         variables_encrypted=FEATURE_LEVEL >= RELEASES_LEVEL,
         strict=request.strict,
-        permissions=_all_limits(now_unix_ms) if request.strict else (),
+        permissions=all_limits(FOUNDER, now_unix_ms) if request.strict else (),
     )
+    if encrypts_for(cluster, address):
+        cluster.network.encryption = objects.ENCRYPTION_WIREGUARD
+    cluster.encryption.CopyFrom(state_at_start(cluster.network, now_unix_ms))
     certificate = load_certificate(authority.sign_node(key.public_key(), cluster_id, now_unix_ms))
     node = first_node(config, key.public_key(), validity_unix_ms(certificate)[1])
     node.meta.name, node.address, node.state_since_unix_ms = node_name, address, now_unix_ms
@@ -99,17 +104,12 @@ def initialise(
     route_ca = first_route_ca(identity, now_unix_ms, new_id)
     transaction = _first_transaction(cluster, node, (route_ca, *first_tokens), mac, now_unix_ms)
     reply = first_operator(authority, cluster_id, now_unix_ms)
-    reply.node_id = node.meta.id
+    reply.node_id, reply.on_internet = node.meta.id, is_on_internet(address)
+    reply.encrypted = cluster.network.encryption == objects.ENCRYPTION_WIREGUARD
     reply.address = host_port_text(node.public_address or address, config.api.port)
     if first_tokens:
         reply.voter_token, reply.worker_token = voter_text, worker_text
     return NewCluster(identity, transaction, reply)
-
-
-def _all_limits(now_unix_ms: int) -> list[objects.Permission]:
-    return [
-        objects.Permission(kind=kind, limit=True, actor="local/init", since_unix_ms=now_unix_ms) for kind in LIMITED
-    ]
 
 
 def first_node(config: Config, key: keys.PublicKey, certificate_expires_unix_ms: int) -> objects.Node:
@@ -133,7 +133,9 @@ def _token(
 ) -> tuple[objects.JoinToken, str]:
     valid_ms = tokens.FIRST_VOTERS_VALID_MS if role == objects.NODE_ROLE_VOTER else tokens.VALID_MS_DEFAULT
     expires_unix_ms = now_unix_ms + valid_ms
-    return tokens.create(new_id(), "", role, expires_unix_ms, ca_fingerprint(authority.certificate))
+    token, text = tokens.create(new_id(), "", role, expires_unix_ms, ca_fingerprint(authority.certificate))
+    token.created_by = FOUNDER
+    return token, text
 
 
 def first_operator(
@@ -169,14 +171,14 @@ def _first_transaction(
     builder.create(block_lease).create(ordinal_lease)
     for each in others:
         builder.create(each)
-    return builder.build(new_id(), "local/init", now_unix_ms)
+    return builder.build(new_id(), FOUNDER, now_unix_ms)
 
 
 def _store_of(cluster: objects.Cluster, now_unix_ms: int) -> Store:
     """Returns a store that holds only the cluster, from which the first leases are allocated."""
     store = Store()
     builder = TransactionBuilder().create(cluster)
-    result, _ = store.apply(builder.build(new_id(), "local/init", now_unix_ms), 1)
+    result, _ = store.apply(builder.build(new_id(), FOUNDER, now_unix_ms), 1)
     assert result.code == TransactionResult.OK, result.message
     return store
 

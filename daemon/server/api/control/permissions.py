@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from daemon.access.call import Call
+from daemon.operations.strict import plan_strict
 from daemon.workloads.commands.own_folders import mount_warnings
 from daemon.workloads.commands.permissions import delegation_warnings, permission_views, plan_allow, plan_disallow
 from proto import control_pb2 as control
@@ -24,3 +25,7 @@ class ControlPermissions:
 
     async def disallow(self, request: control.DisallowRequest, call: Call) -> control.DisallowReply:
         return await call.commit(lambda draft: plan_disallow(draft, request, call.caller.tenant))
+
+    async def make_strict(self, request: control.MakeStrictRequest, call: Call) -> control.MakeStrictReply:
+        run = call.dry_run if request.dry_run else call.commit
+        return await run(lambda draft: plan_strict(draft, call.actor))

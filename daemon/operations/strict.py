@@ -1,0 +1,101 @@
+"""Makes a running cluster strict, and says what that changes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from urllib.parse import urlsplit
+
+from daemon.access.rights import actor_of
+from daemon.access.tenants.adoption import permissions_to_keep
+from daemon.network.ingress.auth import wanted_key_sets
+from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.tokens import is_usable
+from daemon.state.draft import Draft
+from daemon.state.exposure import ENCRYPT_ADVICE, hosts_in_the_clear
+from daemon.state.permissions import KIND_NAMES, all_limits
+from daemon.state.routes import serves_ingress
+from daemon.state.tenants import isolated_tenants
+from daemon.workloads.commands.permissions import set_permissions
+from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
+from proto.permissions_pb2 import MakeStrictReply
+from proto.rules.addresses import is_loopback
+from proto.rules.roles import role_name, scope_text
+from proto.webhooks_pb2 import Webhook
+from raft.store import Store
+from spec.http.service import INGRESS_LABEL
+from spec.words import in_tenant, names_text
+
+NAMES_SHOWN_MAX = 20
+FROM_THEN_ON = (
+    "capabilities, seccomp and AppArmor profiles, log receivers on hosts and floating addresses need `fairway allow`",
+    "a join token admits one host unless it has --uses, and a host may give itself only labels that begin with self.",
+    f"new workers serve routes only with the label {INGRESS_LABEL}=true",
+    "a Compose file reads outside its project only with --allow-read, and its own certificates must be valid",
+    "a new peer region has no role unless it is given one",
+    "after `node rm --force`, tasks wait for their volumes instead of starting with empty ones",
+)
+
+
+def plan_strict(draft: Draft, actor: str) -> MakeStrictReply:
+    """Running services keep what they use, by permissions that name them. Raises Refused."""
+    store, cluster = draft.store, cluster_of(draft.store)
+    reply = MakeStrictReply(was_strict=cluster.strict, still_open=_still_open(store))
+    if cluster.strict:
+        return reply
+    tenants = (each for each in store.table(objects.Tenant) if not each.isolated)
+    kept = [permission for tenant in tenants for permission in permissions_to_keep(store, tenant)]
+    for each in kept:
+        each.actor, each.since_unix_ms = actor, draft.now_unix_ms
+        what = f"{KIND_NAMES[each.kind]} {each.value}".rstrip()
+        reply.keeps.append(f"{in_tenant(f'{each.app}/{each.service}', each.tenant)} is allowed {what}, which it uses")
+    reply.keeps[:] = dict.fromkeys(reply.keeps)
+    limited = {each.kind for each in cluster.permissions if each.limit and not (each.node_id or each.tenant)}
+    limits = [each for each in all_limits(actor, draft.now_unix_ms) if each.kind not in limited]
+    set_permissions(draft, [*cluster.permissions, *limits, *kept])
+    draft.edit(cluster).strict = True
+    for token in store.table(objects.JoinToken):
+        if is_usable(token, draft.now_unix_ms) and not token.uses_max:
+            draft.edit(token).revoked = True
+            reply.stops.append(f"the join token {token.meta.name or token.meta.id} is revoked: it has no limit of uses")
+    reply.stops.extend(_connections_that_stop(store))
+    reply.from_then_on.extend(FROM_THEN_ON)
+    return reply
+
+
+def _connections_that_stop(store: Store) -> Iterator[str]:
+    if isolated := sorted(isolated_tenants(store)):
+        yield f"tasks of {_names(isolated, 'tenants')} can no longer connect to other programs on the hosts"
+    voters = (node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER)
+    own = {address for node in voters for address in (node.address, *node.description.addresses)}
+    hosts = {f"the webhook {each.meta.name}": each.host for each in store.table(Webhook) if not each.confined}
+    for auth in wanted_key_sets(store).values():
+        host = urlsplit(auth.url).hostname or ""
+        hosts[f"the fetch of JWT keys from {host}"] = host
+    for what, host in sorted(hosts.items()):
+        if host in own or is_loopback(host):
+            yield f"{what} needs `fairway allow log-receiver` for its URL's origin, which is on a voter"
+
+
+def _still_open(store: Store) -> Iterator[str]:
+    cluster = cluster_of(store)
+    if names := hosts_in_the_clear(store):
+        yield f"tasks' traffic leaves {_names(names, 'hosts')} unencrypted: {ENCRYPT_ADVICE}"
+    workers = [node for node in store.table(objects.Node) if node.role != objects.NODE_ROLE_VOTER]
+    if workers and not cluster.strict and len(cluster.authorities) <= 1:
+        yield "the certificates that workers have now can pose as the API: `fairway auth rotate-ca` replaces them"
+    if names := sorted(node.meta.name for node in workers if serves_ingress(node)):
+        advice = f"`fairway node label NODE {INGRESS_LABEL}=false` takes them away"
+        yield f"the keys of all routes are on {_names(names, 'workers')}: {advice}"
+    for account in store.table(Account):
+        if account.kind == Account.KIND_REGION and not account.revoked_unix_ms:
+            for grant in account.grants:
+                name = actor_of(account)
+                yield (
+                    f"{name} is a {role_name(grant.role)} of {scope_text(grant.tenant, grant.app)}, and "
+                    "reads its logs: `fairway auth ungrant` takes that back"
+                )
+
+
+def _names(names: list[str], noun: str) -> str:
+    return names_text(names, noun, NAMES_SHOWN_MAX)

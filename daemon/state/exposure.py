@@ -1,0 +1,28 @@
+"""Finds what a cluster leaves open to a stolen host or to the network between hosts. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from daemon.node.identity.authority import cluster_of
+from proto import objects_pb2 as objects
+from proto.rules.addresses import is_on_internet
+from proto.rules.paths import is_stretched, zone_of
+from raft.store import Store
+
+ENCRYPT_ADVICE = "open UDP 51871 and 51872 between the hosts, then run `fairway net encryption set wireguard`"
+
+
+def hosts_in_the_clear(store: Store) -> list[str]:
+    """Returns the names of the hosts that send tasks' traffic unencrypted from a public address."""
+    cluster, nodes = cluster_of(store), list(store.table(objects.Node))
+    if cluster.network.encryption == objects.ENCRYPTION_WIREGUARD:
+        return []
+    sites = {node.meta.id: zone_of(node) if is_stretched(cluster) else "" for node in nodes}
+    sizes = Counter(sites.values())  # between sites, everything is encrypted
+    return sorted(node.meta.name for node in nodes if sizes[sites[node.meta.id]] > 1 and is_on_internet(node.address))
+
+
+def encrypts_for(cluster: objects.Cluster, address: str) -> bool:
+    """Returns whether a host at this address turns encryption on: in a strict cluster, unless somebody has chosen."""
+    return cluster.strict and not cluster.network.encryption and is_on_internet(address)

@@ -1,0 +1,112 @@
+"""What a new cluster encrypts and leaves open, and how a running one becomes strict."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable
+
+import pytest
+
+from daemon.node.identity.authority import cluster_of
+from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
+from tests.simulated.access.accounts import add_tenant
+from tests.simulated.world import host as simulated_host
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.host import Host
+from tests.simulated.world.regions import World
+
+APP = "name: %s\nservices:\n  web: {image: 'static-web:1', cap_add: [NET_ADMIN]}\n"
+
+
+def host_in(cluster: Cluster, network: str) -> Host:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(simulated_host, "FIRST_ADDRESS", ipaddress.ip_address(network))
+        host = cluster.new_host()
+    cluster.sleep(1)
+    return host
+
+
+def join(cluster: Cluster, host: Host) -> str:
+    token = cluster.fairway("token", "create", "--role", "worker", "-q").stdout.strip()
+    return cluster.fairway("join", cluster.wait_leader().address, "--token", token, host=host).stderr
+
+
+def encrypts(cluster: Cluster) -> bool:
+    return cluster_of(cluster.store).network.encryption == objects.ENCRYPTION_WIREGUARD
+
+
+@pytest.mark.parametrize(
+    ("network", "options", "encrypted", "said"),
+    [
+        ("203.0.113.0", ["--strict"], True, "is encrypted with WireGuard"),
+        ("10.1.0.0", ["--strict"], False, "not encrypted while all have private addresses"),
+        ("203.0.113.0", ["--strict", "--encryption", "none"], False, "is not encrypted."),
+        ("203.0.113.0", [], False, "warning: this host has a public address"),
+    ],
+)
+def test_init_says_what_it_chose(
+    make_cluster: Callable[..., Cluster], network: str, options: list[str], encrypted: bool, said: str
+) -> None:
+    cluster = make_cluster(hosts=0)
+    done = cluster.fairway("init", "--no-context", *options, host=host_in(cluster, network))
+    assert said in done.stdout + done.stderr
+    assert ("warning" in done.stderr) == (not options)
+    assert encrypts(cluster) == bool(cluster_of(cluster.store).encryption.sending) == encrypted
+
+
+def test_a_strict_cluster_encrypts_once_a_public_host_joins(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=0)
+    cluster.fairway("init", "--no-context", "--strict", host=host_in(cluster, "10.1.0.0"))
+    join(cluster, host_in(cluster, "10.1.0.0"))
+    assert not encrypts(cluster)
+    assert "now encrypts" in join(cluster, host_in(cluster, "203.0.113.0"))
+    cluster.wait(lambda: cluster_of(cluster.store).encryption.sending, "hosts encrypt")
+    assert "security" not in cluster.fairway("doctor", ok=False).stdout
+
+
+def test_another_cluster_warns_and_the_doctor_says_what_is_open(single: Cluster) -> None:
+    assert "traffic is not encrypted" in join(single, host_in(single, "203.0.113.0"))
+    single.wait_steady()
+    said = single.fairway("doctor", ok=False).stdout
+    assert "leaves host-2 at a public address" in said and "fairway strict --dry-run" in said
+    assert not encrypts(single)
+
+
+@pytest.mark.usefixtures("receivers")
+def test_a_running_cluster_becomes_strict_and_its_services_go_on(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    cluster.load_image()
+    cluster.deploy(APP % "vpn")
+    add_tenant(cluster, "red")
+    cluster.fairway("webhook", "create", "local", "--url", "http://127.0.0.1:9/", "--event", "certificate")
+    once = cluster.json("token", "create", "--role", "worker", "--uses", "1")["token"]["meta"]["id"]
+
+    listed = cluster.fairway("strict", "--dry-run").stdout
+    for words in ("join token", "tasks of red", "webhook local", "vpn/web is allowed capability NET_ADMIN", "host-2"):
+        assert words in listed
+    assert not cluster_of(cluster.store).strict
+
+    assert cluster.fairway("strict").stdout == listed.replace("Nothing was changed.", "The cluster is strict now.")
+    assert [each.meta.id for each in cluster.store.table(objects.JoinToken) if not each.revoked] == [once]
+    cluster.fairway("restart", "vpn/web")
+    cluster.wait_serving("vpn/web", 1)
+    cluster.deploy(APP % "vpn")
+    assert "fairway allow capability NET_ADMIN" in cluster.deploy(APP % "other", ok=False).stderr
+    assert cluster.json("token", "create", "--role", "worker")["token"]["uses_max"] == 1
+    assert "not strict" not in cluster.fairway("doctor", ok=False).stdout
+    assert "strict already" in cluster.fairway("strict").stdout
+
+
+def test_a_strict_cluster_shows_a_peer_region_nothing_by_default(make_world: Callable[..., World]) -> None:
+    world = make_world(eu=1, us=1)
+    world["us"].fairway("strict")
+    invited = world["eu"].fairway("region", "invite", "-q")
+    assert "read the apps and logs of all tenants" in invited.stderr
+    assert "without a role" in world["us"].fairway("region", "join", invited.stdout.strip()).stdout
+    grants = {
+        name: [len(each.grants) for each in world[name].store.table(Account) if each.kind == Account.KIND_REGION]
+        for name in ("eu", "us")
+    }
+    assert grants == {"eu": [1], "us": [0]}
+    assert "region/us is a viewer" in world["eu"].fairway("strict", "--dry-run").stdout
