@@ -27,7 +27,7 @@ _INSTALL = (
         dest="source",
         metavar="URL|FILE",
         default="",
-        help="apt repository, or .deb on this machine, to install from if the host lacks Fairway",
+        help="apt repository, or .deb on this machine, for hosts that lack Fairway (default: this client's version)",
     ),
     option(
         "--repository-key",
@@ -49,14 +49,14 @@ CLUSTER: tuple[Command, ...] = (
     Command(
         "init",
         "cli.commands.over_ssh:init",
-        "Create a cluster on this host, or on another one over SSH.",
+        "Create a cluster on this host, or install Fairway on other hosts over SSH and create a cluster of them.",
         (
-            "fairway init",
-            "fairway init --name prod --address 192.0.2.1",
+            "fairway init root@host-1 root@host-2 root@host-3",
+            "fairway init --strict --name prod --address 192.0.2.1",
             "fairway init root@host-1 --from https://apt.example.com/fairway",
         ),
         (
-            option("host", metavar="USER@HOST", nargs="?", help="the first host (default: this one)"),
+            option("hosts", metavar="USER@HOST", nargs="*", help="the hosts (default: this one)"),
             *_INSTALL,
             option("--name", default="fairway", help="name of the cluster"),
             option("--address", default="", help="address at which other hosts reach this one"),
@@ -72,11 +72,20 @@ CLUSTER: tuple[Command, ...] = (
                 default="",
                 help="/96 prefix for tasks and services, or none (default: a generated unique local prefix)",
             ),
-            option("--encryption", choices=["none", "wireguard"], default="none", help="encrypt traffic between hosts"),
+            option(
+                "--encryption",
+                choices=["none", "wireguard"],
+                help="of traffic between hosts (default: none; if strict, wireguard once a host has a public address)",
+            ),
             repeated(
                 "--trusted-cidr", metavar="CIDR", help="external network that may reach tasks directly; may be repeated"
             ),
-            flag("--strict", help="limit capabilities, profiles and log receivers, and make all join tokens strict"),
+            flag(
+                "--strict",
+                help="limit join tokens, workers and what tasks may ask for; the default with several hosts, and with "
+                "one that got Fairway without --from",
+            ),
+            flag("--no-strict", help="do not make the cluster strict"),
             flag("--no-context", help="do not store the operator's certificate in a context"),
             OUTPUT,
         ),
@@ -97,6 +106,13 @@ CLUSTER: tuple[Command, ...] = (
         ),
     ),
     Command(
+        "reconnect",
+        "cli.commands.reconnect:run",
+        "Tell this host the new addresses of other hosts, after all of them have moved. Needs no leader.",
+        ("fairway reconnect 192.0.2.12 192.0.2.13",),
+        (option("addresses", metavar="ADDRESS[:PORT]", nargs="+", help="IP address of another host"), OUTPUT),
+    ),
+    Command(
         "leave",
         "cli.commands.cluster:leave",
         "Remove this host from its cluster and undo its network changes. Drain it first: its tasks are stopped.",
@@ -111,8 +127,8 @@ CLUSTER: tuple[Command, ...] = (
         "cli.commands.over_ssh:add",
         "Install Fairway on hosts over SSH, and join them to the cluster.",
         (
-            "fairway node add root@host-2 root@host-3 --from https://apt.example.com/fairway",
-            "fairway node add anna@host-6:2222 --role worker --from fairway_0.9.0_amd64.deb",
+            "fairway node add root@host-2 root@host-3",
+            "fairway node add anna@host-6:2222 --role worker --from fairway_0.10.0_amd64.deb",
         ),
         (
             option("hosts", metavar="USER@HOST", nargs="+", help="root, or a user with sudo and no password prompt"),
@@ -202,7 +218,12 @@ CLUSTER: tuple[Command, ...] = (
         "cli.commands.nodes:public_address",
         "Set or remove the address at which other sites reach a node.",
         ("fairway node public-address host-2 203.0.113.7", "fairway node public-address host-2 none"),
-        (NODE, option("address", metavar="ADDRESS[:PORT]|none"), OUTPUT),
+        (
+            NODE,
+            option("address", metavar="ADDRESS[:PORT]|none"),
+            flag("-y", "--yes", help="do not ask on a terminal before the paths between hosts change"),
+            OUTPUT,
+        ),
     ),
     Command(
         "df",

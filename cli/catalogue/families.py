@@ -36,8 +36,8 @@ GROUPS = {
     "applications": ("plan history rollback config rm run trigger build stop signal attach debug cp port-forward", ""),
     "monitoring and debugging": ("events stats top inspect check metrics ui", "alert chaos ui"),
     OTHERS: ("", ""),
-    "cluster and hosts": ("rebalance init join leave df prune upgrade", "node token maintenance region"),
-    "people and access": ("audit", "audit auth tenant"),
+    "cluster and hosts": ("rebalance init join reconnect leave df prune upgrade", "node token maintenance region"),
+    "people and access": ("audit strict", "audit auth tenant"),
     "consensus and backups": ("restore recover", "raft backup"),
     "client": ("completion version demo lab", "context schema"),
 }

@@ -6,7 +6,9 @@ import argparse
 import time
 from collections.abc import Sequence
 
+from cli import questions
 from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
+from cli.commands.path_changes import path_changes
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
@@ -222,6 +224,11 @@ def public_address(options: argparse.Namespace) -> int:
     require_level(cluster, operation, SITES_LEVEL, "public addresses")
     address = "" if options.address == "none" else options.address
     request = control_pb2.UpdateNodeRequest(node=options.node, public_address=address)
+    effects = path_changes(cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()), options.node, address)
+    for effect in effects:
+        output.warn(effect)
+    if effects and questions.asks_first(options) and not questions.agrees("Go on?"):
+        raise CommandFailed(operation, "nothing was changed")
     node = cluster.ask(operation, repeatable=True).UpdateNode(request).node
     if address and not is_stretched(
         cluster.read(operation).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster

@@ -23,8 +23,8 @@ FAULTS_MAX = 1_000  # of one planner in a report
 class Reports:
     """Holds the latest status of the host and its tasks, and tracks what has not been sent in this session."""
 
-    def __init__(self, site_key: bytes = b"") -> None:
-        self._site_key = site_key
+    def __init__(self, site_key: bytes = b"", machine_id: str = "", started_unix_ms: int = 0) -> None:
+        self._site_key, self._machine_id, self._started_unix_ms = site_key, machine_id, started_unix_ms
         self.network_revision = 0
         self.proxy_revision: int | None = None  # None: there is no proxy
         self._kernel_revision = 0
@@ -222,6 +222,8 @@ class Reports:
             images_changed=True,
             address=address,
             site_key=self._site_key,
+            machine_id=self._machine_id,
+            started_unix_ms=self._started_unix_ms,
             life=self._life,
             conditions=self._all_conditions(),
             conditions_changed=bool(self._conditions),

@@ -16,6 +16,7 @@ import trio
 from daemon.leader.autoscaler import Autoscaler, is_autoscaled
 from daemon.leader.canary import CanaryController
 from daemon.leader.clock_jumps.controller import ClockJumpController
+from daemon.leader.copies import has_running_copy, plan_copies_gone
 from daemon.leader.encryption.plan import is_settled, plan_encryption
 from daemon.leader.faults.controller import FaultController
 from daemon.leader.feature_level.controller import may_rise, raise_feature_level
@@ -26,6 +27,7 @@ from daemon.leader.loops import CLOSE_POLL_S, Failure, Loop, Loops, any_of, chan
 from daemon.leader.orchestration.controller import SHARE_MAX, Orchestrator, relevant
 from daemon.leader.planner_names import ORCHESTRATOR
 from daemon.leader.rebalancer import Rebalancer, is_under_pressure
+from daemon.leader.reports.address import has_refused_address, plan_refused_addresses
 from daemon.leader.reports.shutdown import plan_shutdowns
 from daemon.leader.sessions import REPORTS_AT_ONCE_MAX, Sessions
 from daemon.leader.variable_keys import OpenVariables
@@ -116,6 +118,7 @@ class Leadership:
         self._member = member
         self._sockets = sockets
         self._node_id = node_id
+        self._heartbeat_s = timing.heartbeat_ms / 1000
         self._limits = Limits(
             timing.host_down_ms / 1000,
             timing.host_restart_ms / 1000,
@@ -193,7 +196,7 @@ class Leadership:
     async def _run_term(self, former: tuple[str, float] | None, of_features: Sequence[TermLoops]) -> None:
         writer = Writer(self._member, clock.unix_ms, new_id, self._check)
         process_clock = ProcessClock(tick_s=min(TICK_S, self._limits.down_s / 3), pause_s_max=self._limits.hold_s)
-        sessions = Sessions(writer, process_clock.now, clock.unix_ms, self._open_variables)
+        sessions = Sessions(writer, process_clock.now, clock.unix_ms, self._open_variables, self._heartbeat_s)
         if former is not None:
             sessions.last_heard_s[former[0]] = process_clock.now() - (clock.monotonic_s() - former[1])
         # The only voter of a cluster with other hosts that could vote has recovered or restored it: those are lost.
@@ -270,6 +273,12 @@ class Leadership:
         async def drain_for_shutdowns() -> None:
             await commit(plan_shutdowns)
 
+        async def settle_addresses() -> None:
+            await commit(plan_refused_addresses)
+
+        async def forget_copies() -> None:
+            await commit(plan_copies_gone)
+
         async def lease_imports() -> None:
             await commit(plan_import_addresses)
 
@@ -304,6 +313,8 @@ class Leadership:
             Loop("voters", 1, leading.voters.work, wakes=changes_to("nodes", "clusters"), settle_s=0.25),
             Loop("clock jumps", 1, ClockJumpController(writer).work),
             Loop("shutdowns", 10, drain_for_shutdowns, wakes=changes_to("nodes"), settle_s=0.25),
+            Loop("host addresses", 1, settle_addresses, needed=any_of(Node, has_refused_address)),
+            Loop("copies of hosts", 60, forget_copies, needed=any_of(Node, has_running_copy)),
             Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),
             Loop("feature level", 1, partial(raise_feature_level, self._member, writer), needed=may_rise),
             Loop("load balancing", 3, weigh, needed=any_of(Service, is_weighed), boundary=weighing),

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 import trio
 
+from daemon.leader import copies
 from daemon.leader.distribution.outboxes import Outbox, Outboxes
 from daemon.leader.feature_level.plan import why_too_old
 from daemon.leader.liveness.heartbeats import heartbeat_ms_of
@@ -30,12 +31,14 @@ from proto.alerts_pb2 import Symptom
 from proto.faults_pb2 import ReportedFault
 from proto.host_pb2 import HostInstruction, HostReport
 from proto.process.fault_boundary import FaultBoundary
+from proto.rules.metadata import COPY_OF_HOST
 from raft.store import Store
 from spec.alerts import SYMPTOMS_MAX
 
 logger = logging.getLogger(__name__)
 
 BATCH_WAIT_S = 0.004
+COPY_POLL_S = 0.05
 REPORTS_WAITING_MAX = 8_192
 REPORTS_AT_ONCE_MAX = 256
 FAULTS_OF_HOST_MAX = 4_000
@@ -48,6 +51,7 @@ class Session:
     node_id: str
     scope: trio.CancelScope
     outbox: Outbox
+    origin: HostReport = field(default_factory=HostReport)  # where and since when the host's daemon runs
     received_sequence: int = 0
     acknowledged_sequence: int = 0
     confirming_sequence: int = 0  # of the last report that changed its revision
@@ -79,7 +83,9 @@ class Sessions:
         clock: Callable[[], float],
         now_unix_ms: Callable[[], int],
         open_variables: OpenVariables = lambda _: None,
+        heartbeat_s: float = 1.0,
     ) -> None:
+        self._heartbeat_s = heartbeat_s
         self._writer = writer
         self._clock = clock
         self._now_unix_ms = now_unix_ms
@@ -122,10 +128,12 @@ class Sessions:
         first: HostReport | None = await receive()
         if first is None:
             return
+        origin = HostReport(address=first.address, machine_id=first.machine_id, started_unix_ms=first.started_unix_ms)
+        await self._refuse_copy(node_id, origin)
         self._require_leadership()  # `close` did not know of this session yet
         self._require_level(node_id, first)
         with trio.CancelScope() as scope:
-            session = Session(node_id, scope, self._outboxes.open(node_id, first.digests))
+            session = Session(node_id, scope, self._outboxes.open(node_id, first.digests), origin)
             before = self._sessions.pop(node_id, None)
             if before is not None:
                 before.scope.cancel()
@@ -241,6 +249,29 @@ class Sessions:
                 session.acknowledged_sequence = max(session.acknowledged_sequence, report.sequence)
                 session.notify()
             report = await receive()
+
+    async def _refuse_copy(self, node_id: str, origin: HostReport) -> None:
+        """Raises Refused if the caller is another machine than the one that the node is (copies.py)."""
+        node, before = self._store.get(objects.Node, node_id), self._sessions.get(node_id)
+        if node is None:
+            return
+        if copies.is_known_copy(node, origin) or (
+            before is not None and copies.may_be_copy(before.origin, origin) and await self._goes_on(before)
+        ):
+            await self._writer.commit(lambda draft: copies.plan_copy_seen(draft, node_id, origin))
+            message = f"this machine is a copy of {node.meta.name} at {node.address}"
+            raise Refused(f"{message}; {copies.copy_advice(node.meta.name)}", Kind.NOT_POSSIBLE, COPY_OF_HOST)
+
+    async def _goes_on(self, session: Session) -> bool:
+        """Returns whether the host of this session is heard again before it has missed a heartbeat."""
+        node_id, asked_s = session.node_id, self._clock()
+        heard_s = self.last_heard_s.get(node_id, asked_s)
+        until_s = heard_s + 2 * (self.heartbeats_s.get(node_id) or self._heartbeat_s)
+        while self._sessions.get(node_id) is session and self._clock() < until_s:
+            if self.last_heard_s.get(node_id, asked_s) > asked_s:
+                return True
+            await trio.sleep(COPY_POLL_S)
+        return False
 
     def _require_leadership(self) -> None:
         if self._over:

@@ -55,6 +55,7 @@ def membership(parts: Parts) -> Iterator[Feature]:
             voter.member.moved(address)
         await parts.peers.close()
         link.connection.moved()
+        parts.address_search.moved(address)
         if voter is not None and voter.leadership.current is not None:
             others = [node for node in voter.store.table(objects.Node) if node.meta.id != parts.identity.node_id]
             await notify_leader_moved(parts.peers, others, address, parts.config.api.port)
@@ -63,10 +64,14 @@ def membership(parts: Parts) -> Iterator[Feature]:
         vital_loops=[partial(follow_own_address, parts.places.own_address, parts.network.wait_touched, moved)],
         background_loops={
             "certificate renewal": parts.renewal.run,
+            "address search": parts.address_search.run,
             "known voters": partial(parts.places.remember_voters, voter.member if voter is not None else None),
         },
         followers=[link.forwarder.leader_heard, parts.promotion.changed],
-        host_handlers=[MembershipApi(voter, link.leader, link.leader_moved, parts.peer_addresses)],
+        host_handlers=[
+            MembershipApi(voter, link.leader, link.leader_moved, parts.peer_addresses),
+            parts.address_search,
+        ],
     )
     if voter is not None:
         yield Feature(

@@ -11,10 +11,8 @@ from daemon.state import constraints
 from daemon.state.allocator import FLOATING_PREFIX, lease_id
 from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
-from proto.rules.addresses import is_in, pools_of
+from proto.rules.addresses import PRIVATE_RANGES, is_in, pools_of
 from raft.store import Store
-
-_PRIVATE = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")
 
 
 def allowed_hosts(address: ClusterAddress) -> Callable[[objects.Node], bool]:
@@ -28,7 +26,7 @@ def proxy_fails(node: objects.Node) -> bool:
 
 
 def is_private(ip: str) -> bool:
-    return is_in(ip, _PRIVATE)
+    return is_in(ip, PRIVATE_RANGES)
 
 
 def usable_addresses(texts: Iterable[str]) -> list[str]:

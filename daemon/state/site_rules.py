@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Iterable
 from copy import deepcopy
 
 from daemon.node.config.checks import public_address_error
@@ -13,14 +14,17 @@ from daemon.node.known_peers import has_voter_role
 from daemon.state.level import require_level
 from net.overlay.wireguard_keys import KEY_BYTES
 from proto import objects_pb2 as objects
+from proto.rules.addresses import PRIVATE_RANGES, is_in, is_on_internet
 from proto.rules.levels import SITES_LEVEL
 from proto.rules.paths import (
     AUTOMATIC,
     SITE_POOL,
     SITE_PORT,
     ZONE_LABEL,
+    Path,
     inner_pool_clash,
     is_stretched,
+    path_between,
     public_place,
     read_public_place,
     site_pool,
@@ -48,18 +52,13 @@ def zones_of(store: Store) -> list[str]:
 def set_public_address(node: objects.Node, text: str, seen: str = "") -> None:
     """Sets the address from an operator's `text`; empty clears it. `seen` is the source address of the host's join."""
     if text == AUTOMATIC:
-        if not seen or _is_private(seen):
+        if not seen or is_in(seen, PRIVATE_RANGES):
             why = f"this host reached the cluster from the private address {seen}" if seen else "only a join can tell"
             raise Refused(f"the public address cannot be found out: {why}. Give it: --public-address ADDRESS")
         text = seen
     if text and (problem := public_address_error(text)):
         raise Refused(f"public address: {problem}")
     node.public_address, node.public_port = read_public_place(text) if text else ("", 0)
-
-
-def _is_private(address: str) -> bool:
-    ranges = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")  # RFC 1918, 6598, 4193
-    return any(ipaddress.ip_address(address) in ipaddress.ip_network(each) for each in ranges)
 
 
 def require_zone(store: Store, node: objects.Node) -> None:
@@ -137,11 +136,32 @@ def check_zone_change(store: Store, before: objects.Node, after: objects.Node) -
         )
 
 
+def check_reachable(store: Store, cluster: objects.Cluster, node: objects.Node, seen: str) -> None:
+    """Refuses a host behind NAT that voters on the internet would call at its private address."""
+    voters = [each for each in store.table(objects.Node).where(has_voter_role) if each.meta.id != node.meta.id]
+    direct = [each for each in voters if path_between(each, node, is_stretched(cluster)) is Path.DIRECT]
+    behind_nat = is_on_internet(seen) and not is_on_internet(node.address) and seen not in _own_addresses(node, voters)
+    if not behind_nat or not direct or not all(is_on_internet(each.address) for each in direct):
+        return
+    steps = [f"fairway node public-address {each.meta.name} {each.address}" for each in voters if not is_public(each)]
+    steps.append(f"fairway token create --role worker --label {ZONE_LABEL}={node.meta.name}")
+    problem = (
+        f"{node.meta.name} is behind NAT: it comes from {seen}, and the voters cannot reach it at {node.address}. It "
+        f"can join as a worker in a zone of its own. Open UDP {SITE_PORT} at the voters, run this in the cluster, and "
+        "join with the new token:"
+    )
+    raise Refused("\n  ".join([problem, *steps]), Kind.NOT_POSSIBLE)
+
+
+def _own_addresses(node: objects.Node, voters: Iterable[objects.Node]) -> set[str]:
+    """Returns the addresses that a join comes from without NAT: the host's, or that of a voter that passes it on."""
+    return {node.address, node.public_address, *node.description.addresses, *(each.address for each in voters)}
+
+
 def join_warnings(store: Store, cluster: objects.Cluster, node: objects.Node, seen: str) -> list[str]:
     """Warns if a host seems to be behind NAT while the voters will call it at its private address."""
     voters = store.table(objects.Node).where(has_voter_role)
-    known = (node.address, node.public_address, *node.description.addresses, *(each.address for each in voters))
-    if not seen or seen in known or ipaddress.ip_address(seen).is_loopback:
+    if not seen or seen in _own_addresses(node, voters) or ipaddress.ip_address(seen).is_loopback:
         return []
     if is_stretched(cluster) and all(zone_of(each) != zone_of(node) for each in voters if each.meta.id != node.meta.id):
         return []

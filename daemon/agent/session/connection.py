@@ -22,12 +22,13 @@ import trio
 from daemon.agent.session.transport import BROKEN, Transport
 from daemon.node.errors import Refused
 from daemon.node.rpc import heartbeats
-from daemon.node.rpc.errors import is_removal
+from daemon.node.rpc.errors import is_removal, refusal_code
 from daemon.node.rpc.peers import Peers
 from proto.host_pb2 import FindLeaderReply, FindLeaderRequest, HostInstruction, HostReport
 from proto.process import ticker
 from proto.process.backoff import Backoff, delay_after
 from proto.process.grpc_trio import call
+from proto.rules.metadata import COPY_OF_HOST
 
 logger = logging.getLogger(__name__)
 
@@ -120,6 +121,7 @@ class LeaderConnection:
         self.connected = False
         self.leader: Leader | None = None
         self.error = "not connected yet"
+        self.is_copy = False  # the leader says that another machine has this host's key
         self._host = host
         self._node_id = node_id
         self._peers = peers
@@ -238,6 +240,7 @@ class LeaderConnection:
         self.error = (error.details() or error.code().name) if isinstance(error, grpc.aio.AioRpcError) else str(error)
         if isinstance(error, grpc.aio.AioRpcError | Refused):
             self._check_removed(error)
+            self.is_copy |= refusal_code(error) == COPY_OF_HOST
         logger.info("session with the leader ended: %s", self.error)
 
     def _check_removed(self, error: grpc.aio.AioRpcError | Refused) -> None:
@@ -260,7 +263,7 @@ class LeaderConnection:
                 session.silence.deadline = trio.current_time() + self._silence_s_max
                 session.instruction_count += 1
                 session.pulse_key = instruction.pulse_key or session.pulse_key
-                self.connected, self.error = True, ""
+                self.connected, self.error, self.is_copy = True, "", False
                 self._note_acknowledged(session, instruction)
                 await self._host.instructed(instruction)
             self.error = "the leader ended the session"

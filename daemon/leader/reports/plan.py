@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from copy import deepcopy
 from functools import partial
 
-from daemon.leader.reports.address import address_problem
+from daemon.leader.reports.address import note_address
 from daemon.leader.reports.conditions import merged
 from daemon.leader.reports.task_status import StatusMerge
 from daemon.leader.reports.volumes import merge_find, merge_report
@@ -120,11 +120,8 @@ def _describe(node: objects.Node, report: HostReport, store: Store) -> None:
     if (report.address or report.HasField("life")) and node.life != report.life:
         node.life.CopyFrom(report.life)
     if report.address:  # a session's first report: the description may come later, the version comes now
-        problem = address_problem(store, node, report.address)
-        if problem:
+        if problem := note_address(store, node, report.address):
             logger.warning("%s reports an address that is not believed: %s", node.meta.name, problem)
-        else:
-            node.address = report.address
         if report.site_key != node.site_key and is_free_key(store, node.meta.id, report.site_key):
             node.site_key = report.site_key
         node.description.feature_level = report.feature_level

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import cast
 
+from daemon.leader.copies import copy_text, has_running_copy
 from daemon.state.claims import format_failover
 from daemon.state.history import format_change, kind_name_of, name_of
 from daemon.state.services import is_global, is_job
@@ -173,6 +174,10 @@ def _node(before: objects.Node | None, after: objects.Node | None) -> list[Event
         words.append((name, "", False))
     if before.voter != after.voter:
         words.append(("voter", "has a vote now" if after.voter else "has no vote any more", False))
+    if before.address != after.address:
+        words.append(("moved", f"from {before.address} to {after.address}", False))
+    if has_running_copy(after) and not has_running_copy(before):
+        words.append(("copied", copy_text(after), True))
     return words
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from daemon.monitoring.doctor.findings import cluster as doctor
+from daemon.monitoring.doctor.findings.host_addresses import host_address_findings
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.host_checks import ALERT_BY_CHECK
 from daemon.monitoring.health.problems import Problem, from_symptom
@@ -53,6 +54,8 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
     if lacking := "; ".join([*node.description.missing_features, *filter(None, [node.network.encryption_problem])]):
         reason = f"the host gets no tasks: {lacking}"
         yield Problem(names.HOST_UNHEALTHY, node, reason, "see `fairway doctor`", excused=unsure, node=name)
+    for finding in host_address_findings(node):
+        yield Problem(names.HOST_UNHEALTHY, node, finding.message, finding.advice, node=name)
     yield from _path_problems(node, context)
     for _, symptom in context.symptoms.get(node_id, ()):
         if symptom.alert in ALERT_BY_CHECK.values():

@@ -86,10 +86,15 @@ def removed_refusal() -> Refused:
     return Refused(_REMOVED_TEXT, Kind.DENIED, _REMOVED_CODE)
 
 
+def refusal_code(error: grpc.aio.AioRpcError | Refused) -> str:
+    if isinstance(error, Refused):
+        return error.code
+    return str(next((value for key, value in error.trailing_metadata() or () if key == REFUSAL_CODE), ""))
+
+
 def is_removal(error: grpc.aio.AioRpcError | Refused) -> bool:
     """Returns whether `error` came from `removed_refusal`."""
     if isinstance(error, Refused):
         return error.code == _REMOVED_CODE
-    code = next((value for key, value in error.trailing_metadata() or () if key == REFUSAL_CODE), "")
-    told = code == _REMOVED_CODE or error.details() == _REMOVED_TEXT
+    told = refusal_code(error) == _REMOVED_CODE or error.details() == _REMOVED_TEXT
     return told and error.code() is grpc.StatusCode.PERMISSION_DENIED

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager
 
 import grpc
 import trio
@@ -14,6 +15,7 @@ from proto.process.grpc_trio import call
 from proto.rules.addresses import API_NAME, host_port_text
 from proto.rules.callers import METHODS
 from proto.rules.paths import AddressOf, as_given
+from proto.rules.scraping import METRICS_NAME
 
 MESSAGE_BYTES_MAX = 64 << 20
 KEEPALIVE_MS = 5_000
@@ -21,7 +23,7 @@ KEEPALIVE_TIMEOUT_MS = 3_000
 RECONNECT_BACK_OFF_MS_MAX = 1_000
 CONNECT_MS_MAX = 1_000
 CONNECT_OTHER_SITE_MS_MAX = 3_000  # five round trips with that of WireGuard, each around the world and through a relay
-_CONNECT_OPTION = "grpc.min_reconnect_backoff_ms"
+_CONNECT_OPTION, _NAME_OPTION = "grpc.min_reconnect_backoff_ms", "grpc.ssl_target_name_override"
 
 # An idle connection to a host that has rebooted looks fine until it is used. Calls that change nothing are repeated.
 _HOST = "fairway.v1.Host"
@@ -58,11 +60,11 @@ OPTIONS: list[tuple[str, int | str]] = [
 def channel_options(node_id: str, *, in_other_site: bool = False) -> list[tuple[str, int | str]]:
     """Returns the options for a channel to a host."""
     options = dict(OPTIONS) | ({_CONNECT_OPTION: CONNECT_OTHER_SITE_MS_MAX} if in_other_site else {})
-    return [*options.items(), ("grpc.ssl_target_name_override", f"{node_id}.node.fairway")]
+    return [*options.items(), (_NAME_OPTION, f"{node_id}.node.fairway")]
 
 
 def foreign_options(connect_s_max: float) -> list[tuple[str, int | str]]:
-    own = {"grpc.min_reconnect_backoff_ms": round(connect_s_max * 1000), "grpc.ssl_target_name_override": API_NAME}
+    own = {_CONNECT_OPTION: round(connect_s_max * 1000), _NAME_OPTION: API_NAME}
     return list({**dict(OPTIONS), **own}.items())  # type: ignore[arg-type]
 
 
@@ -98,10 +100,17 @@ class Peers:
     def _open(self, where: str, options: list[tuple[str, int | str]]) -> grpc.aio.Channel:
         return grpc.aio.secure_channel(where, self._credentials(), options=options)
 
-    @contextlib.asynccontextmanager
-    async def temporary_host(self, node_id: str, address: str, port: int) -> AsyncIterator[HostStub]:
+    def temporary_host(self, node_id: str, address: str, port: int) -> AbstractAsyncContextManager[HostStub]:
         """Yields a stub like `host` on a temporary channel, since a cached one costs a connection and pings."""
-        channel = self._open(*self._way(node_id, address, port))
+        return self._temporary(*self._way(node_id, address, port))
+
+    def any_host(self, address: str, port: int) -> AbstractAsyncContextManager[HostStub]:
+        """Yields a stub for whichever host of the cluster is at this address, by the name that all of them have."""
+        return self._temporary(host_port_text(address, port), [*OPTIONS, (_NAME_OPTION, METRICS_NAME)])
+
+    @contextlib.asynccontextmanager
+    async def _temporary(self, where: str, options: list[tuple[str, int | str]]) -> AsyncIterator[HostStub]:
+        channel = self._open(where, options)
         try:
             yield HostStub(channel)
         finally:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from copy import deepcopy
 from typing import Protocol
 
@@ -24,9 +24,11 @@ from daemon.node.known_peers import has_voter_role
 from daemon.operations.join.node_replacement import predecessor, transfer_node
 from daemon.state import site_rules as rules
 from daemon.state.draft import Draft
+from daemon.state.exposure import ENCRYPT_ADVICE, encrypts_for
 from proto import host_pb2
 from proto import objects_pb2 as objects
-from proto.rules.paths import inner_pool_clash
+from proto.rules.addresses import is_on_internet
+from proto.rules.paths import inner_pool_clash, is_stretched
 from raft.store import Store
 from spec.http.service import INGRESS_LABEL
 
@@ -98,11 +100,15 @@ def plan_join(
     _describe(node, request, token, expires_unix_ms)
     _set_site(store, node, request, seen)
     stretched = rules.with_node(store, cluster, node)
+    rules.check_reachable(store, stretched, node, seen)
     if replaced is not None:  # up to here it had the old id, so that its name and addresses count as its own
         node.meta.id, node.meta.version, node.public_key_sha256 = node_id, 0, public_key_sha256(key)
         node.network.CopyFrom(host_network(replaced.network.block, replaced.network.ordinal, tunnel_mac(node_id)))
         node.state_since_unix_ms = draft.now_unix_ms
         stretched = transfer_node(draft, stretched, replaced, node)
+    if encrypts_for(cluster, node.address):
+        stretched = deepcopy(stretched)
+        stretched.network.encryption = objects.ENCRYPTION_WIREGUARD
     if stretched != cluster:
         draft.update(stretched)
     node.public_key = public_key_der(key) if node.role == objects.NODE_ROLE_VOTER else b""
@@ -130,15 +136,26 @@ def plan_join(
         f"this host does not reach the part of {network_text(network)} any more that lies in the cluster's pool {pool}"
         for network, pool in partly_hidden(_pools(cluster), about.routes)
     )
-    encrypts = cluster.network.encryption == objects.ENCRYPTION_WIREGUARD
-    if encrypts and (clash := inner_pool_clash(node.meta.name, node.address)):
-        reply.warnings.append(f"{clash}; other hosts may not reach it")
+    reply.warnings.extend(_encryption_warnings(cluster, stretched, node))
     if left_out:
         reply.warnings.append(
             "workers of a strict cluster serve no routes and get none of their keys; to change that, run "
             f"`fairway node label {node.meta.name} {INGRESS_LABEL}=true`"
         )
     return reply
+
+
+def _encryption_warnings(before: objects.Cluster, after: objects.Cluster, node: objects.Node) -> Iterator[str]:
+    if after.network.encryption != objects.ENCRYPTION_WIREGUARD:
+        if is_on_internet(node.address) and not is_stretched(after):
+            yield f"{node.address} is a public address, and tasks' traffic is not encrypted; {ENCRYPT_ADVICE}"
+    elif before.network.encryption != after.network.encryption:
+        yield (
+            f"{node.address} is a public address, so the cluster now encrypts the traffic between all hosts; "
+            "open UDP 51871 and 51872 between them"
+        )
+    elif clash := inner_pool_clash(node.meta.name, node.address):
+        yield f"{clash}; other hosts may not reach it"
 
 
 def _pools(cluster: objects.Cluster) -> tuple[str, str]:
@@ -235,7 +252,8 @@ def _describe(
     node.meta.labels.update(token.labels)
     node.role = token.role
     node.remove_after_ms = token.remove_after_ms
-    node.address = request.address
+    node.address, node.refused_address, node.refused_address_reason = request.address, "", ""
+    node.ClearField("copy")
     node.api_port = request.api_port
     node.raft_port = request.raft_port
     node.join_port = request.join_port

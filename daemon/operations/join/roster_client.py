@@ -62,12 +62,14 @@ class RosterClient:
             with trio.move_on_after(ASK_S_MAX):
                 async with trio.open_nursery() as nursery:
                     for node in self._peer_addresses.voters():
-                        nursery.start_soon(self._ask, node, nursery.cancel_scope)
+                        usual = node.public_address or self._peer_addresses.address_of(node.meta.id, node.address)
+                        # The private address leads there if the zones or the public address were a mistake.
+                        for address in dict.fromkeys((usual, node.address)):
+                            nursery.start_soon(self._ask, node, address, nursery.cancel_scope)
 
-    async def _ask(self, node: objects.Node, others: trio.CancelScope) -> None:
+    async def _ask(self, node: objects.Node, address: str, others: trio.CancelScope) -> None:
         identity = self._identity
         request = JoinRequest(certificate_request_pem=certificate_request_pem(identity.key), roster_only=True)
-        address = node.public_address or self._peer_addresses.address_of(node.meta.id, node.address)
         try:
             known = fingerprints(identity.ca_pem)
             reply, _ = await ask(address, node.join_port, known, request, clock.unix_ms(), self._sockets)

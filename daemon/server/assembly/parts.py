@@ -66,6 +66,7 @@ from daemon.node.identity.variable_sealing import VariableCipher
 from daemon.node.metrics import Registry
 from daemon.node.rpc.peers import Peers
 from daemon.node.rpc.trust import Trust
+from daemon.operations.address_search import AddressSearch
 from daemon.operations.backup.cluster.project_files import FileArchives
 from daemon.operations.backup.cluster.schedule import ScheduledBackups
 from daemon.operations.join.client import renew_by_join_port
@@ -115,7 +116,7 @@ class Parts:
         self.config, self.machine, self.identity = config, machine, identity
         self.view, self.places, self.peers, self.voter = view, places, peers, voter
         self.tunnel, self.peer_addresses = tunnel, tunnel.peer_addresses
-        self.reports = reports = Reports(public_site_key(identity.key))
+        self.reports = reports = Reports(public_site_key(identity.key), machine.system.machine_id(), clock.unix_ms())
         self.trust = Trust(identity)
         self.metrics = Registry()
         self.events = EventLog()
@@ -161,6 +162,16 @@ class Parts:
             self.contact,
         )
         self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter, self.peer_addresses)
+        self.address_search = AddressSearch(
+            identity,
+            view,
+            peers,
+            voter,
+            lambda: (places.own_address(), config.api.port),
+            places.voters,
+            places.voter_found,
+            lambda: link.connection.connected,
+        )
         self.renewal = Renewal(identity, self._ask_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew)
         self.promotion = PromotionAgent(view, self.renewal, peers, link.leader, machine.system, reports)
 

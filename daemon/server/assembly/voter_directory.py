@@ -21,6 +21,7 @@ from raft.member import Member
 
 REMEMBER_INTERVAL_S = 30.0
 REMEMBER_SOON_S, REMEMBER_LEARNER_S = 1.0, 5.0  # while consensus has no leader here, which is usual for a learner
+ANNOUNCED_S_MAX = 60.0  # by then the address has come with the cluster's state, or was announced again
 
 logger = logging.getLogger(__name__)
 
@@ -33,6 +34,7 @@ class VoterDirectory:
         self._config = config
         self._identity = identity
         self._view = view
+        self._announced: dict[str, tuple[Leader, float]] = {}  # by node id, with the time until which it counts
 
     def own_address(self) -> str:
         """Returns the address at which other hosts currently reach this one."""
@@ -67,8 +69,15 @@ class VoterDirectory:
         }
         for known in self._identity.membership.nodes:
             found.setdefault(known.node_id, Leader(known.node_id, known.address, known.api_port))
+        for node_id, (place, until_s) in self._announced.items():
+            if node_id in found and trio.current_time() < until_s:
+                found[node_id] = place
         found.pop(own, None)
         return list(found.values())
+
+    def voter_found(self, voter: Leader) -> None:
+        """Records the address that a voter has announced."""
+        self._announced[voter.node_id] = voter, trio.current_time() + ANNOUNCED_S_MAX
 
     async def remember_voters(self, member: Member | None) -> None:
         """Keeps the voters' addresses on disk for the next start, until cancelled."""

@@ -48,6 +48,7 @@ from proto import leaving_pb2 as leaving
 from proto import objects_pb2 as objects
 from proto.formats.authorities import all_fingerprints, fingerprints
 from proto.process import background_loops, clock
+from proto.rules.addresses import split_place
 from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction
 from raft.features import level
@@ -230,6 +231,19 @@ class LocalApi:
         if voter is None:
             raise Refused("this host is a worker and cannot sign certificates; run the command on a voter", Kind.DENIED)
         return await create_context(voter, request)
+
+    async def reconnect(self, request: control.ReconnectRequest, _caller: Caller) -> control.ReconnectReply:
+        await self._require_settled("reconnect")
+        search = self._require_member("reconnect").address_search
+        try:
+            given = {split_place(text, self._config.api.port): text for text in request.addresses}
+        except ValueError as wrong:
+            raise Refused(str(wrong)) from None
+        answered = await search.try_addresses(list(given))
+        reply = control.ReconnectReply()
+        for address, text in given.items():
+            (reply.answered if address in answered else reply.silent).append(text)
+        return reply
 
     async def examine_host(self, request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
         parts = self._membership.parts
@@ -462,6 +476,8 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
     }
     reply.not_working.extend(part for part, well in works.items() if not well)
     problems = [reply.message, parts.link.connection.error, parts.runtime.error, parts.renewal.problem]
+    if not (parts.link.connection.connected or parts.link.connection.is_copy) and parts.places.voters():
+        problems.insert(2, "if the other hosts have new addresses, run `fairway reconnect ADDRESS...` here")
     problems.append(parts.agent.network_error())
     if parts.subject.backups is not None:
         problems.append(parts.subject.backups.problem)

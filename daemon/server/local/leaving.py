@@ -34,6 +34,9 @@ _PAUSE_S = 0.2
 async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
     """Starts leaving the cluster, and returns a message for the user. Raises Refused if nothing was changed."""
     voter = parts.voter
+    if parts.link.connection.is_copy:  # the leader would remove the other machine
+        parts.agent.removed()
+        return "It was a copy of another host, which stays in the cluster."
     if voter is not None and len(voter.store.table(objects.Node)) == 1:
         if not request.force:
             _check_empty(voter.store)

@@ -66,6 +66,8 @@ def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
     elif node.state != objects.NODE_STATE_READY:
         verbs = ("has not connected yet", "have not connected yet")
         found.append(Refusal("unheard", *verbs, "start fairwayd on {host}"))
+    elif node.refused_address:
+        found.append(Refusal("moved", *_has("an address that is refused"), "see `fairway doctor`"))
     if node.availability == objects.AVAILABILITY_CORDONED:
         found.append(state_refusal("cordoned", "`fairway node activate {host}`"))
     elif node.availability == objects.AVAILABILITY_DRAINING:

@@ -14,6 +14,7 @@ from daemon.monitoring.doctor.findings.backups import backup_findings
 from daemon.monitoring.doctor.findings.builders import error, format_list, note, warning
 from daemon.monitoring.doctor.findings.certificates import certificate_findings
 from daemon.monitoring.doctor.findings.faults import fault_findings
+from daemon.monitoring.doctor.findings.host_addresses import host_address_findings
 from daemon.monitoring.doctor.findings.maintenance import stuck_maintenance
 from daemon.monitoring.doctor.findings.rehearsal import rehearsal_finding
 from daemon.monitoring.doctor.findings.tokens import token_findings
@@ -123,6 +124,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *_consensus(facts),
         *zone_findings(facts.nodes, _round_trips_ms(facts)),
         *_hosts(facts),
+        *(finding for node in facts.nodes for finding in host_address_findings(node)),
         *_versions(facts, names),
         *_clocks(facts, names),
         *fault_findings(facts.faults),

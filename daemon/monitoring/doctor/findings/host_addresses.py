@@ -1,0 +1,22 @@
+"""Finds hosts whose new address the cluster refuses, and hosts that have a copy. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from daemon.leader.copies import copy_advice, copy_text, has_running_copy
+from daemon.monitoring.doctor.findings.builders import error, warning
+from proto import objects_pb2 as objects
+from proto.doctor_pb2 import Finding
+
+
+def host_address_findings(node: objects.Node) -> Iterator[Finding]:
+    found = []
+    if node.refused_address and node.state != objects.NODE_STATE_DOWN:
+        message = f"the host has moved to {node.refused_address}, but {node.refused_address_reason}; it gets no tasks"
+        found.append(error("hosts", message, "give it an address of its own, or set advertise_address in [host]"))
+    if has_running_copy(node):
+        found.append(warning("hosts", copy_text(node), copy_advice(node.meta.name)))
+    for finding in found:
+        finding.where = node.meta.name
+        yield finding

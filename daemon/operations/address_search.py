@@ -1,0 +1,179 @@
+"""Reconnects hosts whose addresses have changed, as long as one of them still knows where another one is.
+
+A host that has moved announces its address to every address that it knows, whichever host is there now. That host
+announces its own in return, and names the voters' addresses. Only an announcement, which mutual TLS authenticates,
+says where a host is; whatever else is heard is merely an address to try. Without a move, nothing is sent.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable, Collection, Iterable, Sequence
+
+import grpc
+import trio
+
+from daemon.agent.session.connection import Leader
+from daemon.leader.context import VoterContext
+from daemon.leader.liveness.plan import is_not_ready
+from daemon.node.config.checks import unicast_address_error
+from daemon.node.errors import Refused
+from daemon.node.host.view import HostView
+from daemon.node.identity.identity import Identity
+from daemon.node.rpc.caller import Caller, require_node
+from daemon.node.rpc.fan_out import ask_each
+from daemon.node.rpc.peers import Peers
+from proto import objects_pb2 as objects
+from proto.host_pb2 import AnnounceReply, AnnounceRequest, ApiAddress
+from proto.process.backoff import Backoff
+from proto.process.grpc_trio import call
+from proto.rules.addresses import is_loopback, is_metadata
+from raft.settings import Peer
+
+logger = logging.getLogger(__name__)
+
+WAIT_S_MIN, WAIT_S_MAX = 1.0, 16.0  # between rounds
+ANSWER_S_MAX = 2.0
+TRY_S_MAX = 600.0  # for how long an address that was heard of is tried
+ADDRESSES_MAX = 64  # that were heard of, and of each other kind in a round
+VOTERS_MAX = 16  # in a reply
+
+Address = tuple[str, int]  # with the API port
+
+
+class AddressSearch:
+    def __init__(
+        self,
+        identity: Identity,
+        view: HostView,
+        peers: Peers,
+        voter: VoterContext | None,
+        own: Callable[[], Address],
+        voters: Callable[[], Sequence[Leader]],
+        voter_found: Callable[[Leader], None],
+        connected: Callable[[], bool],
+    ) -> None:
+        self._node_id, self._view, self._peers, self._voter = identity.node_id, view, peers, voter
+        self._own, self._voters, self._voter_found, self._connected = own, voters, voter_found, connected
+        self._had = {identity.membership.address}  # addresses of this host
+        self._heard_s: dict[Address, float] = {}
+        self._owed: dict[str, Address] = {}  # by node id: hosts that wait for an announcement in return
+        self._wake = trio.Event()
+        self._note_own()
+
+    def moved(self, address: str) -> None:
+        self._had.add(address)
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Announces this host's address while that may help, until cancelled."""
+        backoff = Backoff(WAIT_S_MIN, WAIT_S_MAX)
+        await trio.sleep(WAIT_S_MIN)
+        self._note_own()  # the saved state has been read by now
+        while True:
+            self._wake, owed, self._owed = trio.Event(), self._owed, {}
+            await self._tell(owed.values(), is_answer=True)
+            await self._tell(self._to_try())
+            with trio.move_on_after(backoff.next() if len(self._had) > 1 or self._heard_s else float("inf")):
+                await self._wake.wait()
+                backoff.reset()
+                await trio.sleep(WAIT_S_MIN / 10)
+
+    async def try_addresses(self, addresses: Sequence[Address]) -> list[Address]:
+        """Tries addresses that an operator gave, now and for a while. Returns those of hosts of this cluster."""
+        if len(addresses) > ADDRESSES_MAX:
+            raise Refused(f"give at most {ADDRESSES_MAX} addresses at a time")
+        for address in addresses:
+            _check(address)
+        self._hear(addresses)
+        return await self._tell(addresses)
+
+    async def announce(self, request: AnnounceRequest, caller: Caller) -> AnnounceReply:
+        node_id, address = require_node(caller), (request.own.address, request.own.api_port)
+        _check(address)
+        if node_id != self._node_id and self._is_direct(node_id, address[0]):
+            self._found(node_id, address)
+            if not request.is_answer and len(self._owed) < ADDRESSES_MAX:
+                self._owed[node_id] = address
+                self._wake.set()
+        voters = [each for each in self._voters() if self._is_direct(each.node_id, each.address)][:VOTERS_MAX]
+        return AnnounceReply(voters=[ApiAddress(address=each.address, api_port=each.api_port) for each in voters])
+
+    def _found(self, node_id: str, address: Address) -> None:
+        if all(each.node_id != node_id for each in self._voters()):
+            return  # a worker finds the voters, and not they it
+        self._voter_found(Leader(node_id, *address))
+        if (voter := self._voter) is not None and not voter.member.status().quorum:
+            node = voter.store.get(objects.Node, node_id) or self._view.node(node_id)
+            if node is not None:
+                voter.member.update_peer_address(Peer(node_id, address[0], node.raft_port))
+
+    def _note_own(self) -> None:
+        stored = self._voter.store.get(objects.Node, self._node_id) if self._voter is not None else None
+        self._had.update(node.address for node in (stored, self._view.node(self._node_id)) if node is not None)
+        self._had.add(self._own()[0])
+
+    def _to_try(self) -> list[Address]:
+        now_s = trio.current_time()
+        self._heard_s = {address: at_s for address, at_s in self._heard_s.items() if now_s - at_s < TRY_S_MAX}
+        if len(self._had) == 1 and not self._heard_s:
+            return []
+        nodes: Iterable[objects.Node]
+        if self._voter is not None and self._voter.leadership.current is not None:
+            voters, nodes = [], self._voter.store.table(objects.Node).where(is_not_ready)
+            missing = bool(nodes)
+        else:
+            voters, nodes, missing = list(self._voters()), self._view.nodes, not self._connected()
+        if not missing:
+            self._heard_s.clear()
+            return []
+        hosts = [Leader(node.meta.id, node.address, node.api_port) for node in nodes]
+        hosts = [*voters, *random.sample(hosts, min(len(hosts), ADDRESSES_MAX))]
+        known = [(each.address, each.api_port) for each in hosts if self._is_direct(each.node_id, each.address)]
+        return [*self._heard_s, *known, *((address, self._own()[1]) for address in sorted(self._had))]
+
+    def _is_direct(self, node_id: str, address: str) -> bool:
+        """Returns False for a host of another site, whose private address means nothing here."""
+        return self._peers.address_of(node_id, address) == address
+
+    def _hear(self, addresses: Iterable[Address]) -> None:
+        for address in addresses:
+            if address not in self._heard_s:
+                self._wake.set()
+            self._heard_s.pop(address, None)
+            self._heard_s[address] = trio.current_time()
+        self._heard_s = dict(list(self._heard_s.items())[-ADDRESSES_MAX:])
+
+    async def _tell(self, addresses: Collection[Address], *, is_answer: bool = False) -> list[Address]:
+        """Announces this host's address, and returns the addresses that answered."""
+        if not addresses:
+            return []
+        own, answered = self._own(), []
+        request = AnnounceRequest(own=ApiAddress(address=own[0], api_port=own[1]), is_answer=is_answer)
+
+        async def tell(address: Address) -> None:
+            try:
+                async with self._peers.any_host(*address) as stub:
+                    reply: AnnounceReply = await call(stub.Announce(request, timeout=ANSWER_S_MAX))  # type: ignore[arg-type]
+            except grpc.aio.AioRpcError as error:
+                logger.debug("no host of this cluster answers at %s: %s", address[0], error.details())
+                return
+            answered.append(address)
+            if not self._connected():
+                told = ((each.address, each.api_port) for each in reply.voters[:VOTERS_MAX])
+                self._hear(each for each in told if not _problem(each))
+
+        await ask_each((each for each in dict.fromkeys(addresses) if each != own), tell)
+        return answered
+
+
+def _problem(address: Address) -> str:
+    if is_loopback(address[0]) or is_metadata(address[0]) or not 0 < address[1] < 1 << 16:
+        return f"no other host can be at {address[0][:64]}, port {address[1]}"
+    return unicast_address_error(address[0]) or ""
+
+
+def _check(address: Address) -> None:
+    if problem := _problem(address):
+        raise Refused(problem)

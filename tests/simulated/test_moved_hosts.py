@@ -1,0 +1,166 @@
+"""Hosts find each other after their addresses have changed, and a copy of a host gets nothing."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+from collections.abc import Callable, Mapping
+
+import pytest
+
+from daemon.leader.copies import GONE_AFTER_MS
+from daemon.network.addresses.dns_hosts import addresses_of
+from proto import objects_pb2 as objects
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.host import Host
+from tests.simulated.world.sites import Site
+
+APP = "name: shop\nservices:\n  web: {image: 'static-web:1', deploy: {mode: global}}\n"
+
+
+def reboot_at(addresses: Mapping[Host, str]) -> None:
+    for host in addresses:
+        host.cut_power()
+    for host, address in addresses.items():
+        host.wires.change_address(address)
+    for host in addresses:
+        host.power_on()
+
+
+def wait_mended(cluster: Cluster, seconds_max: float = 30) -> None:
+    def is_mended() -> bool:
+        known = ((cluster.node(host), host) for host in cluster.hosts)
+        return all(node.address == host.address and node.state == objects.NODE_STATE_READY for node, host in known)
+
+    cluster.wait(is_mended, "the cluster has every host at its address", seconds_max)
+    cluster.wait_steady()
+    cluster.fairway("secret", "ls")
+
+
+def fresh(number: int) -> str:
+    return f"198.18.9.{number + 1}"
+
+
+def placed(cluster: Cluster, site: Site, address: str) -> Host:
+    def place(host: Host) -> None:
+        host.site, host.address = site, address
+
+    cluster.on_host.append(place)
+    host = cluster.new_host()
+    cluster.on_host.remove(place)
+    cluster.wait(lambda: host.wires.listeners, "its daemon listens")
+    return host
+
+
+@pytest.mark.parametrize(
+    ("voters", "workers", "moves"),
+    [
+        pytest.param(1, 1, {0: None}, id="the only voter"),
+        pytest.param(1, 1, {0: 1, 1: 0}, id="voter and worker swap"),
+        pytest.param(1, 2, {1: 2, 2: 1}, id="workers swap"),
+        pytest.param(3, 0, {1: 2, 2: 1}, id="voters swap"),
+        pytest.param(3, 1, {0: 1, 1: 2, 2: 3, 3: 0}, id="all take the next one's"),
+        pytest.param(3, 1, {0: None, 1: None, 2: None}, id="only a worker stays"),
+    ],
+)
+def test_hosts_that_boot_at_other_addresses_find_each_other(
+    make_cluster: Callable[..., Cluster], voters: int, workers: int, moves: dict[int, int | None]
+) -> None:
+    cluster = make_cluster(hosts=voters, workers=workers)
+    cluster.sleep(35)  # hosts save what they know
+    hosts = cluster.hosts
+    reboot_at({hosts[who]: fresh(who) if to is None else hosts[to].address for who, to in moves.items()})
+    wait_mended(cluster)
+
+
+@pytest.mark.parametrize("asked", [0, 3], ids=["voter", "worker"])
+def test_after_all_have_moved_status_names_the_command(make_cluster: Callable[..., Cluster], asked: int) -> None:
+    cluster = make_cluster(hosts=3, workers=2)
+    cluster.sleep(35)
+    reboot_at({host: fresh(number) for number, host in enumerate(cluster.hosts)})
+    cluster.sleep(20)
+    host = cluster.hosts[asked]
+    assert "fairway reconnect ADDRESS" in cluster.fairway("status", host=host, ok=False).stdout
+    assert "answers at 198.18.8.8" in cluster.fairway("reconnect", "198.18.8.8", host=host, ok=False).stderr
+    assert "no other host can be at" in cluster.fairway("reconnect", "127.0.0.1", host=host, ok=False).stderr
+    cluster.fairway("reconnect", *(each.address for each in cluster.hosts if each is not host), host=host)
+    wait_mended(cluster)
+
+
+def test_an_address_is_accepted_once_its_old_host_is_down(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=2)
+    _, mover, gone = cluster.hosts
+    taken = gone.address
+    gone.cut_power()
+    gone.wires.change_address(fresh(0))
+    reboot_at({mover: taken})
+    cluster.wait(lambda: cluster.node(mover).refused_address, "it is refused")
+    assert f"has moved to {taken}, but {taken} is that of host-3" in cluster.fairway("doctor", ok=False).stdout
+    cluster.wait(lambda: cluster.node(mover).address == taken, "it is accepted", 15)
+    gone.power_on()
+    wait_mended(cluster)
+
+
+def test_a_copy_of_a_host_starts_nothing_and_can_leave(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    cluster.load_image()
+    cluster.deploy(APP)
+    original = cluster.hosts[1]
+    copy = Host(cluster.simulation, cluster.links, 99, cluster.folder, "copy")
+    shutil.copytree(original.config.host.state_folder, copy.config.host.state_folder)
+    before = cluster.serving("shop/web")
+    copy.start_daemon()
+    cluster.sleep(20)
+    assert cluster.node(original).address == original.address and cluster.serving("shop/web") == before
+    assert not copy.containerd.containers
+    assert f"another machine, at {copy.address}, has the key of host-2" in cluster.fairway("doctor", ok=False).stdout
+    assert "copied" in cluster.fairway("events", "--since", "1m").stdout
+    assert "this machine is a copy of host-2" in copy.wires.run_cli("status").stdout
+
+    original.cut_power()
+    cluster.sleep(30)
+    assert cluster.node(original).state == objects.NODE_STATE_DOWN and not copy.containerd.containers
+    original.power_on()
+    assert "stays in the cluster" in copy.wires.run_cli("leave").stdout
+    wait_mended(cluster)
+    copy.cut_power()
+    cluster.simulation.sleep(GONE_AFTER_MS / 1000 + 125)
+    assert "another machine" not in cluster.fairway("doctor", ok=False).stdout
+
+
+def test_a_host_behind_nat_is_refused_with_commands_that_work(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=0)
+    server = placed(cluster, Site("vps", "203.0.113.1"), "203.0.113.1")
+    cluster.fairway("init", "--no-context", "--strict", host=server)
+    home = placed(cluster, Site("home", "203.0.113.2", inbound=False), "192.168.1.11")
+    token = cluster.fairway("token", "create", "--role", "voter", "-q").stdout.strip()
+    problem, *steps = cluster.fairway("join", server.address, "--token", token, host=home, ok=False).stderr.splitlines()
+    assert "is behind NAT" in problem
+    for step in steps:
+        token = cluster.fairway(*shlex.split(step)[1:], host=server).stdout.partition("\n")[0]
+    cluster.fairway("join", server.address, "--token", token, host=home)
+    wait_mended(cluster)
+
+
+def test_servers_at_public_addresses_stay_reachable_for_the_outside(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=0)
+    first, second = (placed(cluster, Site(), f"203.0.113.{number}") for number in (1, 2))
+    token = cluster.json("init", "--no-context", host=first)["worker_token"]
+    cluster.fairway("join", first.address, "--token", token, host=second)
+    assert not cluster.fairway("node", "public-address", first.name, first.address).stderr
+    assert addresses_of(cluster.store, cluster.node(second)) == [second.address]
+
+
+def test_a_public_address_that_cuts_a_host_off_is_announced_and_can_be_undone(
+    make_cluster: Callable[..., Cluster],
+) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    voter, worker = cluster.hosts
+    cluster.fairway("node", "label", voter.name, "zone=rack1")
+    cluster.fairway("node", "label", worker.name, "zone=rack2")
+    said = cluster.fairway("node", "public-address", voter.name, "203.0.113.9").stderr
+    assert "host-2 in other zones will reach host-1 at 203.0.113.9" in said and "host-2 will have no address" in said
+    cluster.wait(lambda: cluster.node(worker).state == objects.NODE_STATE_DOWN, "the worker is cut off")
+    cluster.fairway("node", "label", "--force", worker.name, "zone=rack1")
+    cluster.fairway("node", "public-address", voter.name, "none")
+    wait_mended(cluster)
