@@ -129,7 +129,7 @@ def _make(release: str, folder: Path) -> None:
     for name, module in (
         ("fairway", "cli"),
         ("fairwayd", "daemon"),
-        ("fairway-upgrade-host", "daemon.operations.upgrade"),
+        ("fairway-upgrade-host", "daemon.upgrade"),
     ):
         program = fresh / PROGRAMS.lstrip("/") / name
         program.write_text(_PROGRAM.format(module=module))

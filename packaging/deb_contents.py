@@ -101,7 +101,7 @@ def _add_programs(root: Path, build: Path, version: str) -> None:
         (root / place).mkdir(exist_ok=True)
         (root / place / program).symlink_to(FOLDER / "current/bin" / program)
     (build / "bin/python").symlink_to("/usr/bin/python3")
-    code = "import sys, fairway; sys.path += fairway.__path__; from raft import features; print(features.FEATURE_LEVEL)"
+    code = "import sys, fairway; sys.path += fairway.__path__; import proto.rules.levels as l; print(l.FEATURE_LEVEL)"
     level = run(build / "bin/python", "-IBc", code)
     _write(build / "build.json", json.dumps({"name": name, "feature_level": int(level)}) + "\n")
 
