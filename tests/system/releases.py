@@ -28,6 +28,7 @@ COMMITS = {
     "0.6.0": "9980adb2",
     "0.7.0": "66c9b406",
     "0.8.0": "a548af05",
+    "0.9.0": "936532d1",
 }
 COPIED = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "2s"}}  # a volume, since 0.3.0
 
