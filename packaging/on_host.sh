@@ -16,6 +16,7 @@ esac
 [ "$(df -Pk "$folder" | awk 'NR == 2 { print int($4 / 1024) }')" -ge $free_mib_min ] ||
     fail "$(dirname "$folder") needs $free_mib_min MiB of free space to build the package"
 if ! /usr/bin/python3 -c 'import ensurepip' 2>/dev/null; then
+    apt-get -q update >&2 || true
     DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 \
         apt-get -q -y -o DPkg::Lock::Timeout=600 install --no-remove --no-install-recommends python3-venv >&2
 fi

@@ -64,9 +64,12 @@ jobs:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
         run: |
-          # An immutable release takes no files once it is published.
-          gh release view "$GITHUB_REF_NAME" >/dev/null 2>&1 ||
+          # An immutable release takes no files once it is published, so a new one gets them at once.
+          if gh release view "$GITHUB_REF_NAME" >/dev/null 2>&1; then
+            gh release upload "$GITHUB_REF_NAME" --clobber dist/fairway* dist/SHA256SUMS*
+          else
             gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." dist/fairway* dist/SHA256SUMS*
+          fi
       - uses: actions/upload-pages-artifact@v3
         with:
           path: dist/apt

@@ -75,7 +75,7 @@ CLUSTER: tuple[Command, ...] = (
             option(
                 "--encryption",
                 choices=["none", "wireguard"],
-                help="of traffic between hosts (default: none; if strict, wireguard once a host has a public address)",
+                help="of traffic between hosts (default: none; if strict, wireguard if hosts have public addresses)",
             ),
             repeated(
                 "--trusted-cidr", metavar="CIDR", help="external network that may reach tasks directly; may be repeated"

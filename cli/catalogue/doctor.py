@@ -23,7 +23,7 @@ DOCTOR: tuple[Command, ...] = (
         "cli.commands.doctor:check",
         "Check whether this host is ready to run Fairway. Covers ports, networks, firewalls, containerd, kernel, "
         "clock and disks. Changes nothing without --try. Run it before 'init' or 'join', or at any time. "
-        "Exits with 0 if ready, 5 on warnings and 6 on errors.",
+        "Exits with 0 if ready, 5 on warnings (0 with --try) and 6 on errors.",
         ("fairway check", "fairway check --all", "fairway check --try"),
         (
             flag("-a", "--all", help="include passed checks"),

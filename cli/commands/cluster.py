@@ -23,6 +23,7 @@ from cli.problems import problems_if_known, summaries
 from cli.regions import peers_if_known
 from proto import control_pb2, leaving_pb2, objects_pb2
 from proto.alerts_pb2 import Alert
+from proto.rules.addresses import is_on_internet
 from proto.rules.levels import MONITORING_LEVEL
 from spec.overload import overload_texts
 from spec.rehearsal import END_COMMAND
@@ -52,7 +53,7 @@ def initialise_request(
             vxlan_port=options.vxlan_port,
             trusted_cidrs=options.trusted_cidr,
             ipv6_prefix=options.ipv6_prefix,
-            encryption=ENCRYPTIONS.get(chosen),
+            encryption=ENCRYPTIONS.get(chosen, objects_pb2.ENCRYPTION_UNSPECIFIED),
         ),
         labels=labels_of(options.label),
         strict=strict,
@@ -72,14 +73,19 @@ def say_choices(
     options: argparse.Namespace, request: control_pb2.InitialiseRequest, reply: control_pb2.InitialiseReply
 ) -> list[str]:
     """Returns lines about what protects the new cluster, and warns if its traffic may cross the internet as it is."""
-    if reply.on_internet and not reply.encrypted and not options.encryption:
+    # A daemon before 0.10 says neither, and never turns encryption on by itself.
+    encrypted = reply.encrypted or request.network.encryption == objects_pb2.ENCRYPTION_WIREGUARD
+    on_internet = reply.on_internet or (
+        not request.public_address and is_on_internet(reply.address.rpartition(":")[0].strip("[]"))
+    )
+    if on_internet and not encrypted and not options.encryption:
         output.warn(
             "this host has a public address, and tasks' traffic to other hosts will not be encrypted; "
             "run `fairway net encryption set wireguard` before you add any"
         )
-    if reply.encrypted:
+    if encrypted:
         encryption = "Traffic between hosts is encrypted with WireGuard; open UDP 51871 and 51872 between them."
-    elif request.network.encryption or reply.on_internet:
+    elif request.network.encryption or on_internet:
         encryption = "Traffic between hosts is not encrypted."
     else:
         encryption = "Traffic between hosts is not encrypted while all have private addresses."

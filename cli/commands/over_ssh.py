@@ -61,6 +61,8 @@ def init(options: argparse.Namespace) -> int:
             result["nodes"] = _add(
                 host, installer, others, control_pb2.JoinClusterRequest(labels=request.labels), options
             )
+    if others and result["context"]:
+        _use(result["context"], url)  # it learns the addresses of the other voters
     following = "fairway status, fairway deploy" if others else "fairway node add USER@HOST, fairway status"
     return output.print_result(options, result, f"Next: {following}")
 

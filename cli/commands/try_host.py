@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import http.client
 import json
+import os
 import secrets
 import subprocess
 import sys
@@ -15,7 +16,7 @@ from pathlib import Path
 
 from cli.connection import Cluster
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output
+from cli.printing import output, words
 from cli.printing.plain_text import harmless
 from cli.shipping.own_wheel import ROOT
 from proto import control_pb2, doctor_pb2
@@ -77,6 +78,7 @@ class _Trial:
             errors="replace",
             timeout=STEP_S_MAX,
             cwd=self._folder,
+            env={name: value for name, value in os.environ.items() if not name.startswith(("COMPOSE_", "FAIRWAY_"))},
             check=False,
         )
         if done.returncode:
@@ -145,11 +147,14 @@ def try_host(options: argparse.Namespace, host: Cluster, checked: doctor_pb2.Doc
         trial = _Trial(host.target.socket, Path(folder), options.image or IMAGE)
         trial.run(in_cluster=status.phase == "member")
     facts = {"fairway_version": status.fairway_version, "python": sys.version.split()[0]} | trial.host
-    findings = [f"{each.check}: {each.message}" for each in checked.findings]
+    findings = [
+        f"{words.enum(doctor_pb2.FindingLevel.DESCRIPTOR, each.level)}: {each.message}" for each in checked.findings
+    ]
     lines = [f"{name.removesuffix('_version').replace('_', ' ')}: {value}" for name, value in facts.items()]
     lines += ["", *(f"{'FAILED' if each.problem else 'ok':<7} {each.step}" for each in trial.results)]
     lines += [f"\n{each.step}:\n{each.problem}" for each in trial.results if each.problem]
     lines += ["", "fairway check:", *findings] if findings else []
     text = "\n".join(harmless(line) for each in lines for line in each.split("\n"))
     output.print_result(options, {"host": facts, "steps": [*map(asdict, trial.results)], "findings": findings}, text)
-    return EXIT_FOUND_BROKEN if any(each.problem for each in trial.results) else EXIT_OK
+    broken = any(each.level == doctor_pb2.FINDING_LEVEL_ERROR for each in checked.findings)
+    return EXIT_FOUND_BROKEN if broken or any(each.problem for each in trial.results) else EXIT_OK

@@ -151,4 +151,5 @@ def register(package: Path) -> None:
         named = Path(folder, "fairway.deb")  # apt needs the .deb extension
         shutil.copyfile(package, named)
         options = ("--yes", "--reinstall", "--allow-downgrades", "--no-remove", "--no-install-recommends")
-        run("apt did not install the package", "apt-get", "-o", "DPkg::Lock::Timeout=120", "install", *options, named)
+        settings = ("-o", "DPkg::Lock::Timeout=120", "-o", "Dpkg::Options::=--force-confold")
+        run("apt did not install the package", "apt-get", *settings, "install", *options, named)
