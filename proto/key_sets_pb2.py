@@ -37,7 +37,7 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/key_sets.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"f\n\x06KeySet\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0c\n\x04keys\x18\x02 \x01(\t\x12\x0f\n\x07problem\x18\x03 \x01(\t\x12\x1d\n\x15\x66\x61iling_since_unix_ms\x18\x04 \x01(\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/key_sets.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"}\n\x06KeySet\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0c\n\x04keys\x18\x02 \x01(\t\x12\x0f\n\x07problem\x18\x03 \x01(\t\x12\x1d\n\x15\x66\x61iling_since_unix_ms\x18\x04 \x01(\x03\x12\x15\n\x0c\x66rom_outside\x18\xe2\x04 \x01(\x08\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -45,5 +45,5 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.key_sets_pb2', _globa
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_KEYSET']._serialized_start=55
-  _globals['_KEYSET']._serialized_end=157
+  _globals['_KEYSET']._serialized_end=180
 # @@protoc_insertion_point(module_scope)

@@ -27,11 +27,14 @@ class KeySet(_message.Message):
     KEYS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     FAILING_SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
+    FROM_OUTSIDE_FIELD_NUMBER: _builtins.int
     keys: _builtins.str
     """public keys as a JSON Web Key Set; empty: there are none to trust"""
     problem: _builtins.str
     """of the last fetch"""
     failing_since_unix_ms: _builtins.int
+    from_outside: _builtins.bool
+    """the keys came from an address that is not the cluster's"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: a digest of the URL and of the name of its CA"""
@@ -43,10 +46,11 @@ class KeySet(_message.Message):
         keys: _builtins.str = ...,
         problem: _builtins.str = ...,
         failing_since_unix_ms: _builtins.int = ...,
+        from_outside: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing_since_unix_ms", b"failing_since_unix_ms", "keys", b"keys", "meta", b"meta", "problem", b"problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing_since_unix_ms", b"failing_since_unix_ms", "from_outside", b"from_outside", "keys", b"keys", "meta", b"meta", "problem", b"problem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -716,7 +716,7 @@ class Node(_message.Message):
     WRAPPED_CLUSTER_KEY_FIELD_NUMBER: _builtins.int
     REFUSED_ADDRESS_FIELD_NUMBER: _builtins.int
     REFUSED_ADDRESS_REASON_FIELD_NUMBER: _builtins.int
-    COPY_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
     role: Global___NodeRole.ValueType
     availability: Global___Availability.ValueType
     address: _builtins.str
@@ -788,8 +788,8 @@ class Node(_message.Message):
         """tenants whose exclusive pool it is in"""
 
     @_builtins.property
-    def copy(self) -> Global___NodeCopy:
-        """the last other machine that came with its key"""
+    def copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeCopy]:
+        """other machines that came with its key"""
 
     def __init__(
         self,
@@ -825,11 +825,11 @@ class Node(_message.Message):
         wrapped_cluster_key: _builtins.bytes = ...,
         refused_address: _builtins.str = ...,
         refused_address_reason: _builtins.str = ...,
-        copy: Global___NodeCopy | None = ...,
+        copies: _abc.Iterable[Global___NodeCopy] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["copy", b"copy", "description", b"description", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "copy", b"copy", "cordons", b"cordons", "description", b"description", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "refused_address", b"refused_address", "refused_address_reason", b"refused_address_reason", "remove_after_ms", b"remove_after_ms", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "copies", b"copies", "cordons", b"cordons", "description", b"description", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "refused_address", b"refused_address", "refused_address_reason", b"refused_address_reason", "remove_after_ms", b"remove_after_ms", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -844,6 +844,7 @@ class NodeCopy(_message.Message):
     SEEN_UNIX_MS_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     machine_id: _builtins.str
+    """empty: the same as that of the host, or not known"""
     seen_unix_ms: _builtins.int
     """to within minutes; 0: it has not been seen for a while"""
     def __init__(

@@ -7,44 +7,76 @@ data of the two have gone different ways.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
+from spec.words import names_text
 
+COPIES_MAX = 32  # of one host; further ones are refused only while it is in session
+TEXT_CHARACTERS_MAX = 64
 NOTED_EVERY_MS = 300_000
-GONE_AFTER_MS = 3 * NOTED_EVERY_MS  # then it is no longer reported, but still refused
+GONE_AFTER_MS = 3 * NOTED_EVERY_MS  # then a copy is no longer reported, but still refused
 
 
-def may_be_copy(in_session: HostReport, first: HostReport) -> bool:
-    """Returns whether two first reports may be from different machines."""
-    elsewhere = (in_session.address, in_session.machine_id) != (first.address, first.machine_id)
-    return elsewhere and in_session.started_unix_ms != first.started_unix_ms
+@dataclass(frozen=True)
+class Origin:
+    """Says where a host's daemon runs, and since when. Builds before 0.10 tell only the address."""
+
+    address: str = ""
+    machine_id: str = ""
+    started_unix_ms: int = 0
+
+    @classmethod
+    def of(cls, first: HostReport) -> Origin:
+        address = "".join(filter(str.isprintable, first.address[:TEXT_CHARACTERS_MAX]))
+        return cls(address, first.machine_id[:TEXT_CHARACTERS_MAX], first.started_unix_ms)
+
+    def is_other_machine(self, other: Origin) -> bool:
+        return bool(self.machine_id and other.machine_id) and self.machine_id != other.machine_id
 
 
-def is_known_copy(node: objects.Node, first: HostReport) -> bool:
-    return node.HasField("copy") and (node.copy.address, node.copy.machine_id) == (first.address, first.machine_id)
+def may_be_copy(in_session: Origin, origin: Origin) -> bool:
+    elsewhere = in_session.address != origin.address or in_session.is_other_machine(origin)
+    return elsewhere and in_session.started_unix_ms != origin.started_unix_ms
 
 
-def plan_copy_seen(draft: Draft, node_id: str, first: HostReport) -> None:
-    node = draft.store.get(objects.Node, node_id)
-    if node is None or (is_known_copy(node, first) and draft.now_unix_ms - node.copy.seen_unix_ms < NOTED_EVERY_MS):
+def known_copy(node: objects.Node, origin: Origin) -> objects.NodeCopy | None:
+    """Finds a copy by its machine, or by its address if the machine does not tell it from the host."""
+    for each in node.copies:
+        if each.machine_id == origin.machine_id if each.machine_id else each.address == origin.address != node.address:
+            return each
+    return None
+
+
+def plan_copy_seen(draft: Draft, node_id: str, origin: Origin, kept: Origin) -> None:
+    """Records a copy. `kept` is where the host's session comes from, if it has one."""
+    if (node := draft.store.get(objects.Node, node_id)) is None:
         return
-    copy = objects.NodeCopy(address=first.address, machine_id=first.machine_id, seen_unix_ms=draft.now_unix_ms)
-    draft.edit(node).copy.CopyFrom(copy)
+    after = draft.edit(node)
+    if (copy := known_copy(after, origin)) is None:
+        if len(after.copies) < COPIES_MAX:
+            machine_id = origin.machine_id if origin.is_other_machine(kept) else ""
+            after.copies.add(address=origin.address, machine_id=machine_id, seen_unix_ms=draft.now_unix_ms)
+    elif draft.now_unix_ms - copy.seen_unix_ms >= NOTED_EVERY_MS:
+        copy.address, copy.seen_unix_ms = origin.address, draft.now_unix_ms
 
 
 def has_running_copy(node: objects.Node) -> bool:
-    return bool(node.copy.seen_unix_ms)
+    return any(each.seen_unix_ms for each in node.copies)
 
 
 def plan_copies_gone(draft: Draft) -> None:
     for node in draft.store.table(objects.Node).where(has_running_copy):
-        if draft.now_unix_ms - node.copy.seen_unix_ms > GONE_AFTER_MS:
-            draft.edit(node).copy.seen_unix_ms = 0
+        for copy in draft.edit(node).copies:
+            if draft.now_unix_ms - copy.seen_unix_ms > GONE_AFTER_MS:
+                copy.seen_unix_ms = 0
 
 
 def copy_text(node: objects.Node) -> str:
-    return f"another machine, at {node.copy.address}, has the key of {node.meta.name} and gets no tasks"
+    places = names_text([each.address for each in node.copies if each.seen_unix_ms], "addresses")
+    return f"another machine, at {places}, has the key of {node.meta.name} and gets no tasks"
 
 
 def copy_advice(name: str) -> str:

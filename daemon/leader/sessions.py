@@ -51,7 +51,7 @@ class Session:
     node_id: str
     scope: trio.CancelScope
     outbox: Outbox
-    origin: HostReport = field(default_factory=HostReport)  # where and since when the host's daemon runs
+    origin: copies.Origin = field(default_factory=copies.Origin)
     received_sequence: int = 0
     acknowledged_sequence: int = 0
     confirming_sequence: int = 0  # of the last report that changed its revision
@@ -128,8 +128,7 @@ class Sessions:
         first: HostReport | None = await receive()
         if first is None:
             return
-        origin = HostReport(address=first.address, machine_id=first.machine_id, started_unix_ms=first.started_unix_ms)
-        await self._refuse_copy(node_id, origin)
+        await self._refuse_copy(node_id, origin := copies.Origin.of(first))
         self._require_leadership()  # `close` did not know of this session yet
         self._require_level(node_id, first)
         with trio.CancelScope() as scope:
@@ -250,28 +249,34 @@ class Sessions:
                 session.notify()
             report = await receive()
 
-    async def _refuse_copy(self, node_id: str, origin: HostReport) -> None:
+    async def _refuse_copy(self, node_id: str, origin: copies.Origin) -> None:
         """Raises Refused if the caller is another machine than the one that the node is (copies.py)."""
-        node, before = self._store.get(objects.Node, node_id), self._sessions.get(node_id)
+        node, kept = self._store.get(objects.Node, node_id), copies.Origin()
         if node is None:
             return
-        if copies.is_known_copy(node, origin) or (
-            before is not None and copies.may_be_copy(before.origin, origin) and await self._goes_on(before)
-        ):
-            await self._writer.commit(lambda draft: copies.plan_copy_seen(draft, node_id, origin))
-            message = f"this machine is a copy of {node.meta.name} at {node.address}"
-            raise Refused(f"{message}; {copies.copy_advice(node.meta.name)}", Kind.NOT_POSSIBLE, COPY_OF_HOST)
+        if copies.known_copy(node, origin) is None:
+            if (rival := await self._rival(node_id, origin)) is None:
+                return
+            kept = rival
+        await self._writer.commit(lambda draft: copies.plan_copy_seen(draft, node_id, origin, kept))
+        message = f"this machine is a copy of {node.meta.name} at {node.address}"
+        raise Refused(f"{message}; {copies.copy_advice(node.meta.name)}", Kind.NOT_POSSIBLE, COPY_OF_HOST)
 
-    async def _goes_on(self, session: Session) -> bool:
-        """Returns whether the host of this session is heard again before it has missed a heartbeat."""
-        node_id, asked_s = session.node_id, self._clock()
-        heard_s = self.last_heard_s.get(node_id, asked_s)
-        until_s = heard_s + 2 * (self.heartbeats_s.get(node_id) or self._heartbeat_s)
-        while self._sessions.get(node_id) is session and self._clock() < until_s:
-            if self.last_heard_s.get(node_id, asked_s) > asked_s:
-                return True
+    async def _rival(self, node_id: str, origin: copies.Origin) -> copies.Origin | None:
+        """Returns where the node's session comes from, if that is another machine and goes on. One message could be a
+        late one of a daemon that has ended, so this waits for two."""
+        heartbeat_s, asked_s = self.heartbeats_s.get(node_id) or self._heartbeat_s, self._clock()
+        first_s = None
+        while (session := self._sessions.get(node_id)) is not None and copies.may_be_copy(session.origin, origin):
+            heard_s = self.last_heard_s.get(node_id, asked_s)
+            if first_s is not None and heard_s >= first_s + heartbeat_s / 2:
+                return session.origin
+            if first_s is None and heard_s > asked_s:
+                first_s = heard_s
+            if self._clock() >= heard_s + 2 * heartbeat_s:
+                break
             await trio.sleep(COPY_POLL_S)
-        return False
+        return None
 
     def _require_leadership(self) -> None:
         if self._over:

@@ -36,7 +36,8 @@ logger = logging.getLogger(__name__)
 WAIT_S_MIN, WAIT_S_MAX = 1.0, 16.0  # between rounds
 ANSWER_S_MAX = 2.0
 TRY_S_MAX = 600.0  # for how long an address that was heard of is tried
-ADDRESSES_MAX = 64  # that were heard of, and of each other kind in a round
+ADDRESSES_MAX = 64  # that were heard of, or wait for an answer
+HOSTS_A_ROUND_MAX = 16  # besides the voters
 VOTERS_MAX = 16  # in a reply
 
 Address = tuple[str, int]  # with the API port
@@ -59,7 +60,7 @@ class AddressSearch:
         self._had = {identity.membership.address}  # addresses of this host
         self._heard_s: dict[Address, float] = {}
         self._owed: dict[str, Address] = {}  # by node id: hosts that wait for an announcement in return
-        self._wake = trio.Event()
+        self._wake, self._asked = trio.Event(), trio.Event()  # there is a new address to try; an answer is owed
         self._note_own()
 
     def moved(self, address: str) -> None:
@@ -68,17 +69,25 @@ class AddressSearch:
 
     async def run(self) -> None:
         """Announces this host's address while that may help, until cancelled."""
-        backoff = Backoff(WAIT_S_MIN, WAIT_S_MAX)
-        await trio.sleep(WAIT_S_MIN)
-        self._note_own()  # the saved state has been read by now
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._answer)
+            backoff = Backoff(WAIT_S_MIN, WAIT_S_MAX)
+            await trio.sleep(WAIT_S_MIN)
+            self._note_own()  # the saved state has been read by now
+            while True:
+                self._wake = trio.Event()
+                await self._tell(self._to_try())
+                with trio.move_on_after(backoff.next() if len(self._had) > 1 or self._heard_s else float("inf")):
+                    await self._wake.wait()
+                    backoff.reset()
+                    await trio.sleep(WAIT_S_MIN)
+
+    async def _answer(self) -> None:
         while True:
-            self._wake, owed, self._owed = trio.Event(), self._owed, {}
+            await self._asked.wait()
+            self._asked, owed, self._owed = trio.Event(), self._owed, {}
             await self._tell(owed.values(), is_answer=True)
-            await self._tell(self._to_try())
-            with trio.move_on_after(backoff.next() if len(self._had) > 1 or self._heard_s else float("inf")):
-                await self._wake.wait()
-                backoff.reset()
-                await trio.sleep(WAIT_S_MIN / 10)
+            await trio.sleep(WAIT_S_MIN)
 
     async def try_addresses(self, addresses: Sequence[Address]) -> list[Address]:
         """Tries addresses that an operator gave, now and for a while. Returns those of hosts of this cluster."""
@@ -96,7 +105,7 @@ class AddressSearch:
             self._found(node_id, address)
             if not request.is_answer and len(self._owed) < ADDRESSES_MAX:
                 self._owed[node_id] = address
-                self._wake.set()
+                self._asked.set()
         voters = [each for each in self._voters() if self._is_direct(each.node_id, each.address)][:VOTERS_MAX]
         return AnnounceReply(voters=[ApiAddress(address=each.address, api_port=each.api_port) for each in voters])
 
@@ -127,9 +136,11 @@ class AddressSearch:
             voters, nodes, missing = list(self._voters()), self._view.nodes, not self._connected()
         if not missing:
             self._heard_s.clear()
+            if self._voter is None:  # a voter may yet lead, and find hosts missing
+                self._had = {self._own()[0]}
             return []
         hosts = [Leader(node.meta.id, node.address, node.api_port) for node in nodes]
-        hosts = [*voters, *random.sample(hosts, min(len(hosts), ADDRESSES_MAX))]
+        hosts = [*voters, *random.sample(hosts, min(len(hosts), HOSTS_A_ROUND_MAX))]
         known = [(each.address, each.api_port) for each in hosts if self._is_direct(each.node_id, each.address)]
         return [*self._heard_s, *known, *((address, self._own()[1]) for address in sorted(self._had))]
 
@@ -140,9 +151,8 @@ class AddressSearch:
     def _hear(self, addresses: Iterable[Address]) -> None:
         for address in addresses:
             if address not in self._heard_s:
+                self._heard_s[address] = trio.current_time()
                 self._wake.set()
-            self._heard_s.pop(address, None)
-            self._heard_s[address] = trio.current_time()
         self._heard_s = dict(list(self._heard_s.items())[-ADDRESSES_MAX:])
 
     async def _tell(self, addresses: Collection[Address], *, is_answer: bool = False) -> list[Address]:
@@ -162,7 +172,8 @@ class AddressSearch:
             answered.append(address)
             if not self._connected():
                 told = ((each.address, each.api_port) for each in reply.voters[:VOTERS_MAX])
-                self._hear(each for each in told if not _problem(each))
+                known = {own, *((each.address, each.api_port) for each in self._voters())}
+                self._hear(each for each in told if each not in known and not _problem(each))
 
         await ask_each((each for each in dict.fromkeys(addresses) if each != own), tell)
         return answered

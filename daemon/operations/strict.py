@@ -12,7 +12,7 @@ from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.tokens import is_usable
 from daemon.state.draft import Draft
 from daemon.state.exposure import ENCRYPT_ADVICE, hosts_in_the_clear
-from daemon.state.permissions import KIND_NAMES, all_limits
+from daemon.state.permissions import KIND_NAMES, all_limits, confines
 from daemon.state.routes import serves_ingress
 from daemon.state.tenants import isolated_tenants
 from daemon.workloads.commands.permissions import set_permissions
@@ -55,11 +55,15 @@ def plan_strict(draft: Draft, actor: str) -> MakeStrictReply:
     set_permissions(draft, [*cluster.permissions, *limits, *kept])
     draft.edit(cluster).strict = True
     for token in store.table(objects.JoinToken):
-        if is_usable(token, draft.now_unix_ms) and not token.uses_max:
+        if is_usable(token, draft.now_unix_ms) and token.uses_max:
+            draft.edit(token).strict = True
+        elif is_usable(token, draft.now_unix_ms):
             draft.edit(token).revoked = True
             reply.stops.append(f"the join token {token.meta.name or token.meta.id} is revoked: it has no limit of uses")
     reply.stops.extend(_connections_that_stop(store))
     reply.from_then_on.extend(FROM_THEN_ON)
+    if not confines(cluster):
+        reply.from_then_on.append("tasks that name no AppArmor profile get Fairway's when they next start")
     return reply
 
 

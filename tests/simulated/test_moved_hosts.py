@@ -10,6 +10,7 @@ import pytest
 
 from daemon.leader.copies import GONE_AFTER_MS
 from daemon.network.addresses.dns_hosts import addresses_of
+from daemon.node.rpc.peers import Peers
 from proto import objects_pb2 as objects
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -39,6 +40,13 @@ def wait_mended(cluster: Cluster, seconds_max: float = 30) -> None:
 
 def fresh(number: int) -> str:
     return f"198.18.9.{number + 1}"
+
+
+def copy_of(cluster: Cluster, original: Host, number: int) -> Host:
+    copy = Host(cluster.simulation, cluster.links, number, cluster.folder, f"copy-{number}")
+    shutil.copytree(original.config.host.state_folder, copy.config.host.state_folder)
+    copy.start_daemon()
+    return copy
 
 
 def placed(cluster: Cluster, site: Site, address: str) -> Host:
@@ -106,10 +114,7 @@ def test_a_copy_of_a_host_starts_nothing_and_can_leave(make_cluster: Callable[..
     cluster.load_image()
     cluster.deploy(APP)
     original = cluster.hosts[1]
-    copy = Host(cluster.simulation, cluster.links, 99, cluster.folder, "copy")
-    shutil.copytree(original.config.host.state_folder, copy.config.host.state_folder)
-    before = cluster.serving("shop/web")
-    copy.start_daemon()
+    before, copy = cluster.serving("shop/web"), copy_of(cluster, original, 99)
     cluster.sleep(20)
     assert cluster.node(original).address == original.address and cluster.serving("shop/web") == before
     assert not copy.containerd.containers
@@ -126,6 +131,46 @@ def test_a_copy_of_a_host_starts_nothing_and_can_leave(make_cluster: Callable[..
     copy.cut_power()
     cluster.simulation.sleep(GONE_AFTER_MS / 1000 + 125)
     assert "another machine" not in cluster.fairway("doctor", ok=False).stdout
+
+
+def test_several_copies_stay_out_when_they_move_and_the_original_restarts(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    original = cluster.hosts[1]
+    clones = [copy_of(cluster, original, number) for number in (98, 99)]
+    cluster.wait(lambda: len(cluster.node(original).copies) == 2, "both are known")
+    token = cluster.fairway("token", "create", "--role", "worker", "-q").stdout.strip()
+    assert "if this is a copy" in clones[1].wires.run_cli("join", cluster.hosts[0].address, "--token", token).stderr
+    original.cut_power()
+    reboot_at({clones[0]: fresh(0)})
+    cluster.sleep(20)
+    assert cluster.node(original).state == objects.NODE_STATE_DOWN
+    original.power_on()
+    wait_mended(cluster)
+
+
+def test_a_copy_that_leaves_at_once_does_not_remove_the_original(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    copy = copy_of(cluster, cluster.hosts[1], 99)
+    cluster.wait(lambda: copy.daemon and copy.daemon.parts and copy.daemon.parts.link.connection.leader, "it starts")
+    assert "stays in the cluster" in copy.wires.run_cli("leave", "--force").stdout
+    wait_mended(cluster)
+
+
+def test_hosts_that_search_in_vain_slow_down(
+    make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = make_cluster(hosts=1, workers=4)
+    voter, *workers = cluster.hosts
+    cluster.sleep(35)
+    voter.cut_power()
+    reboot_at({workers[0]: fresh(0), workers[1]: fresh(1)})
+    cluster.sleep(40)
+    calls, real = [], Peers.any_host
+    monkeypatch.setattr(Peers, "any_host", lambda *arguments: calls.append(arguments) or real(*arguments))
+    cluster.sleep(64)
+    assert len(calls) <= 2 * 5 * 2 * len(cluster.hosts)  # two hosts search for five rounds, and are answered
+    voter.power_on()
+    wait_mended(cluster)
 
 
 def test_a_host_behind_nat_is_refused_with_commands_that_work(make_cluster: Callable[..., Cluster]) -> None:

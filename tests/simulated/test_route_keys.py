@@ -91,12 +91,13 @@ def test_a_limited_deployer_cannot_have_the_leader_connect_inside_the_cluster(si
         return next(iter(single.store.table(KeySet)), KeySet())
 
     single.load_image()
-    world.address = "127.0.0.1"
     add_account(single, "ci", grant("deployer", "default", "shop")).deploy(APP % "id.invalid:9902")
+    single.wait(lambda: stored().keys, "keys come from outside")
+    world.address, world.fetches = "127.0.0.1", 0
     single.wait(lambda: stored().problem, "it is refused")
     assert not world.fetches and "fairway allow log-receiver https://id.invalid:9902" in stored().problem
     single.fairway("allow", "log-receiver", "https://id.invalid:9902")
-    single.wait(lambda: stored().keys, "an admin has allowed it")
+    single.wait(lambda: not stored().problem, "an admin has allowed it")
     single.fairway("allow", "rm", "log-receiver", "https://id.invalid:9902")
     single.sleep(30)
     assert not stored().problem  # as after an upgrade: what has worked goes on

@@ -70,14 +70,14 @@ def key_set_problem(store: Store, tenant: str, auth: JwtAuth) -> str:
     return stored.problem and f"{'uses its last JWT keys' if stored.keys else 'has no JWT keys'}: {stored.problem}"
 
 
-def plan_fetched(draft: Draft, key: Key, keys: str | None, problem: str) -> None:
+def plan_fetched(draft: Draft, key: Key, keys: str | None, problem: str, from_outside: bool = False) -> None:
     """Stores the result of a fetch. `keys` is None if the fetch failed."""
     before = draft.store.table(KeySet).unique("name", key)
     after = KeySet()
     after.CopyFrom(before or KeySet(meta=objects.Meta(id=draft.new_id(), tenant=key[0], name=key[1], format=1)))
     after.problem = problem
     if keys is not None:
-        after.keys, after.failing_since_unix_ms = keys, 0
+        after.keys, after.failing_since_unix_ms, after.from_outside = keys, 0, from_outside
     else:
         after.failing_since_unix_ms = after.failing_since_unix_ms or draft.now_unix_ms
         if draft.now_unix_ms >= after.failing_since_unix_ms + STALE_MS_MAX:

@@ -33,12 +33,14 @@ async def ask(
     now_unix_ms: int,
     sockets: Sockets,
     wanted: Callable[[host_pb2.JoinGreeting], bool] = lambda _: True,
+    node_ids: Collection[str] = (),
 ) -> tuple[host_pb2.JoinReply, host_pb2.JoinGreeting]:
     """Sends one request to the join port of a cluster that has, or had, a CA with one of the `known` fingerprints.
 
     Returns the reply and the greeting, in which only verified CAs remain trusted. The reply is empty if `wanted`
-    rejects the greeting. An empty `request.address` is set to this host's address on that path. Raises Refused if the
-    port is unreachable, belongs to another cluster, or refuses the request.
+    rejects the greeting. With `node_ids`, only one of these hosts may answer. An empty `request.address` is set to
+    this host's address on that path. Raises Refused if the port is unreachable, belongs to another cluster, or
+    refuses the request.
     """
     place = host_port_text(host, port)
     try:
@@ -57,7 +59,7 @@ async def ask(
             request.address = sockets.address_towards(str(stream.socket.getpeername()[0])) or source
         try:
             with trio.fail_after(EXCHANGE_MS_MAX / 1000):
-                secure, greeting = await _handshake(stream, place, known, now_unix_ms)
+                secure, greeting = await _handshake(stream, place, known, now_unix_ms, node_ids)
                 if not wanted(greeting):
                     return host_pb2.JoinReply(), greeting
                 await send_frame(secure, request)
@@ -79,7 +81,7 @@ async def ask(
 
 
 async def _handshake(
-    stream: trio.SocketStream, place: str, known: Collection[bytes], now_unix_ms: int
+    stream: trio.SocketStream, place: str, known: Collection[bytes], now_unix_ms: int, node_ids: Collection[str]
 ) -> tuple[trio.SSLStream[trio.SocketStream], host_pb2.JoinGreeting]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -90,7 +92,7 @@ async def _handshake(
     await secure.do_handshake()
     greeting = await receive_frame(secure, host_pb2.JoinGreeting, REPLY_BYTES_MAX)
     cas = _trusted_cas(greeting, place, known)
-    _require_node(secure.getpeercert(binary_form=True), cas, place, now_unix_ms)
+    _require_node(secure.getpeercert(binary_form=True), cas, place, now_unix_ms, node_ids)
     for each in greeting.authorities:  # any host can greet, and must not add a CA of its own
         each.trusted = x509.load_pem_x509_certificate(each.certificate_pem) in cas
     return secure, greeting
@@ -110,7 +112,9 @@ def _trusted_cas(greeting: host_pb2.JoinGreeting, place: str, known: Collection[
     return cas
 
 
-def _require_node(leaf_der: bytes | None, cas: list[x509.Certificate], place: str, now_unix_ms: int) -> None:
+def _require_node(
+    leaf_der: bytes | None, cas: list[x509.Certificate], place: str, now_unix_ms: int, node_ids: Collection[str]
+) -> None:
     """Raises Refused unless the connection's other end is a node of these CAs' cluster."""
     try:
         leaf = x509.load_der_x509_certificate(leaf_der or b"")
@@ -119,6 +123,8 @@ def _require_node(leaf_der: bytes | None, cas: list[x509.Certificate], place: st
         peer = certificates.parse_peer(der, certificates.cluster_id_of(der))
         if peer.kind is not certificates.PeerKind.NODE:
             raise ValueError(f"it is {peer.actor}, no node")
+        if node_ids and peer.name not in node_ids:
+            raise ValueError(f"it is {peer.actor}, no voter")
     except ValueError as error:
         raise Refused(
             f"{place} did not prove to be a node of the token's cluster: {error}. Nothing was sent",

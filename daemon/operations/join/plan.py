@@ -67,7 +67,7 @@ def plan_join(
     problem = tokens.check(token, request.token_secret, draft.now_unix_ms, node_id)
     if problem is not None or token is None:
         raise Refused(problem or "the join token is not known", Kind.DENIED)
-    _check_request(store, cluster, request, token.strict)
+    _check_request(store, cluster, request, token.strict or cluster.strict)
     about = request.description
     old = why_too_old(store, request.name, about.feature_level, about.fairway_version)
     if old:
@@ -90,6 +90,12 @@ def plan_join(
         )
     else:
         node = deepcopy(before)
+        if replaced is None and before.state == objects.NODE_STATE_READY and before.address != request.address:
+            raise Refused(
+                f"{before.meta.name} is up at {before.address} with this host's key; "
+                "if this is a copy, run `fairway leave`",
+                Kind.CONFLICT,
+            )
         # What a host with a vote becomes is for the leader's membership to decide, not for a token.
         if before.voter and token.role != objects.NODE_ROLE_VOTER:
             raise Refused(
@@ -100,13 +106,15 @@ def plan_join(
     _describe(node, request, token, expires_unix_ms)
     _set_site(store, node, request, seen)
     stretched = rules.with_node(store, cluster, node)
-    rules.check_reachable(store, stretched, node, seen)
+    if before is None:
+        rules.check_reachable(store, stretched, node, seen)
     if replaced is not None:  # up to here it had the old id, so that its name and addresses count as its own
         node.meta.id, node.meta.version, node.public_key_sha256 = node_id, 0, public_key_sha256(key)
         node.network.CopyFrom(host_network(replaced.network.block, replaced.network.ordinal, tunnel_mac(node_id)))
         node.state_since_unix_ms = draft.now_unix_ms
         stretched = transfer_node(draft, stretched, replaced, node)
-    if encrypts_for(cluster, node.address):
+    if before is None and encrypts_for(cluster, node.address):
+        _check_no_traffic_yet(store, node)
         stretched = deepcopy(stretched)
         stretched.network.encryption = objects.ENCRYPTION_WIREGUARD
     if stretched != cluster:
@@ -145,13 +153,23 @@ def plan_join(
     return reply
 
 
+def _check_no_traffic_yet(store: Store, node: objects.Node) -> None:
+    """Leaves the choice to an admin where hosts talk already: WireGuard's ports may be closed between them."""
+    if len(store.table(objects.Node)) > 1:
+        raise Refused(
+            f"{node.address} is a public address, and the cluster's traffic is not encrypted. First {ENCRYPT_ADVICE}; "
+            "or accept it with `fairway net encryption set none`",
+            Kind.NOT_POSSIBLE,
+        )
+
+
 def _encryption_warnings(before: objects.Cluster, after: objects.Cluster, node: objects.Node) -> Iterator[str]:
     if after.network.encryption != objects.ENCRYPTION_WIREGUARD:
         if is_on_internet(node.address) and not is_stretched(after):
             yield f"{node.address} is a public address, and tasks' traffic is not encrypted; {ENCRYPT_ADVICE}"
     elif before.network.encryption != after.network.encryption:
         yield (
-            f"{node.address} is a public address, so the cluster now encrypts the traffic between all hosts; "
+            f"{node.address} is a public address, so the cluster turns on encryption between hosts; "
             "open UDP 51871 and 51872 between them"
         )
     elif clash := inner_pool_clash(node.meta.name, node.address):
@@ -253,7 +271,7 @@ def _describe(
     node.role = token.role
     node.remove_after_ms = token.remove_after_ms
     node.address, node.refused_address, node.refused_address_reason = request.address, "", ""
-    node.ClearField("copy")
+    node.ClearField("copies")
     node.api_port = request.api_port
     node.raft_port = request.raft_port
     node.join_port = request.join_port

@@ -8,7 +8,7 @@ and a removed host, which no tunnel accepts any more, learns of its removal.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 import trio
 
@@ -59,20 +59,24 @@ class RosterClient:
                 continue
             backoff.increase()
             self._peer_addresses.learn_missing(self._stored_voters())
+            voter_ids = [node.meta.id for node in self._peer_addresses.voters()]
             with trio.move_on_after(ASK_S_MAX):
                 async with trio.open_nursery() as nursery:
                     for node in self._peer_addresses.voters():
                         usual = node.public_address or self._peer_addresses.address_of(node.meta.id, node.address)
-                        # The private address leads there if the zones or the public address were a mistake.
-                        for address in dict.fromkeys((usual, node.address)):
-                            nursery.start_soon(self._ask, node, address, nursery.cancel_scope)
+                        nursery.start_soon(self._ask, node, usual, (), nursery.cancel_scope)
+                        # The private address leads there if the zones were a mistake, and else to any machine here.
+                        if node.address != usual:
+                            nursery.start_soon(self._ask, node, node.address, voter_ids, nursery.cancel_scope)
 
-    async def _ask(self, node: objects.Node, address: str, others: trio.CancelScope) -> None:
+    async def _ask(self, node: objects.Node, address: str, node_ids: Collection[str], others: trio.CancelScope) -> None:
         identity = self._identity
         request = JoinRequest(certificate_request_pem=certificate_request_pem(identity.key), roster_only=True)
         try:
             known = fingerprints(identity.ca_pem)
-            reply, _ = await ask(address, node.join_port, known, request, clock.unix_ms(), self._sockets)
+            reply, _ = await ask(
+                address, node.join_port, known, request, clock.unix_ms(), self._sockets, node_ids=node_ids
+            )
         except Refused as refused:
             if is_removal(refused):
                 self._removed()

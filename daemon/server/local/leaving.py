@@ -7,6 +7,7 @@ import logging
 import grpc
 import trio
 
+from daemon.agent.session.connection import LeaderConnection
 from daemon.leader.context import VoterContext
 from daemon.monitoring.doctor.raft_status import hand_over
 from daemon.node.errors import Kind, Refused
@@ -27,6 +28,7 @@ logger = logging.getLogger(__name__)
 
 LEADER_S_MAX = 20.0  # to find a leader, including a transfer of leadership from this host
 ATTEMPT_S_MAX = 8.0  # the removal of a voter is a change of its own
+SESSION_S_MAX = 5.0
 REMOVED_S_MAX = 15.0  # until the leader's notice of the removal arrives
 _PAUSE_S = 0.2
 
@@ -34,9 +36,6 @@ _PAUSE_S = 0.2
 async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
     """Starts leaving the cluster, and returns a message for the user. Raises Refused if nothing was changed."""
     voter = parts.voter
-    if parts.link.connection.is_copy:  # the leader would remove the other machine
-        parts.agent.removed()
-        return "It was a copy of another host, which stays in the cluster."
     if voter is not None and len(voter.store.table(objects.Node)) == 1:
         if not request.force:
             _check_empty(voter.store)
@@ -47,6 +46,9 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
     problem = "no leader is known"
     with trio.move_on_after(LEADER_S_MAX):
         while True:
+            if await _is_copy(parts.link.connection):  # the leader would remove the other machine
+                parts.agent.removed()
+                return "It was a copy of another host, which stays in the cluster."
             if voter is not None and voter.leadership.current is not None:
                 await _transfer_leadership(voter)
             try:
@@ -66,6 +68,14 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
         "`fairway recover` makes this host a cluster of its own, which can be left",
         Kind.UNAVAILABLE,
     )
+
+
+async def _is_copy(connection: LeaderConnection) -> bool:
+    """Gives the leader time to take or refuse this host's session."""
+    with trio.move_on_after(SESSION_S_MAX):
+        while not (connection.connected or connection.is_copy):  # noqa: ASYNC110 the connection has no event for it
+            await trio.sleep(_PAUSE_S)
+    return connection.is_copy
 
 
 async def _leave_without_state(parts: Parts, voter: VoterContext, request: leaving.LeaveRequest) -> str:

@@ -28,8 +28,8 @@ def test_a_webhook_is_created_listed_and_removed(server: ControlServer, fairway:
     )
     server.on("Inspect", control_pb2.InspectReply(webhooks=[team]))
     heading, row = fairway("webhook", "ls").out.splitlines()
-    assert heading.split() == ["WEBHOOK", "HOST", "EVENTS", "ONLY", "APP", "PROBLEM", "TYPE"]
-    assert row.split() == ["team", "x.example", "node,", "task.failed", "-", "-", "json"]
+    assert heading.split() == ["WEBHOOK", "HOST", "EVENTS", "ONLY", "APP", "PROBLEM", "TYPE", "CREATED", "BY"]
+    assert row.split() == ["team", "x.example", "node,", "task.failed", "-", "-", "json", "-"]
     server.on("RemoveObject", control_pb2.RemoveObjectReply())
     assert fairway("webhook", "rm", "team").out == "team\n"
     assert server.asked("RemoveObject")[0].kind == "webhook"

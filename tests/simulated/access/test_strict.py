@@ -27,9 +27,9 @@ def host_in(cluster: Cluster, network: str) -> Host:
     return host
 
 
-def join(cluster: Cluster, host: Host) -> str:
+def join(cluster: Cluster, host: Host, ok: bool = True) -> str:
     token = cluster.fairway("token", "create", "--role", "worker", "-q").stdout.strip()
-    return cluster.fairway("join", cluster.wait_leader().address, "--token", token, host=host).stderr
+    return cluster.fairway("join", cluster.wait_leader().address, "--token", token, host=host, ok=ok).stderr
 
 
 def encrypts(cluster: Cluster) -> bool:
@@ -58,11 +58,19 @@ def test_init_says_what_it_chose(
 def test_a_strict_cluster_encrypts_once_a_public_host_joins(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=0)
     cluster.fairway("init", "--no-context", "--strict", host=host_in(cluster, "10.1.0.0"))
-    join(cluster, host_in(cluster, "10.1.0.0"))
-    assert not encrypts(cluster)
-    assert "now encrypts" in join(cluster, host_in(cluster, "203.0.113.0"))
+    assert "turns on encryption" in join(cluster, host_in(cluster, "203.0.113.0"))
     cluster.wait(lambda: cluster_of(cluster.store).encryption.sending, "hosts encrypt")
     assert "security" not in cluster.fairway("doctor", ok=False).stdout
+
+
+def test_an_admin_decides_where_hosts_talk_already(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=0)
+    cluster.fairway("init", "--no-context", "--strict", host=host_in(cluster, "10.1.0.0"))
+    join(cluster, host_in(cluster, "10.1.0.0"))
+    public = host_in(cluster, "203.0.113.0")
+    assert "fairway net encryption set wireguard" in join(cluster, public, ok=False) and not encrypts(cluster)
+    cluster.fairway("net", "encryption", "set", "none", host=cluster.wait_leader())
+    assert "traffic is not encrypted" in join(cluster, public)
 
 
 def test_another_cluster_warns_and_the_doctor_says_what_is_open(single: Cluster) -> None:
@@ -89,6 +97,7 @@ def test_a_running_cluster_becomes_strict_and_its_services_go_on(make_cluster: C
 
     assert cluster.fairway("strict").stdout == listed.replace("Nothing was changed.", "The cluster is strict now.")
     assert [each.meta.id for each in cluster.store.table(objects.JoinToken) if not each.revoked] == [once]
+    assert cluster.store.get(objects.JoinToken, once).strict
     cluster.fairway("restart", "vpn/web")
     cluster.wait_serving("vpn/web", 1)
     cluster.deploy(APP % "vpn")

@@ -7,7 +7,6 @@ import logging
 import subprocess
 from collections import Counter
 from dataclasses import dataclass
-from functools import partial
 from urllib.parse import urlsplit
 
 import trio
@@ -75,9 +74,15 @@ class KeySetController:
     async def _refresh(self, source: tuple[plan.Key, str, int], auth: JwtAuth) -> None:
         context, key, keys = self._context, source[0], None
         before = context.store.table(KeySet).unique("name", key) or KeySet()
+        inside: list[str] = []
+
+        def check(address: str) -> str:
+            if address_guards.tenant_refusal(context.store, address):
+                inside.append(address)
+            return guard(context.store, key[0], auth.url, address, proven=bool(before.keys) and not before.from_outside)
+
         try:
             use_proxy = isolated_tenant(context.store, key[0]) is None  # a proxy evades a tenant's guard
-            check = partial(guard, context.store, key[0], auth.url, proven=bool(before.keys))
             fetched = await fetch_keys(auth.url, self._ca_pem(auth), check, use_proxy)
             if fetched not in ("", before.keys):
                 await trio.to_thread.run_sync(
@@ -91,7 +96,7 @@ class KeySetController:
             logger.exception("JWT keys from %s cannot be fetched", urlsplit(auth.url).hostname)
         every_s, failures = (auth.refresh_ms or REFRESH_MS) / 1000, self._next[source].failures
         wait_s = min(every_s, delay_after(failures + 1, RETRY_S_MIN, RETRY_S_MAX)) if problem else every_s
-        await context.leading().writer.commit(lambda draft: plan.plan_fetched(draft, key, keys, problem))
+        await context.leading().writer.commit(lambda draft: plan.plan_fetched(draft, key, keys, problem, not inside))
         self._next[source] = _Next(trio.current_time() + wait_s, failures + 1 if problem else 0)
         if problem != before.problem:
             logger.warning("JWT keys from %s: %s", urlsplit(auth.url).hostname, problem or "they are fetched again")
@@ -109,7 +114,7 @@ class KeySetController:
 def guard(store: Store, tenant: str, url: str, address: str, *, proven: bool = False) -> str:
     """Returns why keys may not be fetched from the address, or "", by the rules for webhooks. Raises OSError.
 
-    `proven`: the URL has served keys before, so a grant to a deployer or an upgrade must not cut its routes off.
+    `proven`: the URL has served keys from inside the cluster; a new deployer or an upgrade must not end that.
     """
     if isolated_tenant(store, tenant) is not None:
         return address_guards.tenant_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
