@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import shutil
 from collections.abc import Callable, Mapping
 
 import pytest
@@ -42,9 +41,8 @@ def fresh(number: int) -> str:
     return f"198.18.9.{number + 1}"
 
 
-def copy_of(cluster: Cluster, original: Host, number: int) -> Host:
-    copy = Host(cluster.simulation, cluster.links, number, cluster.folder, f"copy-{number}")
-    shutil.copytree(original.config.host.state_folder, copy.config.host.state_folder)
+def copy_of(original: Host, number: int) -> Host:
+    copy = original.copy(number)
     copy.start_daemon()
     return copy
 
@@ -114,7 +112,7 @@ def test_a_copy_of_a_host_starts_nothing_and_can_leave(make_cluster: Callable[..
     cluster.load_image()
     cluster.deploy(APP)
     original = cluster.hosts[1]
-    before, copy = cluster.serving("shop/web"), copy_of(cluster, original, 99)
+    before, copy = cluster.serving("shop/web"), copy_of(original, 99)
     cluster.sleep(20)
     assert cluster.node(original).address == original.address and cluster.serving("shop/web") == before
     assert not copy.containerd.containers
@@ -136,7 +134,7 @@ def test_a_copy_of_a_host_starts_nothing_and_can_leave(make_cluster: Callable[..
 def test_several_copies_stay_out_when_they_move_and_the_original_restarts(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=1, workers=1)
     original = cluster.hosts[1]
-    clones = [copy_of(cluster, original, number) for number in (98, 99)]
+    clones = [copy_of(original, number) for number in (98, 99)]
     cluster.wait(lambda: len(cluster.node(original).copies) == 2, "both are known")
     token = cluster.fairway("token", "create", "--role", "worker", "-q").stdout.strip()
     assert "if this is a copy" in clones[1].wires.run_cli("join", cluster.hosts[0].address, "--token", token).stderr
@@ -150,7 +148,7 @@ def test_several_copies_stay_out_when_they_move_and_the_original_restarts(make_c
 
 def test_a_copy_that_leaves_at_once_does_not_remove_the_original(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=1, workers=1)
-    copy = copy_of(cluster, cluster.hosts[1], 99)
+    copy = copy_of(cluster.hosts[1], 99)
     cluster.wait(lambda: copy.daemon and copy.daemon.parts and copy.daemon.parts.link.connection.leader, "it starts")
     assert "stays in the cluster" in copy.wires.run_cli("leave", "--force").stdout
     wait_mended(cluster)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
@@ -12,7 +13,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.watch import ChangeBatch
 from tests.simulated.world.cluster import Cluster
-from tests.simulated.world.host import Host
+from tests.simulated.world.host import FIRST_ADDRESS, Host
 
 Undo = Callable[[], object]
 
@@ -31,6 +32,10 @@ WEIGHTS = {
     "slow link": 2,
     "clock jump": 1,
     "clock jump of all hosts": 1,
+    "address changed": 1,
+    "boot at another address": 1,
+    "addresses swapped": 1,
+    "host copied": 3,
 }
 HOLD_S = ((0.05, 1.0), (1.0, 6.0), (1.0, 6.0), (6.0, 20.0))  # the last outlasts a lease and `host_restart_ms`
 STALL_S_MAX = 5.0
@@ -39,6 +44,7 @@ AIM_S_MAX = 1.0  # for which a fault that is due waits for a change of tasks
 LEADER_SHARE = 0.4
 CLOCK_JUMP_S_MAX = (30.0, 1800.0)  # two of them stay within what certificates allow
 _DAEMON_POLL_S = 0.1
+_FIRST_FREE_NUMBER = 100  # of hosts and their addresses
 
 
 class Faults:
@@ -53,6 +59,9 @@ class Faults:
         self._due = 0  # number of the fault that waits for its moment; 0: none
         self._ended = False
         self._offset_s = 0.0  # of all clocks
+        self._numbers = itertools.count(_FIRST_FREE_NUMBER)
+        # If all hosts move, the operator has to help, so one of several keeps its address.
+        self._stays = self._choose.choice(cluster.hosts) if len(cluster.hosts) > 1 else None
         cluster.on_commit.append(self._committed)
         self._rest()
 
@@ -122,6 +131,10 @@ class Faults:
                     each.jump_clock(seconds)
             case "container crashed":
                 return self._crash(host)
+            case "address changed" | "boot at another address" | "addresses swapped":
+                return self._move(kind, host)
+            case "host copied":
+                return self._copy()
             case _:
                 return self._break_links(kind, host)
         return True
@@ -136,6 +149,37 @@ class Faults:
         if containers:
             self._choose.choice(containers).kill(self._choose.choice([1, 137]))
         return bool(containers)
+
+    def _move(self, kind: str, host: Host) -> bool:
+        movable = [each for each in self._cluster.hosts if each is not self._stays and each not in self._held]
+        if host not in movable:
+            return False
+        if kind != "addresses swapped":
+            moves = {host: str(FIRST_ADDRESS + next(self._numbers))}
+        elif others := [each for each in movable if each is not host]:
+            other = self._choose.choice(others)
+            moves = {host: other.address, other: host.address}
+        else:
+            return False
+        for each, address in moves.items():
+            if kind != "address changed":
+                self._hold(each, each.cut_power, each.power_on)
+            each.wires.change_address(address)
+        return True
+
+    def _copy(self) -> bool:
+        """Runs a copy of a worker that is in session, since a copy of a host that is away counts as that host."""
+        parts = ((each, each.daemon and each.daemon.parts) for each in self._cluster.hosts if each not in self._held)
+        workers = [host for host, its in parts if its and its.voter is None and its.link.connection.connected]
+        if workers:
+            original = self._choose.choice(workers)
+            copy = original.copy(next(self._numbers))
+            self._hold(original, copy.start_daemon, partial(self._discard, copy))
+        return bool(workers)
+
+    def _discard(self, copy: Host) -> None:
+        assert not copy.containerd.containers, f"{copy.name} has started tasks"
+        copy.cut_power()
 
     def _break_links(self, kind: str, host: Host) -> bool:
         links, choose = self._cluster.links, self._choose

@@ -143,6 +143,12 @@ class Host:
 
     # ---- the machine ----------------------------------------------------------------------------------
 
+    def copy(self, number: int) -> Host:
+        """Returns another machine with a copy of this one's state. Its daemon has not started."""
+        copy = Host(self.simulation, self.links, number, self.folder.parent, f"copy-{number}")
+        shutil.copytree(self.config.host.state_folder, copy.config.host.state_folder)
+        return copy
+
     def jump_clock(self, seconds: float) -> None:
         self.note(f"the clock jumps by {seconds:.3f} s")
         self.clock.offset_s += seconds
