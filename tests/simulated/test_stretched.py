@@ -47,6 +47,17 @@ def test_the_relay_is_replaced_when_it_fails_and_leads_too(empty: Cluster) -> No
     assert relay_of(empty) is not first and at_home <= running(empty)
 
 
+def test_a_home_has_time_to_open_its_tunnel_after_the_only_voter_has_booted(empty: Cluster) -> None:
+    voter, home = form(empty, CLOUDS[:1], HOMES[:1])
+    voter.cut_power()
+    empty.links.partition([home])  # as while WireGuard keeps the session that the voter has lost
+    voter.power_on()
+    empty.sleep(20)
+    assert empty.node(home).state == objects.NODE_STATE_READY
+    empty.wait(lambda: empty.node(home).state == objects.NODE_STATE_DOWN, "the time is over", 15)
+    empty.make_whole()
+
+
 @pytest.mark.release
 def test_a_home_finds_the_next_relay_to_voters_without_a_public_address(empty: Cluster) -> None:
     _, relay, spare, _ = form(empty, [("home", HOME)], [("a", NAT), ("b", NAT), ("office", HOME)])

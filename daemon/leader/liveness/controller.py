@@ -59,8 +59,12 @@ class LivenessController:
     ) -> None:
         self._writer, self._limits, self._clock, self._nursery = writer, limits, clock, nursery
         self._prober = prober = HostProber(clock, limits.down_s, sockets, address_of)
+
+        def dials_in(node: Node) -> bool:
+            return not node.public_address and address_of(node.meta.id, node.address) != node.address
+
         self._signals = LivenessSignals(
-            last_heard_s, clock(), prober.answered_s, refused, first, prober.unanswered_s, heartbeats_s
+            last_heard_s, clock(), prober.answered_s, refused, first, prober.unanswered_s, heartbeats_s, dials_in
         )
         self.unheard = self.expected = 0  # hosts, at the last round
         self._hold: Hold | None = None

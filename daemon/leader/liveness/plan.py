@@ -25,7 +25,7 @@ find no endpoints.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import filterfalse
 
@@ -40,6 +40,8 @@ from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
 
 UPGRADE_S_MAX = 120.0  # for a build that hangs, and the way back from it (daemon/operations/upgrade/trial.py)
+# A peer keeps a WireGuard session that this host lost in a reboot for 15 s, then tries a handshake every 5 s.
+TUNNEL_RETURN_S_MAX = 30.0
 HOLD_HOSTS_MIN = 50
 HOSTS_BYTES_MAX = PLAN_BYTES_MAX // 2  # of a transaction; the rest is for the tasks of its last host
 _HELD = "one of many hosts that fell silent at once; its tasks wait for it"
@@ -87,7 +89,7 @@ class LivenessSignals:
     `last_heard_s`: the last report; `answered_s`, `unanswered_s`: the last successful and failed probe; `started_s`:
     the start of this term; `refused`: why the host's session is refused; `first`: no earlier leader is known, so
     the whole cluster had stopped; `heartbeats_s`: the interval that each connected host reports, 0 for the
-    configured one.
+    configured one; `dials_in`: whether only that host can open the tunnel to the leader.
     """
 
     last_heard_s: Mapping[str, float]
@@ -97,12 +99,14 @@ class LivenessSignals:
     first: bool = False
     unanswered_s: Mapping[str, float] = field(default_factory=dict)
     heartbeats_s: Mapping[str, float] = field(default_factory=dict)
+    dials_in: Callable[[objects.Node], bool] = lambda _: False
 
     def down_s(self, node: objects.Node, limits: Limits) -> float:
         """Returns the seconds of silence after which this host is down."""
         heartbeat_s = self.heartbeats_s.get(node.meta.id, 0 if node.voter else limits.heartbeat_s)
         of_zone_s = limits.zones_down_s.get(node.meta.labels.get(ZONE_LABEL, ""), 0) if limits.zones_down_s else 0
-        return max(limits.down_s, of_zone_s, SILENCE_HEARTBEATS_MAX * heartbeat_s)
+        awaits_tunnel = self.first and not self.in_session(node.meta.id) and self.dials_in(node)
+        return max(limits.down_s, of_zone_s, TUNNEL_RETURN_S_MAX * awaits_tunnel, SILENCE_HEARTBEATS_MAX * heartbeat_s)
 
     def is_overdue(self, node: objects.Node, now_s: float, limits: Limits) -> bool:
         """Returns whether the host has been silent for over half of `down_s`."""
