@@ -26,6 +26,7 @@ PAST_THE_CALL = re.compile(
 )
 EXCEPTIONS = {
     "accounts.py": "tells callers of their own account and rights",
+    "apps.py": "only admins of the cluster may have the leader fetch JWT keys from inside the cluster",
     "contexts.py": "renews the caller's own certificate",
     "cluster.py": "remove_node is shared with a host that leaves; it commits with the Call as its author",
     "maintenance.py": "for admins of the cluster, whose view is the whole store",
@@ -45,6 +46,7 @@ ALLOWED = {
     "maintenance.py": {"unfiltered"},
     "rotation.py": {"unfiltered"},
     "alerts.py": {"call.leading().writer"},
+    "apps.py": {"call.access.rights", "call.access.rights.is_admin"},
     "data_backups.py": {"unfiltered", "call.access.rights", "call.access.rights.is_admin"},
     "history.py": {"call.access.rights"},
     "summaries.py": {"call.access_now().rights"},
