@@ -72,11 +72,11 @@ def test_every_method_says_who_may_call_it() -> None:
 
 def test_a_worker_may_call_no_more_than_it_needs() -> None:
     """What it may ask is bound to its own tasks, key and volumes, images, the routes that it serves, revocations
-    that the cluster has signed, its own history, or a credential that it was shown."""
+    that the cluster has signed, its own history and address, or a credential that it was shown."""
     found = {path for path, callers in paths() if Who.WORKER in callers and "grpc.health" not in path}
     asked = ("Session", "FindLeader", "RenewCertificate", "LeaveCluster", "ReadBlob", "FindBlobs", "ReadTaskFiles")
     claims = ("RenewClaims", "Promise", "ListPoints", "WriteCopy")
-    others = ("ReadProxySecrets", "ReturnRevocations", "KeepSummary", "CheckScraper", "ListReadyTasks")
+    others = ("ReadProxySecrets", "ReturnRevocations", "KeepSummary", "CheckScraper", "ListReadyTasks", "Announce")
     assert found == {f"/fairway.v1.Host/{name}" for name in (*asked, *claims, *others)}
 
 

@@ -90,7 +90,7 @@ def test_a_host_that_would_lose_a_network_does_not_join(tmp_path: Path) -> None:
     def reply(*cidrs: str) -> host_pb2.JoinReply:
         routes = [objects.HostRoute(cidr=cidr, device="wg0") for cidr in cidrs]
         about = objects.NodeDescription(feature_level=FEATURE_LEVEL, routes=routes)
-        return plan(cluster, asking(cluster.token(), description=about), key)[1]
+        return plan(cluster, asking(cluster.token(), address="192.168.0.2", description=about), key)[1]
 
     assert not reply("192.168.0.0/16", "10.8.0.0/24").warnings
     (warning,) = reply("10.0.0.0/8").warnings
