@@ -244,4 +244,5 @@ def test_what_a_host_lacks_is_said(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
 @pytest.mark.root
 def test_lacking_controllers_are_said(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cgroup, "detect", lambda: CgroupHost("v2", ("cpu", "pids"), False))
-    assert trio.run(features.check) == ["the control group controller memory is not available (cgroup v2)"]
+    (said,) = trio.run(features.check)
+    assert said.startswith("the control group controller memory is not available (cgroup v2): add cgroup_enable=memory")
