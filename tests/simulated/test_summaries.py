@@ -199,7 +199,7 @@ def test_the_changes_of_watch_tasks_add_up_to_the_listing(alone: Cluster) -> Non
 def test_a_follower_sends_only_changes_also_across_an_election(cluster: Cluster, image: None) -> None:
     cluster.deploy(SHOP.replace("11", "4").replace(', volumes: ["data:/data"]', ""))
     cluster.wait_released()
-    leader, (follower, _) = cluster.leader(), cluster.followers()
+    leader, (follower, other) = cluster.leader(), cluster.followers()
     queries = [Query(kind=kind) for kind in ("KIND_TASK", "KIND_NODE", "KIND_EVENT")]
     replies = watch(cluster, cluster.control(follower).Watch, WatchRequest(queries=queries, overview=True))
     cluster.sleep(21)
@@ -215,10 +215,9 @@ def test_a_follower_sends_only_changes_also_across_an_election(cluster: Cluster,
     for position, query in enumerate(queries):
         assert mirrored(replies, position) == list(cluster.call(cluster.control().ListSummaries, query).rows)
     last = [reply.overview for reply in replies if reply.HasField("overview")][-1]
-    assert [(each.kind, each.name) for each in last.problems] == [
-        (Problem.KIND_NODE_DOWN, leader.name),
-        (Problem.KIND_OTHER, "simulated"),
-    ]
+    others = (cluster.call(cluster.control(host).GetOverview, GetOverviewRequest()) for host in (follower, other))
+    for overview in (last, *others):  # the lost host explains the risk, whichever of the two leads
+        assert [(each.kind, each.name) for each in overview.problems] == [(Problem.KIND_NODE_DOWN, leader.name)]
 
     cluster.links.partition([follower])
     cluster.wait(lambda: isinstance(replies[-1], grpc.aio.AioRpcError), "it says that it is cut off", 15)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import trio
@@ -18,7 +19,7 @@ from daemon.leader.leadership import Term
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.evaluate import SUBJECTS, is_watched, problem_of_fault, problems_of
 from daemon.monitoring.health.findings import service_findings
-from daemon.monitoring.health.problems import Health, Key, Problem, from_alert, key_of
+from daemon.monitoring.health.problems import Health, Key, Problem, from_alert, host_causes, key_of
 from daemon.monitoring.health.routes import with_invalid_certificates
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
 from daemon.state.redundancy import REDUNDANT_VOTERS_MIN
@@ -112,7 +113,7 @@ class HealthTracker:
             key = key_of(alert)
             if self.leading is None:
                 if _only_leader_knows(alert) and not (key in problems and problems[key].reason):
-                    problems[key] = from_alert(subject, alert, self._store.get(objects.Task, alert.task_id))
+                    problems[key] = _problem_of_alert(self._store, subject, alert)
             elif alert.subject_id in unknown or (self._has_not_reported(alert) and _depends_on_host(alert, context)):
                 problems.setdefault(key, Problem(alert.meta.name, subject, excused=True))
         if self.leading is None:
@@ -184,6 +185,14 @@ class HealthTrackers:
 
     def _forget(self) -> None:
         self._tracker = None
+
+
+def _problem_of_alert(store: Store, subject: Any, alert: Alert) -> Problem:
+    """Gives a risk to the majority the causes that it has on the leader, so that all voters list the same problems."""
+    problem = from_alert(subject, alert, store.get(objects.Task, alert.task_id))
+    if problem.name != MAJORITY_AT_RISK:
+        return problem
+    return replace(problem, causes=host_causes([node.meta.id for node in store.table(objects.Node) if node.voter]))
 
 
 def _only_leader_knows(alert: Alert) -> bool:
