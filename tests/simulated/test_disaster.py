@@ -115,6 +115,8 @@ def test_a_voter_restarted_at_a_new_address_votes_there(cluster: Cluster) -> Non
         host.start_daemon()
         cluster.wait_stored(lambda: cluster.node(host).address == host.address, "the new address is stored", 5)
         wait_voting(cluster, cluster.hosts)
+        store, revision = seen_by.raft.member.store, cluster.store.revision
+        cluster.wait(lambda: store.revision >= revision, "the other follower has applied it", 1)  # noqa: B023
         assert members(cluster, seen_by)[host.name]["address"] == f"{address}:7444"
 
 

@@ -11,6 +11,7 @@ from daemon.node.identity.authority import cluster_of
 from daemon.operations.join import initialise
 from proto.objects_pb2 import TaskFile
 from proto.rules.levels import FEATURE_LEVEL, RELEASES_LEVEL
+from raft.erasing import SPREAD_SECONDS
 from tests.simulated.access.accounts import add_account, grant
 from tests.simulated.backups import add_target
 from tests.simulated.releases.apps import compose, service, states, task_ids, variables
@@ -99,6 +100,7 @@ def test_an_upgrade_encrypts_what_is_stored_and_replaces_no_task(
     for host in cluster.hosts:
         host.kernel.system.feature_level = FEATURE_LEVEL
     cluster.wait_stored(lambda: cluster_of(cluster.store).variables_encrypted, "the variables are sealed", 180)
+    cluster.sleep(SPREAD_SECONDS)  # each voter erases at a time of its own
     assert not list(places_with_marker(cluster))
     assert task_ids(cluster, WEB) == tasks
     cluster.deploy(marked(3))
