@@ -32,10 +32,10 @@ WEIGHTS = {
     "slow link": 2,
     "clock jump": 1,
     "clock jump of all hosts": 1,
-    "address changed": 1,
-    "boot at another address": 1,
-    "addresses swapped": 1,
-    "host copied": 3,
+    "address changed": 2,
+    "boot at another address": 2,
+    "addresses swapped": 2,
+    "host copied": 10,  # only the few clusters with workers have it
 }
 HOLD_S = ((0.05, 1.0), (1.0, 6.0), (1.0, 6.0), (6.0, 20.0))  # the last outlasts a lease and `host_restart_ms`
 STALL_S_MAX = 5.0
@@ -59,6 +59,8 @@ class Faults:
         self._due = 0  # number of the fault that waits for its moment; 0: none
         self._ended = False
         self._offset_s = 0.0  # of all clocks
+        has_workers = any(host.daemon.parts.voter is None for host in cluster.hosts)
+        self._weights = WEIGHTS if has_workers else WEIGHTS | {"host copied": 0}
         self._numbers = itertools.count(_FIRST_FREE_NUMBER)
         # If all hosts move, the operator has to help, so one of several keeps its address.
         self._stays = self._choose.choice(cluster.hosts) if len(cluster.hosts) > 1 else None
@@ -94,7 +96,7 @@ class Faults:
         free = [host for host in self._cluster.hosts if host not in self._held and host.daemon_runs]
         if free:
             host = leader if leader in free and choose.random() < LEADER_SHARE else choose.choice(free)
-            kind = choose.choices(list(WEIGHTS), list(WEIGHTS.values()))[0]
+            kind = choose.choices(list(self._weights), list(self._weights.values()))[0]
             if self._inject(kind, host):
                 self.counts[kind] += 1
 
