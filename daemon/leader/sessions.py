@@ -39,6 +39,7 @@ logger = logging.getLogger(__name__)
 
 BATCH_WAIT_S = 0.004
 COPY_POLL_S = 0.05
+ORIGINAL_HEARTBEATS_MAX = 2.5  # under the three after which a host that has moved would be down
 REPORTS_WAITING_MAX = 8_192
 REPORTS_AT_ONCE_MAX = 256
 FAULTS_OF_HOST_MAX = 4_000
@@ -88,6 +89,7 @@ class Sessions:
         self._heartbeat_s = heartbeat_s
         self._writer = writer
         self._clock = clock
+        self._started_s = clock()
         self._now_unix_ms = now_unix_ms
         self._outboxes = Outboxes(writer.store, open_variables)
         self._sessions: dict[str, Session] = {}
@@ -255,12 +257,20 @@ class Sessions:
         if node is None:
             return
         if copies.known_copy(node, origin) is None:
+            if not node.voter and origin.address not in ("", node.address):
+                await self._wait_for_original(node_id)
             if (rival := await self._rival(node_id, origin)) is None:
                 return
             kept = rival
         await self._writer.commit(lambda draft: copies.plan_copy_seen(draft, node_id, origin, kept))
         message = f"this machine is a copy of {node.meta.name} at {node.address}"
         raise Refused(f"{message}; {copies.copy_advice(node.meta.name)}", Kind.NOT_POSSIBLE, COPY_OF_HOST)
+
+    async def _wait_for_original(self, node_id: str) -> None:
+        """Gives the host at the known address time to open a session: a copy may find a new leader sooner."""
+        until_s = self.last_heard_s.get(node_id, self._started_s) + ORIGINAL_HEARTBEATS_MAX * self._heartbeat_s
+        while node_id not in self._sessions and self._clock() < until_s:  # noqa: ASYNC110 rare, and for seconds
+            await trio.sleep(COPY_POLL_S)
 
     async def _rival(self, node_id: str, origin: copies.Origin) -> copies.Origin | None:
         """Returns where the node's session comes from, if that is another machine and goes on. One message could be a

@@ -131,6 +131,20 @@ def test_a_copy_of_a_host_starts_nothing_and_can_leave(make_cluster: Callable[..
     assert "another machine" not in cluster.fairway("doctor", ok=False).stdout
 
 
+def test_a_copy_that_finds_a_new_leader_first_stays_out(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=3, workers=1)
+    original, former = cluster.hosts[3], cluster.wait_leader()
+    cluster.sleep(35)
+    former.freeze_daemon()
+    cluster.wait(lambda: cluster.leader() is not None, "another host leads")
+    original.stall_daemon(1.5)
+    copy = copy_of(original, 99)
+    cluster.wait(lambda: cluster.node(original).copies, "a copy is noticed")
+    assert [each.address for each in cluster.node(original).copies] == [copy.address]
+    former.thaw_daemon()
+    wait_mended(cluster)
+
+
 def test_several_copies_stay_out_when_they_move_and_the_original_restarts(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=1, workers=1)
     original = cluster.hosts[1]

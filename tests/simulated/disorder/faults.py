@@ -170,14 +170,16 @@ class Faults:
         return True
 
     def _copy(self) -> bool:
-        """Runs a copy of a worker that is in session, since a copy of a host that is away counts as that host."""
+        """Runs a copy of a worker that stays up and connected: a copy of a host that is away counts as that host."""
         parts = ((each, each.daemon and each.daemon.parts) for each in self._cluster.hosts if each not in self._held)
         workers = [host for host, its in parts if its and its.voter is None and its.link.connection.connected]
-        if workers:
-            original = self._choose.choice(workers)
-            copy = original.copy(next(self._numbers))
-            self._hold(original, copy.start_daemon, partial(self._discard, copy))
-        return bool(workers)
+        if not workers or self._cluster.links in self._held:
+            return False
+        original, seconds = self._choose.choice(workers), self._choose.uniform(*self._choose.choice(HOLD_S))
+        copy = original.copy(next(self._numbers))
+        self._hold(original, copy.start_daemon, partial(self._discard, copy), seconds)
+        self._hold(self._cluster.links, lambda: None, lambda: None, seconds)
+        return True
 
     def _discard(self, copy: Host) -> None:
         assert not copy.containerd.containers, f"{copy.name} has started tasks"
