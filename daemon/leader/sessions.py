@@ -18,6 +18,7 @@ from daemon.leader import copies
 from daemon.leader.distribution.outboxes import Outbox, Outboxes
 from daemon.leader.feature_level.plan import why_too_old
 from daemon.leader.liveness.heartbeats import heartbeat_ms_of
+from daemon.leader.liveness.plan import host_is_up
 from daemon.leader.load_weights.controller import Loads
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.variable_keys import OpenVariables
@@ -283,7 +284,9 @@ class Sessions:
                 return session.origin
             if first_s is None and heard_s > asked_s:
                 first_s = heard_s
-            if self._clock() >= heard_s + 2 * heartbeat_s:
+            node = self._store.get(objects.Node, node_id)
+            # While a worker counts as up, it may only be delayed. A voter that has moved is needed at once.
+            if self._clock() >= heard_s + 2 * heartbeat_s and (node is None or node.voter or not host_is_up(node)):
                 break
             await trio.sleep(COPY_POLL_S)
         return None

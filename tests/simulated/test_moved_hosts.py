@@ -145,6 +145,16 @@ def test_a_copy_that_finds_a_new_leader_first_stays_out(make_cluster: Callable[.
     wait_mended(cluster)
 
 
+def test_a_copy_stays_out_while_the_original_is_only_slow(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    original = cluster.hosts[1]
+    original.stall_daemon(2.8)
+    copy = copy_of(original, 99)
+    cluster.wait(lambda: cluster.node(original).copies, "a copy is noticed")
+    assert [each.address for each in cluster.node(original).copies] == [copy.address]
+    wait_mended(cluster)
+
+
 def test_several_copies_stay_out_when_they_move_and_the_original_restarts(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=1, workers=1)
     original = cluster.hosts[1]
