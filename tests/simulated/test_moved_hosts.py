@@ -97,6 +97,8 @@ def test_an_address_is_accepted_once_its_old_host_is_down(make_cluster: Callable
     cluster = make_cluster(hosts=1, workers=2)
     _, mover, gone = cluster.hosts
     taken = gone.address
+    mover.cut_power()
+    cluster.wait(lambda: cluster.node(mover).state == objects.NODE_STATE_DOWN, "it is down")
     gone.cut_power()
     gone.wires.change_address(fresh(0))
     reboot_at({mover: taken})
