@@ -102,7 +102,8 @@ def test_an_address_is_accepted_once_its_old_host_is_down(make_cluster: Callable
     gone.cut_power()
     gone.wires.change_address(fresh(0))
     reboot_at({mover: taken})
-    cluster.wait(lambda: cluster.node(mover).refused_address, "it is refused")
+    cluster.wait(lambda: cluster.node(mover).state == objects.NODE_STATE_READY, "it is back")
+    assert cluster.node(mover).refused_address == taken
     assert f"has moved to {taken}, but {taken} is that of host-3" in cluster.fairway("doctor", ok=False).stdout
     cluster.wait(lambda: cluster.node(mover).address == taken, "it is accepted", 15)
     gone.power_on()
