@@ -36,7 +36,7 @@ _PACKAGES = (
     ),  # so far what install.sh asks for
     *("busybox-static", "curl", "iptables", "procps"),
     *("dbus", "docker-cli", "docker.io", "firewalld", "openssh-client", "openssh-server", "ufw", "unbound"),
-    *("sudo", "systemd"),
+    *("passwd", "sudo", "systemd"),
 )
 # Programs of packages run without a network: on the machine, nothing may change by their installation.
 _INSTALL = r"""
@@ -62,8 +62,21 @@ done
 install=(chroot "$tree" apt-get -q install -y --no-install-recommends)
 "${install[@]}" --download-only "${packages[@]}"
 unshare --net "${install[@]}" --no-download "${packages[@]}"
+if [[ $release = testing && ! -e /sys/fs/cgroup/cgroup.controllers ]]; then # its own systemd needs cgroup v2
+    echo "deb $mirror trixie main" >"$tree/etc/apt/sources.list.d/trixie.list"
+    chroot "$tree" apt-get -q update
+    older=(--allow-downgrades {systemd,systemd-sysv,libpam-systemd,libsystemd0,libsystemd-shared}/trixie)
+    "${install[@]}" --download-only "${older[@]}"
+    unshare --net "${install[@]}" --no-download "${older[@]}"
+    rm "$tree/etc/apt/sources.list.d/trixie.list"
+fi
 chroot "$tree" apt-get -q clean
 chroot "$tree" apt-get -q install -y --reinstall --download-only containerd # to replace it on a running host
+if [ "$release" = testing ]; then # for hosts that stand in for Ubuntu
+    mkdir -p "$tree/opt/ubuntu/partial"
+    "${install[@]}" --download-only --reinstall -o Dir::Cache::Archives=/opt/ubuntu \
+        needrestart rust-coreutils libssl3t64
+fi
 mkdir -p "$tree/opt/lab"
 """
 _ADD_PYTHON_PACKAGES = r"""

@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from lab.trees import SOURCE
+from tests.matrix import like_ubuntu
 from tests.matrix.booted import STEP_SECONDS_MAX
 from tests.matrix.laptop import laptop_and_servers
 from tests.matrix.versions import versions
@@ -23,6 +24,8 @@ def run(debian: str, folder: Path) -> dict[str, str]:
     _install(folder, clone)
     with laptop_and_servers(debian, folder, folder) as laptop:
         laptop.offer_libraries()
+        if debian == like_ubuntu.RELEASE:
+            like_ubuntu.prepare(laptop.servers)
         init = "fairway init root@host-1 anna@host-2 root@host-3 --label disk=ssd"
         print(said := laptop.type(init), flush=True)
         assert "The cluster is strict" in said and "root@host-3 joined as a voter" in said
@@ -30,6 +33,8 @@ def run(debian: str, folder: Path) -> dict[str, str]:
         laptop.servers.wait_whole()
         assert len(json.loads(laptop.type("fairway status -o json"))["voters"]) == 3
         assert "ssd" in laptop.type("fairway node show host-2")
+        if debian == like_ubuntu.RELEASE:
+            like_ubuntu.disturb(laptop.servers)
 
         settings = clone / "setup.cfg"
         settings.write_text(re.sub(r"(?m)^version = .*", f"version = {NEXT}", settings.read_text()))
