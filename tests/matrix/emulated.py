@@ -1,6 +1,7 @@
-"""A smoke test of the Debian package on Debian 13's own kernel, in a machine that QEMU emulates.
+"""Smoke tests of the Debian package on Debian 13's own kernel, in machines that QEMU emulates.
 
-One host boots with systemd, makes a cluster with WireGuard and runs a task. Emulation needs no KVM, but it is slow.
+One host boots with systemd, makes a cluster with WireGuard and runs a task; or two hosts do, and their tasks talk to
+each other. Emulation needs no KVM, but it is slow.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from lab import images
@@ -31,6 +33,17 @@ services:
         limits: {cpus: "1", memory: 64M}
         reservations: {cpus: "0.5", memory: 32M}
 """,
+    "pair.yaml": """
+name: site
+services:
+  client:
+    image: static-web:1
+    deploy: {placement: {constraints: [node.hostname == guest-1]}}
+  web:
+    image: static-web:1
+    expose: ["8000"]
+    deploy: {placement: {constraints: [node.hostname == guest-2]}}
+""",
     "fairwayd.toml": """
 [timing]
 heartbeat_ms = 5000
@@ -51,13 +64,16 @@ _PREPARATION = """
 cp "$folder"/files/* "$tree/root"
 in_tree sh -ec 'cd /root; dpkg -i fairway_*.deb; cp fairwayd.toml /etc/fairway; cp smoke.service /etc/systemd/system'
 """
-_SCRIPT = r"""
+_TOOLS = r"""
 trap '[ $? = 0 ] || journalctl --no-pager -u fairwayd -n 60' EXIT
 failed=0
 step() { echo "[$SECONDS s] $*"; "$@"; }
 expect() { # what, wanted, found
     if [ "$2" = "$3" ]; then echo "ok: $1"; else echo "FAILED: $1 is '$3', not '$2'"; failed=1; fi
 }
+cd /root
+"""
+_ALONE = r"""
 answer() { curl -sS --max-time 60 --retry 6 --retry-all-errors http://192.0.2.2:8080/ | grep -o hello; }
 check_task() {
     group=$(dirname /sys/fs/cgroup/fairway/*/cgroup.procs)
@@ -67,7 +83,6 @@ check_task() {
     expect cpu.weight 150 "$(cat "$group/cpu.weight")"
     expect "memory.low of the parent" $((32 << 20)) "$(cat /sys/fs/cgroup/fairway/memory.low)"
 }
-cd /root
 ip link add eth0 type dummy
 ip link set eth0 up
 ip address add 192.0.2.2/24 dev eth0
@@ -90,25 +105,80 @@ expect "the number of crashes" 0 "$(systemctl show --value -p NRestarts fairwayd
 expect "what AppArmor denied" "" "$(dmesg | grep 'apparmor="DENIED"')"
 expect "the module of SCTP" "" "$(grep -o '^sctp ' /proc/modules)"
 expect "repairs of devices, as after udev" "" "$(journalctl --no-pager -u fairwayd | grep 'repaired: .*device')"
-[ $failed = 0 ]
+"""
+_LINKED = r"""
+until ip link set eth0 up 2>/dev/null; do sleep 1; done
+ip address add "203.0.113.$number/24" dev eth0
+ip route add default via 203.0.113.254
+step systemctl start fairwayd
+expect "the type of control groups" cgroup2fs "$(stat -fc %T /sys/fs/cgroup)"
+"""
+# The first host offers the join token over HTTP. The second one ends when that is no longer served.
+_FIRST = r"""
+step fairway init --strict >init.log
+mkdir served
+fairway token create --role worker -q >served/token
+python3 -m http.server -d served 8000 2>/dev/null &
+step fairway image load image.tar
+step fairway deploy pair.yaml --timeout 15m | cat
+expect "the other task's answer" hello "$(fairway exec site/client -- wget -qO- http://web:8000/ | grep -o hello)"
+expect "the number of WireGuard devices" 1 "$(ip -o link show type wireguard | wc -l)"
+step fairway net encryption status | cat
+"""
+_SECOND = r"""
+get_token() { curl -fs --max-time 30 --retry "$1" --retry-delay 3 --retry-all-errors http://203.0.113.1:8000/token; }
+token=$(get_token 200)
+echo "[$SECONDS s] fairway join"
+fairway join 203.0.113.1 --token "$token" | cat
+while get_token 1 >/dev/null; do sleep 10; done
+expect "the number of WireGuard devices" 1 "$(ip -o link show type wireguard | wc -l)"
 """
 
 
 def run(folder: Path) -> dict[str, str]:
-    tree = guests.tree("qemu", "13", _PACKAGES)
+    return guests.boot([*_machine(folder, _files(folder), "guest", _ALONE), "-smp", "2", "-nic", "none"], SECONDS_MAX)
+
+
+def run_pair(folder: Path) -> dict[str, str]:
+    """The hosts have public addresses, so they choose to encrypt. Their cable is a pair of Unix sockets."""
+    files, capture, commands = _files(folder), folder / "cable.pcap", []
+    for number, script in ((1, _FIRST), (2, _SECOND)):
+        ends = f"local.type=unix,local.path={folder}/{number},remote.type=unix,remote.path={folder}/{3 - number}"
+        cable = ["-netdev", f"dgram,id=n,{ends}", "-device", f"virtio-net-pci,netdev=n,mac=02:00:00:00:00:0{number}"]
+        commands.append(_machine(folder, files, f"guest-{number}", f"number={number}{_LINKED}{script}") + cable)
+    commands[0] += ["-object", f"filter-dump,id=capture,netdev=n,file={capture}"]
+    with ThreadPoolExecutor() as pool:
+        versions, _ = pool.map(lambda command: guests.boot(command, SECONDS_MAX), commands)
+    seen = capture.read_bytes()
+    assert b"GET /token" in seen, "the capture lacks what the hosts themselves sent in the clear"
+    assert b"hello" not in seen and b"Host: web" not in seen, "the tasks' bytes crossed the cable in the clear"
+    return versions
+
+
+def _files(folder: Path) -> Path:
     files = folder / "files"
     build = [sys.executable, SOURCE / "packaging/deb.py", "--output", files]
     subprocess.run(build, check=True, timeout=builds.BUILD_SECONDS_MAX)
     shutil.copy(images.build("static-web"), files / "image.tar")
     for name, text in _FILES.items():
         (files / name).write_text(text)
-    disk = guests.disk(tree, folder, guests.VERSIONS + _SCRIPT, _PREPARATION)
+    return files
+
+
+def _machine(folder: Path, files: Path, name: str, script: str) -> list[str]:
+    """Makes a guest's disk, and returns the command that boots it."""
+    tree = guests.tree("qemu", "13", _PACKAGES)
+    (own := folder / name).mkdir()
+    (own / "files").symlink_to(files)
+    naming = f'echo {name} >"$tree/etc/hostname"; echo 127.0.0.1 {name} >>"$tree/etc/hosts"'
+    disk = guests.disk(tree, own, f"{guests.VERSIONS}{_TOOLS}{script}[ $failed = 0 ]", _PREPARATION + naming)
     # The kernel has NVMe built in, so it boots without an initrd, which would take a minute.
-    machine = "-accel tcg -cpu Nehalem -smp 2 -m 2048 -nodefaults -display none -nic none -no-reboot -serial stdio"
+    machine = "-accel tcg -cpu Nehalem -m 2048 -nodefaults -display none -no-reboot -serial stdio"
     drive = ["-drive", f"file={disk},format=raw,if=none,id=root,cache=unsafe", "-device", "nvme,drive=root,serial=1"]
     options = (
-        "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet panic=-1 mitigations=off systemd.firstboot=off "
-        "systemd.default_timeout_start_sec=900 systemd.mask=serial-getty@ttyS0.service systemd.wants=smoke.service"
+        "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet panic=-1 mitigations=off net.ifnames=0 "
+        "systemd.firstboot=off systemd.default_timeout_start_sec=900 "
+        "systemd.mask=serial-getty@ttyS0.service systemd.wants=smoke.service"
     )
     kernel = ["-kernel", str(next(tree.glob("boot/vmlinuz-*"))), "-append", options]
-    return guests.boot(["qemu-system-x86_64", *machine.split(), *drive, *kernel], SECONDS_MAX)
+    return ["qemu-system-x86_64", *machine.split(), *drive, *kernel]
