@@ -64,7 +64,7 @@ class World:
         self.acknowledged_s = 0.0
         self.pulses: list[bytes] = []
         self.next_report, self.wait_report = self.reports.next, self.reports.wait
-        leader = Leader(NODE, "192.0.2.1", 7443)
+        leader = Leader(NODE, self.address(), 7443)
         self.connection = LeaderConnection(
             self,
             NODE,
@@ -81,7 +81,7 @@ class World:
         return HostReport(address=self.address(), feature_level=99)
 
     def address(self) -> str:
-        return "192.0.2.2"
+        return "192.0.2.1"
 
     async def instructed(self, instruction: HostInstruction) -> None:
         self.all_stand_at = instruction.cluster_network_revision
