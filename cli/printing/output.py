@@ -16,6 +16,7 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import words
 from cli.printing.hints import with_tenant
 from cli.printing.plain_text import harmless
+from proto.formats.fields import is_map
 from proto.rules.metadata import ALL_TENANTS
 
 M = TypeVar("M", bound=Message)
@@ -127,7 +128,7 @@ def plain(message: Message) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)
-        if field.message_type is not None and field.message_type.GetOptions().map_entry:
+        if is_map(field):
             below = field.message_type.fields_by_name["value"]
             found[field.name] = {str(key): _plain_value(below, each) for key, each in sorted(value.items())}
         elif field.is_repeated:

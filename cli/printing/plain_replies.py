@@ -8,6 +8,7 @@ from typing import TypeVar
 from google.protobuf.message import Message
 
 from cli.printing.plain_text import harmless
+from proto.formats.fields import is_map
 
 M = TypeVar("M")
 
@@ -23,7 +24,7 @@ def without_colours(message: M) -> M:
 
 def _clean(message: Message) -> None:
     for field, value in message.ListFields():
-        if field.message_type is not None and field.message_type.GetOptions().map_entry:
+        if is_map(field):
             for key in list(value):
                 if isinstance(value[key], str):
                     value[key] = harmless(value[key])

@@ -13,6 +13,7 @@ from daemon.access.rights import Rights
 from daemon.state.task_spec import redact_revision
 from daemon.state.tenants import isolated_tenant
 from proto import objects_pb2 as objects
+from proto.formats.fields import is_map
 from proto.http_pb2 import Certificate, Issuer
 from proto.rules.roles import Verb
 from proto.rules.scraping import without_query
@@ -118,7 +119,7 @@ def _hide(message: Any) -> None:
         elif field.full_name in PATHS and "?" in value:
             setattr(message, field.name, f"{without_query(value)}?{HIDDEN}")
         elif field.message_type is not None and _has_values(field.message_type):
-            for each in value.values() if _is_map(field) else value if field.is_repeated else [value]:
+            for each in value.values() if is_map(field) else value if field.is_repeated else [value]:
                 _hide(each)
 
 
@@ -128,7 +129,7 @@ def _hide_arguments(words: Any) -> None:
 
 
 def _hide_field(message: Any, field: FieldDescriptor, value: Any) -> None:
-    if _is_map(field):
+    if is_map(field):
         value.update(dict.fromkeys(value, HIDDEN))
     elif field.type != FieldDescriptor.TYPE_STRING:
         message.ClearField(field.name)
@@ -145,7 +146,3 @@ def _has_values(message: Descriptor) -> bool:
         or (field.message_type is not None and _has_values(field.message_type))
         for field in message.fields
     )
-
-
-def _is_map(field: FieldDescriptor) -> bool:
-    return field.message_type is not None and bool(field.message_type.GetOptions().map_entry)

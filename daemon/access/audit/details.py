@@ -16,6 +16,7 @@ from daemon.state.history import format_change, kind_name_of, name_of
 from daemon.state.tenants import app_of, tenant_of
 from proto import objects_pb2 as objects
 from proto.audit_pb2 import AuditRecord
+from proto.formats.fields import is_map
 from proto.rules.callers import Scope
 from raft.schema import TASK_REVISIONS, Owner, owner_of
 from raft.store import Change, Store
@@ -130,7 +131,7 @@ def _fields(message: Any, prefix: str, depth: int) -> Iterator[tuple[str, str]]:
         if field.name in _LEFT_OUT and field.type != FieldDescriptor.TYPE_BOOL:
             continue
         name = prefix + field.name
-        if field.message_type is not None and field.message_type.GetOptions().map_entry:
+        if is_map(field):
             yield from ((name, str(key)) for key in sorted(islice(content, VALUES_MAX)))  # never their values
             continue
         for value in islice(content, VALUES_MAX) if field.is_repeated else [content]:

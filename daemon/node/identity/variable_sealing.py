@@ -19,6 +19,7 @@ from google.protobuf.message import Message
 
 from daemon.node.identity.sealing import NONCE_BYTES, SealBroken, keys_in, seal, unseal
 from proto.containers_pb2 import StringList
+from proto.formats.fields import is_map
 from spec.templates import LABELS
 
 M = TypeVar("M", bound=Message)
@@ -114,7 +115,7 @@ def holders_in(message: Any) -> Iterator[Any]:
     for field in _fields_with_holders(message.DESCRIPTOR):
         if field.is_repeated:
             parts = getattr(message, field.name)
-            for part in [parts[key] for key in sorted(parts)] if _is_map(field) else parts:
+            for part in [parts[key] for key in sorted(parts)] if is_map(field) else parts:
                 yield from holders_in(part)
         elif message.HasField(field.name):
             yield from holders_in(getattr(message, field.name))
@@ -131,7 +132,3 @@ def _leads_to_holder(descriptor: Descriptor, seen: set[Descriptor]) -> bool:
     return _FIELD in descriptor.fields_by_name or any(
         _leads_to_holder(each, seen) for each in parts if each not in seen
     )
-
-
-def _is_map(field: FieldDescriptor) -> bool:
-    return field.message_type is not None and bool(field.message_type.GetOptions().map_entry)
