@@ -45,10 +45,13 @@ def _has_lab_tests(module: Path) -> bool:
 
 
 class Scheduler(LoadFileScheduling):
-    """Hands out whole modules, in the order of collection."""
+    """Hands out whole modules, in the order of collection. The tests of a simulated trial go out one by one."""
+
+    def _split_scope(self, nodeid: str) -> str:
+        return nodeid if re.match(r"tests/simulated/(\w+/)*trial_", nodeid) else super()._split_scope(nodeid)
 
     def _assign_work_unit(self, node: WorkerController) -> None:
-        labs = [module for module in self.workqueue if _has_lab_tests(self.config.rootpath / module)]
+        labs = [each for each in self.workqueue if _has_lab_tests(self.config.rootpath / each.partition("::")[0])]
         others = [module for module in self.workqueue if module not in labs]
         allowed = labs + others if node in self._lab_nodes else others
         if allowed:

@@ -60,6 +60,20 @@ def test_only_two_processes_get_labs(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert [node.shutdown.called for node in nodes] == [False, False, True, True]
 
 
+def test_a_simulated_trial_is_spread_over_the_processes(tmp_path: Path) -> None:
+    module = tmp_path / "tests/simulated/backups/trial_model.py"
+    module.parent.mkdir(parents=True)
+    module.touch()
+    options = SimpleNamespace(loadscopereorder=False)
+    scheduler = scheduling.Scheduler(Mock(rootpath=tmp_path, option=options, getvalue=lambda _: ["3*popen"]))
+    nodes = [Mock(shutting_down=False) for _ in range(3)]
+    for node in nodes:
+        scheduler.add_node(node)
+        scheduler.add_node_collection(node, [f"{module.relative_to(tmp_path)}::test[{seed}]" for seed in range(6)])
+    scheduler.schedule()
+    assert [len(scheduler.assigned_work[node]) for node in nodes] == [2, 2, 2]
+
+
 def fake_test(name: str, *marks: pytest.MarkDecorator, fixture_scope: str = "function") -> Mock:
     item = Mock(nodeid=name, path=name.partition("::")[0], fixturenames=[])
     item.iter_markers = lambda name=None: (each.mark for each in marks if name in (None, each.name))
