@@ -17,7 +17,7 @@ from spec.words import names_text
 COPIES_MAX = 32  # of one host; further ones are refused only while it is in session
 TEXT_CHARACTERS_MAX = 64
 NOTED_EVERY_MS = 300_000
-GONE_AFTER_MS = 3 * NOTED_EVERY_MS  # then a copy is no longer reported, but still refused
+GONE_AFTER_MS = 3 * NOTED_EVERY_MS  # then a copy is no longer reported
 
 
 @dataclass(frozen=True)
@@ -68,10 +68,13 @@ def has_running_copy(node: objects.Node) -> bool:
 
 
 def plan_copies_gone(draft: Draft) -> None:
+    """Stops reporting copies that are gone, and forgets those known only by an address, which the host may get."""
     for node in draft.store.table(objects.Node).where(has_running_copy):
-        for copy in draft.edit(node).copies:
-            if draft.now_unix_ms - copy.seen_unix_ms > GONE_AFTER_MS:
-                copy.seen_unix_ms = 0
+        known = draft.edit(node).copies
+        for copy in [each for each in known if draft.now_unix_ms - each.seen_unix_ms > GONE_AFTER_MS]:
+            copy.seen_unix_ms = 0
+            if not copy.machine_id:
+                known.remove(copy)
 
 
 def copy_text(node: objects.Node) -> str:
@@ -79,8 +82,16 @@ def copy_text(node: objects.Node) -> str:
     return f"another machine, at {places}, has the key of {node.meta.name} and gets no tasks"
 
 
+def ambiguous_caller_text(node: objects.Node) -> str:
+    name = node.meta.name
+    return (
+        f"two machines have the key of {name}, and the leader cannot tell which one asks. To remove {name}, run "
+        f"`fairway node rm {name}` on a voter. On the copy, install this cluster's version of Fairway, and leave again"
+    )
+
+
 def copy_advice(name: str) -> str:
     return (
         "on the copy, run `fairway leave` and join it as a new host; if it is to take the place of the other, switch "
-        f"that off and join with a token from `fairway token create --replace {name}`"
+        f"that off for good and join with a token from `fairway token create --replace {name}`"
     )

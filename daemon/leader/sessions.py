@@ -40,7 +40,8 @@ logger = logging.getLogger(__name__)
 
 BATCH_WAIT_S = 0.004
 COPY_POLL_S = 0.05
-ORIGINAL_HEARTBEATS_MAX = 2.5  # under the three after which a host that has moved would be down
+ORIGINAL_HEARTBEATS_MAX = 2.5
+UNDECIDED_HEARTBEATS = 5  # longer than a host pauses between attempts
 REPORTS_WAITING_MAX = 8_192
 REPORTS_AT_ONCE_MAX = 256
 FAULTS_OF_HOST_MAX = 4_000
@@ -86,14 +87,19 @@ class Sessions:
         now_unix_ms: Callable[[], int],
         open_variables: OpenVariables = lambda _: None,
         heartbeat_s: float = 1.0,
+        down_s: float = 3.0,
     ) -> None:
         self._heartbeat_s = heartbeat_s
+        # A host that has only moved is accepted before it would count as down.
+        self._original_s_max = min(ORIGINAL_HEARTBEATS_MAX * heartbeat_s, down_s - heartbeat_s / 2)
         self._writer = writer
         self._clock = clock
         self._started_s = clock()
         self._now_unix_ms = now_unix_ms
         self._outboxes = Outboxes(writer.store, open_variables)
         self._sessions: dict[str, Session] = {}
+        self._origins: dict[str, copies.Origin] = {}  # by node id, of its latest session
+        self._undecided_s: dict[str, float] = {}  # by node id: when a possible copy last waited for a session
         self.last_heard_s: dict[str, float] = {}
         self.heartbeats_s: dict[str, float] = {}  # by node id, as each has reported; 0: as configured
         self.loads = Loads(clock)
@@ -139,7 +145,7 @@ class Sessions:
             before = self._sessions.pop(node_id, None)
             if before is not None:
                 before.scope.cancel()
-            self._sessions[node_id] = session
+            self._sessions[node_id], self._origins[node_id] = session, origin
             try:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._send_instructions, session, send)
@@ -182,11 +188,21 @@ class Sessions:
         if self._store.get(objects.Node, node_id) is None:
             raise removed_refusal()
 
+    def require_no_copy(self, node_id: str) -> None:
+        """Raises Refused if a call with the node's key may come from a copy."""
+        if (node := self._store.get(objects.Node, node_id)) is not None and copies.has_running_copy(node):
+            raise Refused(copies.ambiguous_caller_text(node), Kind.NOT_POSSIBLE)
+        waited_s = self._undecided_s.get(node_id)
+        if waited_s is not None and self._clock() < waited_s + UNDECIDED_HEARTBEATS * self._heartbeat_s:
+            raise Refused("the leader does not know yet whether this machine is a copy", Kind.UNAVAILABLE)
+
     def end(self, node_id: str) -> None:
         """Ends a host's session, for instance because it was removed."""
         session = self._sessions.pop(node_id, None)
         if session is not None:
             session.scope.cancel()
+        self._origins.pop(node_id, None)
+        self._undecided_s.pop(node_id, None)
         self.last_heard_s.pop(node_id, None)
         self.heartbeats_s.pop(node_id, None)
         self.symptoms.pop(node_id, None)
@@ -258,38 +274,45 @@ class Sessions:
         if node is None:
             return
         if copies.known_copy(node, origin) is None:
-            if not node.voter and origin.address not in ("", node.address):
-                await self._wait_for_original(node_id)
             if (rival := await self._rival(node_id, origin)) is None:
+                self._undecided_s.pop(node_id, None)
                 return
             kept = rival
         await self._writer.commit(lambda draft: copies.plan_copy_seen(draft, node_id, origin, kept))
         message = f"this machine is a copy of {node.meta.name} at {node.address}"
         raise Refused(f"{message}; {copies.copy_advice(node.meta.name)}", Kind.NOT_POSSIBLE, COPY_OF_HOST)
 
-    async def _wait_for_original(self, node_id: str) -> None:
-        """Gives the host at the known address time to open a session: a copy may find a new leader sooner."""
-        until_s = self.last_heard_s.get(node_id, self._started_s) + ORIGINAL_HEARTBEATS_MAX * self._heartbeat_s
-        while node_id not in self._sessions and self._clock() < until_s:  # noqa: ASYNC110 rare, and for seconds
-            await trio.sleep(COPY_POLL_S)
-
     async def _rival(self, node_id: str, origin: copies.Origin) -> copies.Origin | None:
         """Returns where the node's session comes from, if that is another machine and goes on. One message could be a
         late one of a daemon that has ended, so this waits for two."""
         heartbeat_s, asked_s = self.heartbeats_s.get(node_id) or self._heartbeat_s, self._clock()
         first_s = None
-        while (session := self._sessions.get(node_id)) is not None and copies.may_be_copy(session.origin, origin):
-            heard_s = self.last_heard_s.get(node_id, asked_s)
-            if first_s is not None and heard_s >= first_s + heartbeat_s / 2:
-                return session.origin
-            if first_s is None and heard_s > asked_s:
-                first_s = heard_s
-            node = self._store.get(objects.Node, node_id)
-            # While a worker counts as up, it may only be delayed. A voter that has moved is needed at once.
-            if self._clock() >= heard_s + 2 * heartbeat_s and (node is None or node.voter or not host_is_up(node)):
+        while (node := self._store.get(objects.Node, node_id)) is not None:
+            self._require_leadership()
+            heard_s = self.last_heard_s.get(node_id, self._started_s)
+            if (session := self._sessions.get(node_id)) is None:
+                if not self._expects_original(node, origin, self._clock() - heard_s):
+                    break
+            elif not copies.may_be_copy(session.origin, origin):
                 break
+            elif first_s is not None and heard_s >= first_s + heartbeat_s / 2:
+                return session.origin
+            # While a worker counts as up, it may only be delayed. A voter that has moved is needed at once.
+            elif self._clock() >= heard_s + 2 * heartbeat_s and (node.voter or not host_is_up(node)):
+                break
+            elif first_s is None and heard_s > asked_s:
+                first_s = heard_s
+            self._undecided_s[node_id] = self._clock()
             await trio.sleep(COPY_POLL_S)
         return None
+
+    def _expects_original(self, node: objects.Node, origin: copies.Origin, silent_s: float) -> bool:
+        """Returns whether the worker at the known address may still open a session: a copy may find a new leader
+        sooner, or start while the original's daemon restarts."""
+        if node.voter or origin.address in ("", node.address):
+            return False
+        is_other = self._origins.get(node.meta.id, origin).is_other_machine(origin)
+        return silent_s < self._original_s_max or (is_other and host_is_up(node))
 
     def _require_leadership(self) -> None:
         if self._over:

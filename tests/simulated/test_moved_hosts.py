@@ -6,8 +6,9 @@ import shlex
 from collections.abc import Callable, Mapping
 
 import pytest
+import trio
 
-from daemon.leader.copies import GONE_AFTER_MS
+from daemon.leader.copies import GONE_AFTER_MS, Origin
 from daemon.network.addresses.dns_hosts import addresses_of
 from daemon.node.rpc.peers import Peers
 from proto import objects_pb2 as objects
@@ -179,6 +180,66 @@ def test_a_copy_that_leaves_at_once_does_not_remove_the_original(make_cluster: C
     cluster.wait(lambda: copy.daemon and copy.daemon.parts and copy.daemon.parts.link.connection.leader, "it starts")
     assert "stays in the cluster" in copy.wires.run_cli("leave", "--force").stdout
     wait_mended(cluster)
+
+
+@pytest.mark.parametrize("stall_s", [0, 2.5], ids=["known", "undecided"])
+def test_the_leader_removes_no_host_for_a_copy_with_an_older_daemon(
+    make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch, stall_s: float
+) -> None:
+    async def never_a_copy(_connection: object) -> bool:
+        await trio.sleep(0.5 if stall_s else 5)
+        return False
+
+    monkeypatch.setattr("daemon.server.local.leaving._is_copy", never_a_copy)
+    cluster = make_cluster(hosts=1, workers=1)
+    cluster.hosts[1].stall_daemon(stall_s)
+    copy = copy_of(cluster.hosts[1], 99)
+    cluster.wait(lambda: copy.daemon and copy.daemon.parts and copy.daemon.parts.link.connection.leader, "it starts")
+    assert "two machines have the key of host-2" in copy.wires.run_cli("leave", "--force").stderr
+    wait_mended(cluster)
+
+
+def test_a_copy_stays_out_while_the_daemon_of_the_original_restarts(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    original = cluster.hosts[1]
+    original.kill_daemon()
+    copy = copy_of(original, 99)
+    cluster.sleep(7)
+    assert cluster.node(original).state == objects.NODE_STATE_SILENT
+    original.start_daemon()
+    cluster.wait(lambda: cluster.node(original).copies, "a copy is noticed")
+    assert [each.address for each in cluster.node(original).copies] == [copy.address]
+    wait_mended(cluster)
+
+
+def test_a_host_can_get_the_address_that_its_copy_had(
+    make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    original = cluster.hosts[1]
+    monkeypatch.setattr(Origin, "is_other_machine", lambda *_: False)  # neither has a hardware ID
+    copy = copy_of(original, 99)
+    cluster.wait(lambda: cluster.node(original).copies, "a copy is noticed")
+    address = copy.address
+    copy.cut_power()
+    copy.wires.change_address(fresh(0))
+    cluster.simulation.sleep(GONE_AFTER_MS / 1000 + 125)
+    reboot_at({original: address})
+    wait_mended(cluster)
+
+
+def test_a_copy_that_replaces_the_original_lets_no_other_copy_in(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    leader, original = cluster.hosts
+    other, chosen = (copy_of(original, number) for number in (98, 99))
+    cluster.wait(lambda: len(cluster.node(original).copies) == 2, "both are known")
+    original.cut_power()
+    cluster.wait(lambda: cluster.node(original).state == objects.NODE_STATE_DOWN, "the original is down")
+    token = cluster.fairway("token", "create", "--replace", original.name, "-q").stdout.strip()
+    assert chosen.wires.run_cli("join", leader.address, "--token", token).returncode == 0
+    assert [each.address for each in cluster.node(original).copies] == [other.address]
+    cluster.wait(lambda: cluster.node(original).state == objects.NODE_STATE_READY, "the node is back")
+    assert cluster.node(original).address == chosen.address
 
 
 def test_hosts_that_search_in_vain_slow_down(

@@ -271,7 +271,11 @@ def _describe(
     node.role = token.role
     node.remove_after_ms = token.remove_after_ms
     node.address, node.refused_address, node.refused_address_reason = request.address, "", ""
-    node.ClearField("copies")
+    if own := [each for each in node.copies if each.address == request.address]:
+        for each in own:  # the other copies stay out
+            node.copies.remove(each)
+    else:
+        node.ClearField("copies")
     node.api_port = request.api_port
     node.raft_port = request.raft_port
     node.join_port = request.join_port

@@ -13,6 +13,7 @@ import trio.testing
 from daemon.agent.reports import Reports
 from daemon.agent.session.connection import Leader, LeaderConnection
 from daemon.agent.session.transport import LocalTransport
+from daemon.leader.copies import Origin
 from daemon.leader.loops import Loop, Loops
 from daemon.leader.sessions import Sessions
 from daemon.node.rpc import heartbeats
@@ -238,3 +239,13 @@ def test_a_pulse_that_crosses_an_instruction_costs_one_heartbeat_on_the_stream()
         assert world.written == written + 1
 
     in_session(body)
+
+
+def test_a_worker_that_has_moved_is_accepted_before_it_counts_as_down() -> None:
+    async def main() -> None:
+        writer = SimpleNamespace(store=ClusterModel(1).store)
+        sessions = Sessions(writer, trio.current_time, lambda: 1, heartbeat_s=30, down_s=60)
+        await sessions._refuse_copy(NODE, Origin("192.0.2.9"))
+        assert 30 < trio.current_time() < 60
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
