@@ -128,7 +128,7 @@ def plain(message: Message) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)
-        if is_map(field):
+        if field.message_type is not None and is_map(field):
             below = field.message_type.fields_by_name["value"]
             found[field.name] = {str(key): _plain_value(below, each) for key, each in sorted(value.items())}
         elif field.is_repeated:
