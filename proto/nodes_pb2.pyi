@@ -254,6 +254,7 @@ class Cluster(_message.Message):
     REBALANCING_FIELD_NUMBER: _builtins.int
     PERMISSIONS_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
+    STRICT_LATER_FIELD_NUMBER: _builtins.int
     CONFINED_FIELD_NUMBER: _builtins.int
     ROUTE_KEY_EPOCH_FIELD_NUMBER: _builtins.int
     AUTHORITIES_FIELD_NUMBER: _builtins.int
@@ -277,6 +278,8 @@ class Cluster(_message.Message):
     """of commands and objects that are in use; 0 means 1; never falls (raft/features.py)"""
     strict: _builtins.bool
     """by `init --strict` or `MakeStrict`; never unset"""
+    strict_later: _builtins.bool
+    """by `MakeStrict`, so that workers may have certificates with the API's name"""
     confined: _builtins.bool
     """tasks have Fairway's AppArmor profile unless they name one; clusters of 0.1.0: false"""
     route_key_epoch: _builtins.int
@@ -342,6 +345,7 @@ class Cluster(_message.Message):
         rebalancing: _budgets_pb2.Rebalancing | None = ...,
         permissions: _abc.Iterable[_permissions_pb2.Permission] | None = ...,
         strict: _builtins.bool = ...,
+        strict_later: _builtins.bool = ...,
         confined: _builtins.bool = ...,
         route_key_epoch: _builtins.int = ...,
         authorities: _abc.Iterable[_rotation_pb2.Authority] | None = ...,
@@ -360,7 +364,7 @@ class Cluster(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "meta", b"meta", "network", b"network", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "rotation", b"rotation", "sites", b"sites", "web_page", b"web_page"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "erase_before_revision", b"erase_before_revision", "feature_level", b"feature_level", "histories", b"histories", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "region", b"region", "rehearsal", b"rehearsal", "revocation_key_sealed", b"revocation_key_sealed", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "sites", b"sites", "strict", b"strict", "variables_encrypted", b"variables_encrypted", "web_page", b"web_page"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_age_ms_max", b"audit_age_ms_max", "audit_bytes_max", b"audit_bytes_max", "authorities", b"authorities", "ca_certificate_pem", b"ca_certificate_pem", "ca_private_key_sealed", b"ca_private_key_sealed", "confined", b"confined", "encryption", b"encryption", "erase_before_revision", b"erase_before_revision", "feature_level", b"feature_level", "histories", b"histories", "meta", b"meta", "network", b"network", "next_ca_private_key_sealed", b"next_ca_private_key_sealed", "permissions", b"permissions", "rebalance", b"rebalance", "rebalancing", b"rebalancing", "region", b"region", "rehearsal", b"rehearsal", "revocation_key_sealed", b"revocation_key_sealed", "rotation", b"rotation", "route_key_epoch", b"route_key_epoch", "sites", b"sites", "strict", b"strict", "strict_later", b"strict_later", "variables_encrypted", b"variables_encrypted", "web_page", b"web_page"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

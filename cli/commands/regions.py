@@ -131,6 +131,7 @@ def _default_role(cluster: Cluster, tenant: str) -> str:
     if tenant:
         return "viewer"
     if cluster.read("pair regions").GetCluster(GetClusterRequest(brief=True)).cluster.strict:
+        output.warn("without --role, the other region's people may do nothing in this strict cluster")
         return "none"
     output.warn(
         "without --role, the other region's people read the apps and logs of all tenants; --role none shows nothing"

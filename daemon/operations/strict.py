@@ -53,7 +53,9 @@ def plan_strict(draft: Draft, actor: str) -> MakeStrictReply:
     limited = {each.kind for each in cluster.permissions if each.limit and not (each.node_id or each.tenant)}
     limits = [each for each in all_limits(actor, draft.now_unix_ms) if each.kind not in limited]
     set_permissions(draft, [*cluster.permissions, *limits, *kept])
-    draft.edit(cluster).strict = True
+    after = draft.edit(cluster)
+    after.strict = after.strict_later = True
+    after.network.encryption = cluster.network.encryption or objects.ENCRYPTION_NONE  # no join turns it on
     for token in store.table(objects.JoinToken):
         if is_usable(token, draft.now_unix_ms) and token.uses_max:
             draft.edit(token).strict = True
@@ -86,7 +88,7 @@ def _still_open(store: Store) -> Iterator[str]:
     if names := hosts_in_the_clear(store):
         yield f"tasks' traffic leaves {_names(names, 'hosts')} unencrypted: {ENCRYPT_ADVICE}"
     workers = [node for node in store.table(objects.Node) if node.role != objects.NODE_ROLE_VOTER]
-    if workers and not cluster.strict and len(cluster.authorities) <= 1:
+    if workers and (cluster.strict_later or not cluster.strict) and len(cluster.authorities) <= 1:
         yield "the certificates that workers have now can pose as the API: `fairway auth rotate-ca` replaces them"
     if names := sorted(node.meta.name for node in workers if serves_ingress(node)):
         advice = f"`fairway node label NODE {INGRESS_LABEL}=false` takes them away"

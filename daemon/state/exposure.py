@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from daemon.node.identity.authority import cluster_of
+from daemon.state.site_rules import zones_of
 from proto import objects_pb2 as objects
 from proto.rules.addresses import is_on_internet
 from proto.rules.paths import is_stretched, zone_of
@@ -20,7 +21,22 @@ def hosts_in_the_clear(store: Store) -> list[str]:
         return []
     sites = {node.meta.id: zone_of(node) if is_stretched(cluster) else "" for node in nodes}
     sizes = Counter(sites.values())  # between sites, everything is encrypted
-    return sorted(node.meta.name for node in nodes if sizes[sites[node.meta.id]] > 1 and is_on_internet(node.address))
+    return sorted(node.meta.name for node in nodes if sizes[sites[node.meta.id]] > 1 and _is_on_internet(node))
+
+
+def exposed_address(store: Store, cluster: objects.Cluster, node: objects.Node) -> str:
+    """Returns a public address from which tasks' traffic would leave outside the tunnel between sites once `node` has
+    joined other hosts, or an empty string."""
+    if not is_stretched(cluster):
+        return node.address if _is_on_internet(node) else ""
+    if zone_of(node) not in zones_of(store):
+        return ""
+    public = (node, *store.table(objects.Node).where(_is_on_internet))
+    return next((each.address for each in public if zone_of(each) == zone_of(node) and _is_on_internet(each)), "")
+
+
+def _is_on_internet(node: objects.Node) -> bool:
+    return is_on_internet(node.address)
 
 
 def encrypts_for(cluster: objects.Cluster, address: str) -> bool:

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from daemon.access.tenants.target_grants import usable_targets
 from daemon.state.permissions import (
+    LOG_RECEIVER,
     MOUNT,
     TENANT_SCOPE,
     HostAccess,
@@ -22,6 +23,8 @@ from daemon.state.usage import Holdings
 from daemon.workloads.deploy.implied_permissions import deployed_specs, implied_asks
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission
+from proto.rules.addresses import address_in
+from proto.rules.log_receivers import receiver_of
 from raft.store import Store
 from spec.http.matching import is_within
 from spec.http.routes import CLUSTER_ISSUER
@@ -87,6 +90,8 @@ def permissions_to_keep(store: Store, tenant: objects.Tenant) -> list[Permission
     for app, service, spec in running:
         asker = Requester(tenant.meta.name, app, permitted_as(service, spec))
         implied = implied_asks(store, tenant if tenant.isolated else None, spec, deployed_specs(store, asker))
+        if not tenant.isolated:
+            implied.extend(_named_log_receiver(spec))
         asked.update(dict.fromkeys((asker, ask) for ask in (*reachable_access(spec.container), *implied)))
     found = []
     for asker, ask in asked:
@@ -99,6 +104,13 @@ def permissions_to_keep(store: Store, tenant: objects.Tenant) -> list[Permission
                 found.append(Permission(node_id=node_id))
                 found[-1].MergeFrom(kept)
     return found
+
+
+def _named_log_receiver(spec: objects.ServiceSpec) -> Iterator[HostAccess]:
+    """Yields a log receiver that is given by a name, since that may resolve to the task's host."""
+    receiver = receiver_of(spec.container.logging)
+    if receiver is not None and receiver.host and address_in(receiver.host) is None:
+        yield HostAccess(LOG_RECEIVER, str(receiver))
 
 
 def _covered(host: str, domains: Iterable[str]) -> bool:

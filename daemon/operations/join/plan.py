@@ -24,7 +24,7 @@ from daemon.node.known_peers import has_voter_role
 from daemon.operations.join.node_replacement import predecessor, transfer_node
 from daemon.state import site_rules as rules
 from daemon.state.draft import Draft
-from daemon.state.exposure import ENCRYPT_ADVICE, encrypts_for
+from daemon.state.exposure import ENCRYPT_ADVICE, encrypts_for, exposed_address
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from proto.rules.addresses import is_on_internet
@@ -113,8 +113,9 @@ def plan_join(
         node.network.CopyFrom(host_network(replaced.network.block, replaced.network.ordinal, tunnel_mac(node_id)))
         node.state_since_unix_ms = draft.now_unix_ms
         stretched = transfer_node(draft, stretched, replaced, node)
-    if before is None and encrypts_for(cluster, node.address):
-        _check_no_traffic_yet(store, node)
+    if before is None and len(store.table(objects.Node)) > 1:
+        _check_not_in_the_clear(store, stretched, node)
+    elif before is None and encrypts_for(cluster, node.address):
         stretched = deepcopy(stretched)
         stretched.network.encryption = objects.ENCRYPTION_WIREGUARD
     if stretched != cluster:
@@ -153,11 +154,11 @@ def plan_join(
     return reply
 
 
-def _check_no_traffic_yet(store: Store, node: objects.Node) -> None:
+def _check_not_in_the_clear(store: Store, cluster: objects.Cluster, node: objects.Node) -> None:
     """Leaves the choice to an admin where hosts talk already: WireGuard's ports may be closed between them."""
-    if len(store.table(objects.Node)) > 1:
+    if encrypts_for(cluster, address := exposed_address(store, cluster, node)):
         raise Refused(
-            f"{node.address} is a public address, and the cluster's traffic is not encrypted. First {ENCRYPT_ADVICE}; "
+            f"{address} is a public address, and the cluster's traffic is not encrypted. First {ENCRYPT_ADVICE}; "
             "or accept it with `fairway net encryption set none`",
             Kind.NOT_POSSIBLE,
         )

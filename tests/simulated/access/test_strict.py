@@ -73,6 +73,20 @@ def test_an_admin_decides_where_hosts_talk_already(make_cluster: Callable[..., C
     assert "traffic is not encrypted" in join(cluster, public)
 
 
+def test_a_public_host_needs_no_choice_while_it_is_alone_in_its_site(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=0)
+    first = host_in(cluster, "10.1.0.0")
+    cluster.fairway(
+        "init", "--no-context", "--strict", "--public-address", "198.51.100.1", "--label", "zone=office", host=first
+    )
+    steps = (("office", "10.1.0.0", True), ("rented", "203.0.113.0", True), ("rented", "10.2.0.0", False))
+    for zone, network, admitted in steps:
+        token = ("token", "create", "--role", "worker", "--label", f"zone={zone}", "-q")
+        text = cluster.fairway(*token, host=first).stdout.strip()
+        done = cluster.fairway("join", first.address, "--token", text, host=host_in(cluster, network), ok=admitted)
+        assert ("net encryption set wireguard" in done.stderr) != admitted
+
+
 def test_another_cluster_warns_and_the_doctor_says_what_is_open(single: Cluster) -> None:
     assert "traffic is not encrypted" in join(single, host_in(single, "203.0.113.0"))
     single.wait_steady()
@@ -104,7 +118,15 @@ def test_a_running_cluster_becomes_strict_and_its_services_go_on(make_cluster: C
     assert "fairway allow capability NET_ADMIN" in cluster.deploy(APP % "other", ok=False).stderr
     assert cluster.json("token", "create", "--role", "worker")["token"]["uses_max"] == 1
     assert "not strict" not in cluster.fairway("doctor", ok=False).stdout
-    assert "strict already" in cluster.fairway("strict").stdout
+    again = cluster.fairway("strict").stdout
+    assert "strict already" in again and "can pose as the API" in again
+
+
+def test_a_log_receiver_with_a_name_is_kept(single: Cluster) -> None:
+    single.load_image()
+    logging = "logging: {driver: syslog, options: {syslog-address: 'tcp://logs.example.test:514'}}"
+    single.deploy((APP % "shop").replace("cap_add: [NET_ADMIN]", logging), "--detach")
+    assert "tcp://logs.example.test:514, which it uses" in single.fairway("strict").stdout
 
 
 def test_a_strict_cluster_shows_a_peer_region_nothing_by_default(make_world: Callable[..., World]) -> None:
@@ -112,7 +134,8 @@ def test_a_strict_cluster_shows_a_peer_region_nothing_by_default(make_world: Cal
     world["us"].fairway("strict")
     invited = world["eu"].fairway("region", "invite", "-q")
     assert "read the apps and logs of all tenants" in invited.stderr
-    assert "without a role" in world["us"].fairway("region", "join", invited.stdout.strip()).stdout
+    joined = world["us"].fairway("region", "join", invited.stdout.strip())
+    assert "without a role" in joined.stdout and "may do nothing" in joined.stderr
     grants = {
         name: [len(each.grants) for each in world[name].store.table(Account) if each.kind == Account.KIND_REGION]
         for name in ("eu", "us")
