@@ -164,10 +164,10 @@ class Changes:
                 return None
             outcome = Refused(f"{change.node_id} did not take over within {HAND_OVER_MS_MAX} ms: try another")
         elif self._index == 0:
-            if now < self._deadline:
+            outcome = self._no_majority_left(change, now) if now < self._deadline else self._too_slow(change)
+            if outcome is None:
                 self._append_when_possible(change, now)
                 return None
-            outcome = self._too_slow(change)
         elif self._consensus.algorithm.commit_index() < self._index:
             return None
         self._change = None
@@ -181,19 +181,24 @@ class Changes:
             return NotLeader(consensus.algorithm.leader_id())
         if self._change is not None:
             return Refused("another change of the voters or the leader is under way: try again later")
-        if isinstance(change, RemoveVoter):
-            if change.node_id == me:
-                return Refused("the leader cannot take its own vote: hand the leadership over first")
-            left = consensus.voters - {change.node_id}
-            heard = self._heard(left, now)
-            if change.node_id in consensus.voters and 2 * len(heard) <= len(left):
-                return Refused(
-                    f"without {change.node_id} only {len(heard)} of {len(left)} voters would be up, "
-                    "which is no majority: bring another voter up first"
-                )
+        if isinstance(change, RemoveVoter) and change.node_id == me:
+            return Refused("the leader cannot take its own vote: hand the leadership over first")
         if isinstance(change, HandOver) and change.node_id not in consensus.voters:
             return Refused(f"{change.node_id} has no vote, so it cannot lead")
-        return None
+        return self._no_majority_left(change, now)
+
+    def _no_majority_left(self, change: Change, now: float) -> Refused | None:
+        """Refuses a removal that would leave no majority up. One that waits is checked again, as it blocks others."""
+        if not isinstance(change, RemoveVoter) or change.node_id not in self._consensus.voters:
+            return None
+        left = self._consensus.voters - {change.node_id}
+        heard = self._heard(left, now)
+        if 2 * len(heard) > len(left):
+            return None
+        return Refused(
+            f"without {change.node_id} only {len(heard)} of {len(left)} voters would be up, "
+            "which is no majority: bring another voter up first"
+        )
 
     def _is_done(self, change: Change) -> bool:
         if isinstance(change, AddVoter):
