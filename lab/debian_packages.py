@@ -107,6 +107,7 @@ def library_folders(tree: Path) -> list[Path]:
     places = [
         *tree.glob("usr/lib/*-linux-gnu*"),
         *tree.glob("lib/*-linux-gnu*"),
+        *tree.glob("usr/lib/*-linux-gnu*/ceph"),  # the absolute RUNPATH of librbd, which fio loads
         tree / "usr/lib",
         tree / "lib",
     ]
