@@ -704,6 +704,11 @@ class ControlStub:
                 request_serializer=proto_dot_control__pb2.UpdateNodeRequest.SerializeToString,
                 response_deserializer=proto_dot_control__pb2.UpdateNodeReply.FromString,
                 _registered_method=True)
+        self.ProbePaths = channel.unary_unary(
+                '/fairway.v1.Control/ProbePaths',
+                request_serializer=proto_dot_control__pb2.ProbePathsRequest.SerializeToString,
+                response_deserializer=proto_dot_control__pb2.ProbePathsReply.FromString,
+                _registered_method=True)
         self.PromoteNode = channel.unary_unary(
                 '/fairway.v1.Control/PromoteNode',
                 request_serializer=proto_dot_promotion__pb2.PromoteNodeRequest.SerializeToString,
@@ -1444,6 +1449,13 @@ class ControlServicer:
 
     def UpdateNode(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ProbePaths(self, request, context):
+        """Probes the paths between sites that a change of a node's zone or public address would bring into use. Changes nothing.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -2365,6 +2377,11 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=proto_dot_control__pb2.UpdateNodeRequest.FromString,
                     response_serializer=proto_dot_control__pb2.UpdateNodeReply.SerializeToString,
             ),
+            'ProbePaths': grpc.unary_unary_rpc_method_handler(
+                    servicer.ProbePaths,
+                    request_deserializer=proto_dot_control__pb2.ProbePathsRequest.FromString,
+                    response_serializer=proto_dot_control__pb2.ProbePathsReply.SerializeToString,
+            ),
             'PromoteNode': grpc.unary_unary_rpc_method_handler(
                     servicer.PromoteNode,
                     request_deserializer=proto_dot_promotion__pb2.PromoteNodeRequest.FromString,
@@ -3228,6 +3245,33 @@ class Control:
             '/fairway.v1.Control/UpdateNode',
             proto_dot_control__pb2.UpdateNodeRequest.SerializeToString,
             proto_dot_control__pb2.UpdateNodeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ProbePaths(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ProbePaths',
+            proto_dot_control__pb2.ProbePathsRequest.SerializeToString,
+            proto_dot_control__pb2.ProbePathsReply.FromString,
             options,
             channel_credentials,
             insecure,

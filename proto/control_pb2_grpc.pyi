@@ -397,6 +397,8 @@ class ControlStub:
     """by the voter that served Local.CreateContext"""
     ListNodes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListNodesRequest, _control_pb2.ListNodesReply]
     UpdateNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeReply]
+    ProbePaths: _grpc.UnaryUnaryMultiCallable[_control_pb2.ProbePathsRequest, _control_pb2.ProbePathsReply]
+    """Probes the paths between sites that a change of a node's zone or public address would bring into use. Changes nothing."""
     PromoteNode: _grpc.UnaryUnaryMultiCallable[_promotion_pb2.PromoteNodeRequest, _promotion_pb2.PromoteNodeReply]
     """Gives a worker the role voter, and says how far the host is. Harmless to repeat."""
     RemoveNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeReply]
@@ -595,6 +597,8 @@ class ControlAsyncStub(ControlStub):
     """by the voter that served Local.CreateContext"""
     ListNodes: _aio.UnaryUnaryMultiCallable[_control_pb2.ListNodesRequest, _control_pb2.ListNodesReply]  # type: ignore[assignment]
     UpdateNode: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeReply]  # type: ignore[assignment]
+    ProbePaths: _aio.UnaryUnaryMultiCallable[_control_pb2.ProbePathsRequest, _control_pb2.ProbePathsReply]  # type: ignore[assignment]
+    """Probes the paths between sites that a change of a node's zone or public address would bring into use. Changes nothing."""
     PromoteNode: _aio.UnaryUnaryMultiCallable[_promotion_pb2.PromoteNodeRequest, _promotion_pb2.PromoteNodeReply]  # type: ignore[assignment]
     """Gives a worker the role voter, and says how far the host is. Harmless to repeat."""
     RemoveNode: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeReply]  # type: ignore[assignment]
@@ -826,6 +830,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.UpdateNodeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.UpdateNodeReply, _abc.Awaitable[_control_pb2.UpdateNodeReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ProbePaths(
+        self,
+        request: _control_pb2.ProbePathsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.ProbePathsReply, _abc.Awaitable[_control_pb2.ProbePathsReply]]:
+        """Probes the paths between sites that a change of a node's zone or public address would bring into use. Changes nothing."""
 
     @_abc_1.abstractmethod
     def PromoteNode(

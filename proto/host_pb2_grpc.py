@@ -18,6 +18,7 @@ from proto import http_pb2 as proto_dot_http__pb2
 from proto import leaving_pb2 as proto_dot_leaving__pb2
 from proto import maintenance_pb2 as proto_dot_maintenance__pb2
 from proto import metrics_pb2 as proto_dot_metrics__pb2
+from proto import paths_pb2 as proto_dot_paths__pb2
 from proto import promotion_pb2 as proto_dot_promotion__pb2
 from proto import rotation_pb2 as proto_dot_rotation__pb2
 from proto import shipped_pb2 as proto_dot_shipped__pb2
@@ -253,6 +254,16 @@ class HostStub:
                 '/fairway.v1.Host/ReadHostRoutes',
                 request_serializer=proto_dot_address__pools__pb2.ReadHostRoutesRequest.SerializeToString,
                 response_deserializer=proto_dot_address__pools__pb2.ReadHostRoutesReply.FromString,
+                _registered_method=True)
+        self.SendProbe = channel.unary_unary(
+                '/fairway.v1.Host/SendProbe',
+                request_serializer=proto_dot_paths__pb2.SendProbeRequest.SerializeToString,
+                response_deserializer=proto_dot_paths__pb2.SendProbeReply.FromString,
+                _registered_method=True)
+        self.AwaitProbes = channel.unary_unary(
+                '/fairway.v1.Host/AwaitProbes',
+                request_serializer=proto_dot_paths__pb2.AwaitProbesRequest.SerializeToString,
+                response_deserializer=proto_dot_paths__pb2.AwaitProbesReply.FromString,
                 _registered_method=True)
         self.ObservePath = channel.unary_unary(
                 '/fairway.v1.Host/ObservePath',
@@ -583,6 +594,19 @@ class HostServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SendProbe(self, request, context):
+        """The callee sends a probe again and again for two seconds, or waits so long for those of others.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AwaitProbes(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ObservePath(self, request, context):
         """What the callee sees of a path, with live probes.
         """
@@ -860,6 +884,16 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.ReadHostRoutes,
                     request_deserializer=proto_dot_address__pools__pb2.ReadHostRoutesRequest.FromString,
                     response_serializer=proto_dot_address__pools__pb2.ReadHostRoutesReply.SerializeToString,
+            ),
+            'SendProbe': grpc.unary_unary_rpc_method_handler(
+                    servicer.SendProbe,
+                    request_deserializer=proto_dot_paths__pb2.SendProbeRequest.FromString,
+                    response_serializer=proto_dot_paths__pb2.SendProbeReply.SerializeToString,
+            ),
+            'AwaitProbes': grpc.unary_unary_rpc_method_handler(
+                    servicer.AwaitProbes,
+                    request_deserializer=proto_dot_paths__pb2.AwaitProbesRequest.FromString,
+                    response_serializer=proto_dot_paths__pb2.AwaitProbesReply.SerializeToString,
             ),
             'ObservePath': grpc.unary_unary_rpc_method_handler(
                     servicer.ObservePath,
@@ -1997,6 +2031,60 @@ class Host:
             '/fairway.v1.Host/ReadHostRoutes',
             proto_dot_address__pools__pb2.ReadHostRoutesRequest.SerializeToString,
             proto_dot_address__pools__pb2.ReadHostRoutesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SendProbe(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/SendProbe',
+            proto_dot_paths__pb2.SendProbeRequest.SerializeToString,
+            proto_dot_paths__pb2.SendProbeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AwaitProbes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/AwaitProbes',
+            proto_dot_paths__pb2.AwaitProbesRequest.SerializeToString,
+            proto_dot_paths__pb2.AwaitProbesReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -22,6 +22,7 @@ from proto import http_pb2 as _http_pb2
 from proto import leaving_pb2 as _leaving_pb2
 from proto import maintenance_pb2 as _maintenance_pb2
 from proto import metrics_pb2 as _metrics_pb2
+from proto import paths_pb2 as _paths_pb2
 from proto import promotion_pb2 as _promotion_pb2
 from proto import rotation_pb2 as _rotation_pb2
 from proto import shipped_pb2 as _shipped_pb2
@@ -163,6 +164,9 @@ class HostStub:
     """How the callee is, in its own words."""
     ReadHostRoutes: _grpc.UnaryUnaryMultiCallable[_address_pools_pb2.ReadHostRoutesRequest, _address_pools_pb2.ReadHostRoutesReply]
     """The networks that the callee has routes to."""
+    SendProbe: _grpc.UnaryUnaryMultiCallable[_paths_pb2.SendProbeRequest, _paths_pb2.SendProbeReply]
+    """The callee sends a probe again and again for two seconds, or waits so long for those of others."""
+    AwaitProbes: _grpc.UnaryUnaryMultiCallable[_paths_pb2.AwaitProbesRequest, _paths_pb2.AwaitProbesReply]
     ObservePath: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.ObservePathRequest, _doctor_pb2.PathObservation]
     """What the callee sees of a path, with live probes."""
     ReadPolicyCounts: _grpc.UnaryUnaryMultiCallable[_host_pb2.ReadPolicyCountsRequest, _host_pb2.ReadPolicyCountsReply]
@@ -258,6 +262,9 @@ class HostAsyncStub(HostStub):
     """How the callee is, in its own words."""
     ReadHostRoutes: _aio.UnaryUnaryMultiCallable[_address_pools_pb2.ReadHostRoutesRequest, _address_pools_pb2.ReadHostRoutesReply]  # type: ignore[assignment]
     """The networks that the callee has routes to."""
+    SendProbe: _aio.UnaryUnaryMultiCallable[_paths_pb2.SendProbeRequest, _paths_pb2.SendProbeReply]  # type: ignore[assignment]
+    """The callee sends a probe again and again for two seconds, or waits so long for those of others."""
+    AwaitProbes: _aio.UnaryUnaryMultiCallable[_paths_pb2.AwaitProbesRequest, _paths_pb2.AwaitProbesReply]  # type: ignore[assignment]
     ObservePath: _aio.UnaryUnaryMultiCallable[_doctor_pb2.ObservePathRequest, _doctor_pb2.PathObservation]  # type: ignore[assignment]
     """What the callee sees of a path, with live probes."""
     ReadPolicyCounts: _aio.UnaryUnaryMultiCallable[_host_pb2.ReadPolicyCountsRequest, _host_pb2.ReadPolicyCountsReply]  # type: ignore[assignment]
@@ -590,6 +597,21 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_address_pools_pb2.ReadHostRoutesReply, _abc.Awaitable[_address_pools_pb2.ReadHostRoutesReply]]:
         """The networks that the callee has routes to."""
+
+    @_abc_1.abstractmethod
+    def SendProbe(
+        self,
+        request: _paths_pb2.SendProbeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_paths_pb2.SendProbeReply, _abc.Awaitable[_paths_pb2.SendProbeReply]]:
+        """The callee sends a probe again and again for two seconds, or waits so long for those of others."""
+
+    @_abc_1.abstractmethod
+    def AwaitProbes(
+        self,
+        request: _paths_pb2.AwaitProbesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_paths_pb2.AwaitProbesReply, _abc.Awaitable[_paths_pb2.AwaitProbesReply]]: ...
 
     @_abc_1.abstractmethod
     def ObservePath(

@@ -775,7 +775,7 @@ class Node(_message.Message):
     def life(self) -> Global___DaemonLife: ...
     @_builtins.property
     def conditions(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeCondition]:
-        """what is wrong there, as the host reports it; at most 32"""
+        """what is wrong there, as the host reports it (at most 32), and `unreachable`"""
 
     @_builtins.property
     def cordons(self) -> _containers.RepeatedCompositeFieldContainer[Global___Cordon]:

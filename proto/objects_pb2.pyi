@@ -2475,6 +2475,7 @@ class Endpoint(_message.Message):
     HOSTNAME_FIELD_NUMBER: _builtins.int
     KEPT_FIELD_NUMBER: _builtins.int
     AWAY_FIELD_NUMBER: _builtins.int
+    UNREACHABLE_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     task_name: _builtins.str
     service_id: _builtins.str
@@ -2496,6 +2497,8 @@ class Endpoint(_message.Message):
     """its host restarts it, and it gets traffic whenever that host finds it ready"""
     away: _builtins.bool
     """not ready only because the leader has not heard of it from that host"""
+    unreachable: _builtins.bool
+    """the overlay does not reach its host"""
     @_builtins.property
     def networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """ids"""
@@ -2517,10 +2520,11 @@ class Endpoint(_message.Message):
         hostname: _builtins.str = ...,
         kept: _builtins.bool = ...,
         away: _builtins.bool = ...,
+        unreachable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "ready", b"ready", "service_id", b"service_id", "task_id", b"task_id", "task_name", b"task_name", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "ready", b"ready", "service_id", b"service_id", "task_id", b"task_id", "task_name", b"task_name", "unreachable", b"unreachable", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

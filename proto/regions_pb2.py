@@ -40,7 +40,7 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/regions.proto\x12\nfairway.v1\x1a\x18proto/accounts_api.proto\x1a\x1bproto/cluster_address.proto\x1a\x13proto/exports.proto\x1a\x11proto/nodes.proto\"\xd3\x03\n\x06Region\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12(\n\x06report\x18\x03 \x01(\x0b\x32\x18.fairway.v1.RegionReport\x12\x15\n\rreport_sha256\x18\x04 \x01(\x0c\x12\'\n\x05state\x18\x05 \x01(\x0e\x32\x18.fairway.v1.Region.State\x12\x1b\n\x13state_since_unix_ms\x18\x06 \x01(\x03\x12\x0f\n\x07problem\x18\x07 \x01(\t\x12\x15\n\rround_trip_ms\x18\x08 \x01(\r\x12\x12\n\naccount_id\x18\t \x01(\t\x12\x31\n\x0f\x66ixed_addresses\x18\n \x03(\x0b\x32\x18.fairway.v1.VoterAddress\x12\x16\n\x0esealed_tickets\x18\x0b \x01(\x0c\x12\x19\n\x11invited_ca_sha256\x18\x0c \x01(\x0c\"l\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\x11\n\rSTATE_PAIRING\x10\x01\x12\x13\n\x0fSTATE_ANSWERING\x10\x02\x12\x10\n\x0cSTATE_SILENT\x10\x03\x12\x12\n\x0eSTATE_REFUSING\x10\x04\"\xaf\x02\n\x0cRegionReport\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x0e\n\x06\x63\x61_pem\x18\x03 \x01(\x0c\x12(\n\x06voters\x18\x04 \x03(\x0b\x32\x18.fairway.v1.VoterAddress\x12\x19\n\x11gateway_addresses\x18\x05 \x03(\t\x12\x19\n\x11ingress_addresses\x18\x06 \x03(\t\x12)\n\x07\x65xports\x18\x07 \x03(\x0b\x32\x18.fairway.v1.RegionExport\x12%\n\x05names\x18\x08 \x03(\x0b\x32\x16.fairway.v1.SharedName\x12\x10\n\x07unheard\x18\xb4\x01 \x01(\x08\x12)\n\x06health\x18\xd7\x01 \x01(\x0b\x32\x18.fairway.v1.RegionHealth\"I\n\x0cRegionHealth\x12\r\n\x05nodes\x18\x01 \x01(\r\x12\x13\n\x0bnodes_ready\x18\x02 \x01(\r\x12\x15\n\ralerts_firing\x18\x03 \x01(\r\"i\n\rRegionTickets\x12\"\n\x06ticket\x18\x01 \x01(\x0b\x32\x12.fairway.v1.Ticket\x12\x0f\n\x07key_pem\x18\x02 \x01(\x0c\x12#\n\x07offered\x18\x03 \x01(\x0b\x32\x12.fairway.v1.Ticketb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/regions.proto\x12\nfairway.v1\x1a\x18proto/accounts_api.proto\x1a\x1bproto/cluster_address.proto\x1a\x13proto/exports.proto\x1a\x11proto/nodes.proto\"\xed\x03\n\x06Region\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12(\n\x06report\x18\x03 \x01(\x0b\x32\x18.fairway.v1.RegionReport\x12\x15\n\rreport_sha256\x18\x04 \x01(\x0c\x12\'\n\x05state\x18\x05 \x01(\x0e\x32\x18.fairway.v1.Region.State\x12\x1b\n\x13state_since_unix_ms\x18\x06 \x01(\x03\x12\x0f\n\x07problem\x18\x07 \x01(\t\x12\x15\n\rround_trip_ms\x18\x08 \x01(\r\x12\x12\n\naccount_id\x18\t \x01(\t\x12\x31\n\x0f\x66ixed_addresses\x18\n \x03(\x0b\x32\x18.fairway.v1.VoterAddress\x12\x16\n\x0esealed_tickets\x18\x0b \x01(\x0c\x12\x19\n\x11invited_ca_sha256\x18\x0c \x01(\x0c\x12\x18\n\x0fgateway_problem\x18\xe2\x04 \x01(\t\"l\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\x11\n\rSTATE_PAIRING\x10\x01\x12\x13\n\x0fSTATE_ANSWERING\x10\x02\x12\x10\n\x0cSTATE_SILENT\x10\x03\x12\x12\n\x0eSTATE_REFUSING\x10\x04\"\xaf\x02\n\x0cRegionReport\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x0e\n\x06\x63\x61_pem\x18\x03 \x01(\x0c\x12(\n\x06voters\x18\x04 \x03(\x0b\x32\x18.fairway.v1.VoterAddress\x12\x19\n\x11gateway_addresses\x18\x05 \x03(\t\x12\x19\n\x11ingress_addresses\x18\x06 \x03(\t\x12)\n\x07\x65xports\x18\x07 \x03(\x0b\x32\x18.fairway.v1.RegionExport\x12%\n\x05names\x18\x08 \x03(\x0b\x32\x16.fairway.v1.SharedName\x12\x10\n\x07unheard\x18\xb4\x01 \x01(\x08\x12)\n\x06health\x18\xd7\x01 \x01(\x0b\x32\x18.fairway.v1.RegionHealth\"I\n\x0cRegionHealth\x12\r\n\x05nodes\x18\x01 \x01(\r\x12\x13\n\x0bnodes_ready\x18\x02 \x01(\r\x12\x15\n\ralerts_firing\x18\x03 \x01(\r\"i\n\rRegionTickets\x12\"\n\x06ticket\x18\x01 \x01(\x0b\x32\x12.fairway.v1.Ticket\x12\x0f\n\x07key_pem\x18\x02 \x01(\x0c\x12#\n\x07offered\x18\x03 \x01(\x0b\x32\x12.fairway.v1.Ticketb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -48,13 +48,13 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.regions_pb2', _global
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_REGION']._serialized_start=131
-  _globals['_REGION']._serialized_end=598
-  _globals['_REGION_STATE']._serialized_start=490
-  _globals['_REGION_STATE']._serialized_end=598
-  _globals['_REGIONREPORT']._serialized_start=601
-  _globals['_REGIONREPORT']._serialized_end=904
-  _globals['_REGIONHEALTH']._serialized_start=906
-  _globals['_REGIONHEALTH']._serialized_end=979
-  _globals['_REGIONTICKETS']._serialized_start=981
-  _globals['_REGIONTICKETS']._serialized_end=1086
+  _globals['_REGION']._serialized_end=624
+  _globals['_REGION_STATE']._serialized_start=516
+  _globals['_REGION_STATE']._serialized_end=624
+  _globals['_REGIONREPORT']._serialized_start=627
+  _globals['_REGIONREPORT']._serialized_end=930
+  _globals['_REGIONHEALTH']._serialized_start=932
+  _globals['_REGIONHEALTH']._serialized_end=1005
+  _globals['_REGIONTICKETS']._serialized_start=1007
+  _globals['_REGIONTICKETS']._serialized_end=1112
 # @@protoc_insertion_point(module_scope)

@@ -66,6 +66,7 @@ class Region(_message.Message):
     FIXED_ADDRESSES_FIELD_NUMBER: _builtins.int
     SEALED_TICKETS_FIELD_NUMBER: _builtins.int
     INVITED_CA_SHA256_FIELD_NUMBER: _builtins.int
+    GATEWAY_PROBLEM_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     report_sha256: _builtins.bytes
     """as it gave it"""
@@ -81,6 +82,8 @@ class Region(_message.Message):
     """RegionTickets"""
     invited_ca_sha256: _builtins.bytes
     """by which it is known until its first report"""
+    gateway_problem: _builtins.str
+    """why its exports cannot be reached from this region's leader, in words"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -106,10 +109,11 @@ class Region(_message.Message):
         fixed_addresses: _abc.Iterable[_accounts_api_pb2.VoterAddress] | None = ...,
         sealed_tickets: _builtins.bytes = ...,
         invited_ca_sha256: _builtins.bytes = ...,
+        gateway_problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["account_id", b"account_id", "cluster_id", b"cluster_id", "fixed_addresses", b"fixed_addresses", "invited_ca_sha256", b"invited_ca_sha256", "meta", b"meta", "problem", b"problem", "report", b"report", "report_sha256", b"report_sha256", "round_trip_ms", b"round_trip_ms", "sealed_tickets", b"sealed_tickets", "state", b"state", "state_since_unix_ms", b"state_since_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["account_id", b"account_id", "cluster_id", b"cluster_id", "fixed_addresses", b"fixed_addresses", "gateway_problem", b"gateway_problem", "invited_ca_sha256", b"invited_ca_sha256", "meta", b"meta", "problem", b"problem", "report", b"report", "report_sha256", b"report_sha256", "round_trip_ms", b"round_trip_ms", "sealed_tickets", b"sealed_tickets", "state", b"state", "state_since_unix_ms", b"state_since_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -209,7 +209,7 @@ CLUSTER: tuple[Command, ...] = (
         (
             NODE,
             option("labels", metavar="NAME=VALUE|NAME-", nargs="+"),
-            flag("-f", "--force", help="in a cluster with several sites, also move the node to a zone that has hosts"),
+            flag("-f", "--force", help="with several sites, also move it to a zone that has hosts, or if probes fail"),
             OUTPUT,
         ),
     ),
@@ -221,7 +221,7 @@ CLUSTER: tuple[Command, ...] = (
         (
             NODE,
             option("address", metavar="ADDRESS[:PORT]|none"),
-            flag("-y", "--yes", help="do not ask on a terminal before the paths between hosts change"),
+            flag("-y", "--yes", help="do not ask before the paths between hosts change, even if probes fail"),
             OUTPUT,
         ),
     ),

@@ -6,9 +6,8 @@ import argparse
 import time
 from collections.abc import Sequence
 
-from cli import questions
 from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
-from cli.commands.path_changes import path_changes
+from cli.commands.path_changes import confirm_path_change
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
@@ -18,7 +17,7 @@ from cli.printing.output import print_details
 from cli.problems import problems_if_known
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import SITES_LEVEL
-from proto.rules.paths import is_stretched, public_place
+from proto.rules.paths import UNREACHABLE, ZONE_LABEL, is_stretched, public_place
 
 
 def ls(options: argparse.Namespace) -> int:
@@ -38,11 +37,11 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def _name_problems(cluster: Cluster, nodes: Sequence[control_pb2.NodeView]) -> None:
-    """Gives each node that has no message of its own the name of its worst problem."""
+    """Gives each node that has no message of its own, or is only unreachable, the name of its worst problem."""
     by_id, known = {view.node.meta.id: view.node for view in nodes}, problems_if_known(cluster)
     for problem in known.problems if known is not None else ():
-        if (node := by_id.get(problem.subject_id)) is not None and not _message(node):
-            node.state_message = f"{problem.name}; see: fairway why {node.meta.name}"
+        if (node := by_id.get(problem.subject_id)) is not None and (own := _message(node)) in ("", UNREACHABLE):
+            node.state_message = "; ".join(filter(None, (own, problem.name, f"see: fairway why {node.meta.name}")))
 
 
 def all_nodes(cluster: Cluster, operation: str) -> list[control_pb2.NodeView]:
@@ -214,7 +213,10 @@ def label(options: argparse.Namespace) -> int:
             if options.node in ("add", "set"):  # as if there were a verb
                 message += f"; type: fairway node label {' '.join(options.labels)}"
             raise CommandFailed("node label", message, EXIT_USAGE)
-    reply = connect(options, all_tenants=True).ask(f"label node {options.node}", repeatable=True).UpdateNode(request)
+    cluster, operation = connect(options, all_tenants=True), f"label node {options.node}"
+    if ZONE_LABEL in (*request.set_labels, *request.remove_labels):
+        confirm_path_change(cluster, operation, request, "--force", confirmed=options.force)
+    reply = cluster.ask(operation, repeatable=True).UpdateNode(request)
     labels = ", ".join(f"{key}={value}" for key, value in sorted(reply.node.meta.labels.items()))
     return _changed(options, reply.node, f"has the labels {labels}" if labels else "has no labels")
 
@@ -224,11 +226,7 @@ def public_address(options: argparse.Namespace) -> int:
     require_level(cluster, operation, SITES_LEVEL, "public addresses")
     address = "" if options.address == "none" else options.address
     request = control_pb2.UpdateNodeRequest(node=options.node, public_address=address)
-    effects = path_changes(cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()), options.node, address)
-    for effect in effects:
-        output.warn(effect)
-    if effects and questions.asks_first(options) and not questions.agrees("Go on?"):
-        raise CommandFailed(operation, "nothing was changed")
+    confirm_path_change(cluster, operation, request, "--yes", confirmed=options.yes)
     node = cluster.ask(operation, repeatable=True).UpdateNode(request).node
     if address and not is_stretched(
         cluster.read(operation).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster

@@ -1,10 +1,15 @@
-"""Says which hosts a change of a public address affects. Pure."""
+"""Says which hosts a change of the paths between sites affects, and has the new paths probed."""
 
 from __future__ import annotations
 
 from copy import deepcopy
 
-from proto.control_pb2 import GetClusterReply
+from cli import questions
+from cli.connection import Cluster
+from cli.failure import CommandFailed
+from cli.printing import output
+from cli.transport.call_errors import is_unimplemented
+from proto.control_pb2 import GetClusterReply, GetClusterRequest, ProbePathsRequest, UpdateNodeRequest
 from proto.rules.paths import (
     SITE_PORT,
     address_from,
@@ -18,7 +23,34 @@ from spec.words import names_text
 NAMES_SHOWN_MAX = 20
 
 
-def path_changes(state: GetClusterReply, name: str, address: str) -> list[str]:
+def confirm_path_change(
+    cluster: Cluster, operation: str, change: UpdateNodeRequest, flag: str, *, confirmed: bool
+) -> None:
+    """Warns, and asks on a terminal. Raises CommandFailed if the person declines, or if nobody can be asked, a new
+    path is blocked and the cluster is strict. `flag` is the one that confirms."""
+    try:
+        blocked = list(cluster.read(operation).ProbePaths(ProbePathsRequest(change=change)).blocked)
+    except CommandFailed as failure:
+        if not is_unimplemented(failure.__cause__):
+            raise
+        blocked = []
+    if not blocked and not change.HasField("public_address"):
+        return
+    state = cluster.read(operation).GetCluster(GetClusterRequest())
+    effects = _effects(state, change.node, change.public_address) if change.HasField("public_address") else []
+    for warning in (*effects, *blocked):
+        output.warn(warning)
+    if confirmed or not (effects or blocked):
+        return
+    if questions.has_terminal():
+        if not questions.agrees("Go on?"):
+            raise CommandFailed(operation, "nothing was changed")
+    elif blocked and state.cluster.strict:
+        advice = f"check the address and open that port, or go on with {flag}"
+        raise CommandFailed(operation, f"nothing was changed, since hosts would be cut off: {advice}")
+
+
+def _effects(state: GetClusterReply, name: str, address: str) -> list[str]:
     """Returns warnings; none for a node or an address that the cluster will refuse."""
     before = next((node for node in state.nodes if name in (node.meta.name, node.meta.id)), None)
     if before is None:

@@ -156,7 +156,7 @@ def _row(region: Region, listed: api.ListRegionsReply) -> tuple[str, str, str, s
         words.age(region.state_since_unix_ms, listed.now_unix_ms),
         f"{region.round_trip_ms} ms" if region.round_trip_ms else "-",
         grants_text(listed.grants[name].grants) if name in listed.grants else "-",
-        region.problem,
+        region.problem or region.gateway_problem,
     )
 
 

@@ -10,6 +10,7 @@ from daemon.network.addresses.controller import AddressController
 from daemon.network.ingress.certificates.controller import CertificateController
 from daemon.network.ingress.jwt_keys.controller import KeySetController
 from daemon.network.regions.forwarding import crossing_regions
+from daemon.network.regions.gateways import GatewayProber
 from daemon.network.sites.relay import plan_relay
 from daemon.network.sites.roster import stored_roster
 from daemon.operations.join.roster_client import RosterClient
@@ -18,6 +19,7 @@ from daemon.server.api.control.encryption import ControlEncryption
 from daemon.server.api.control.policies import ControlPolicies
 from daemon.server.api.control.regions import ControlRegions
 from daemon.server.api.control.routes import ControlRoutes
+from daemon.server.api.host.path_probes import PathProbesApi
 from daemon.server.api.host.routes import RoutesApi
 from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.parts import Parts
@@ -31,7 +33,7 @@ def regions(parts: Parts) -> Iterator[Feature]:
         exchange = own.regions
         yield Feature(
             background_loops={"connections to regions": exchange.links.run},
-            leader_loops=lambda _: [exchange.loop()],
+            leader_loops=lambda term: [exchange.loop(), GatewayProber(term.writer, parts.machine.sockets).loop()],
             control_handlers=[ControlRegions(exchange)],
             around_calls=[partial(crossing_regions, exchange.links)],
         )
@@ -89,6 +91,7 @@ def paths(parts: Parts) -> Iterator[Feature]:
         parts.agent.removed,
     )
     yield Feature(background_loops={"paths to the voters": client.run}, followers=[parts.peer_addresses.sync_from_view])
+    yield Feature(host_handlers=[PathProbesApi(parts.machine.sockets)])
     if voter is not None:
 
         async def choose_relay() -> None:

@@ -3,29 +3,19 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import socket
-import struct
 import time
 
 from net.netlink import links, tunnels
 from net.netlink.addresses import list_addresses, read_address
 from net.netlink.socket import PROTOCOL_ROUTE, Netlink
 from net.overlay.floating_plan import claimant, probe
+from proto.process.packet_filter import LOAD_BYTE, accept_only
 
 ANSWER_SECONDS_MAX = 0.3
 ATTEMPTS = 2
 _FRAME_BYTES_MAX = 128
-_SO_ATTACH_FILTER = 26
-# Classic BPF: of IPv6 only neighbour advertisements; a busy link has far more frames than Python reads.
-_ADVERTISEMENTS = (
-    (0x30, 0, 0, 20),
-    (0x15, 0, 3, 58),
-    (0x30, 0, 0, 54),
-    (0x15, 0, 1, 136),
-    (6, 0, 0, 128),
-    (6, 0, 0, 0),
-)
+_ADVERTISEMENTS = ((LOAD_BYTE, 20, 58), (LOAD_BYTE, 54, 136))  # ICMPv6 neighbour advertisements
 
 
 def interface_of(address: str) -> tuple[str, str]:
@@ -58,9 +48,7 @@ def who_answers(interface: str, address: str, seconds: float) -> str:
         own: bytes = link.getsockname()[4]
         frame = probe(address, own)
         if ":" in address:
-            program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *each) for each in _ADVERTISEMENTS))
-            place = struct.pack("HP", len(_ADVERTISEMENTS), ctypes.addressof(program))
-            link.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, place)
+            accept_only(link, _ADVERTISEMENTS, _FRAME_BYTES_MAX)
         link.bind((interface, int.from_bytes(frame[12:14])))
         link.send(frame)
         while (left_s := until_s - time.monotonic()) > 0:

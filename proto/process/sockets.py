@@ -1,13 +1,21 @@
-"""The host's plain sockets: TCP connections, and what the kernel knows of addresses and routes."""
+"""The host's plain sockets: TCP connections, probes by UDP, and what the kernel knows of addresses and routes."""
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import ipaddress
 import socket
+from collections.abc import Set
 
 import trio
 
+from proto.process.packet_filter import LOAD_BYTE, LOAD_HALF_WORD, accept_only
+
+PROBE_BYTES = 16  # fewer than any message of WireGuard has
+_UDP_HEADER_BYTES = 8
+# The EtherType, the length of the IP header, and the offset of the protocol in it.
+_IPV4, _IPV6 = (0x0800, 20, 9), (0x86DD, 40, 6)
 _BACKLOG = 64
 _DISCARD_PORT = 9
 _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2  # <linux/in6.h>, RFC 5014
@@ -42,6 +50,32 @@ class Sockets:
         except (ValueError, OSError):
             return False
         return code in (0, errno.ECONNREFUSED, errno.ECONNRESET)
+
+    def send_probe(self, address: str, port: int, probe: bytes) -> None:
+        """Sends PROBE_BYTES in a datagram. If that fails, it is lost like any other."""
+        with contextlib.suppress(OSError), socket.socket(_family(address), socket.SOCK_DGRAM) as sender:
+            sender.sendto(probe, socket.MSG_DONTWAIT, (address, port))
+
+    async def await_probes(self, port: int, probes: Set[bytes], timeout_s: float, *, ipv6: bool) -> set[bytes]:
+        """Returns those that arrive for the UDP port in time. It sees them before the host's firewall does, and
+        whoever has the port. Needs CAP_NET_RAW."""
+        ether_type, udp_at, protocol_at = _IPV6 if ipv6 else _IPV4
+        probe_at, arrived = udp_at + _UDP_HEADER_BYTES, set[bytes]()
+        tests = [
+            (LOAD_BYTE, protocol_at, socket.IPPROTO_UDP),
+            (LOAD_HALF_WORD, udp_at + 2, port),
+            (LOAD_HALF_WORD, udp_at + 4, _UDP_HEADER_BYTES + PROBE_BYTES),
+        ]
+        with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ether_type)) as tap:
+            accept_only(tap, tests, probe_at + PROBE_BYTES)
+            with contextlib.suppress(BlockingIOError):
+                while tap.recv(1):  # what came before the filter
+                    pass
+            with trio.move_on_after(timeout_s):
+                while arrived != probes:
+                    await trio.lowlevel.wait_readable(tap)
+                    arrived |= {tap.recv(probe_at + PROBE_BYTES)[probe_at:]} & probes
+        return arrived
 
     def is_own_address(self, address: str) -> bool:
         """Whether a socket can be bound to `address` here. Where any may be (ip_nonlocal_bind), it says yes."""

@@ -21,6 +21,7 @@ SITE_POOL, SITE_POOL_IPV6 = "198.19.0.0/16", "fdfa:6972:7761:7901::/112"
 # The first half: inside of the devices that encrypt between hosts. Encryption may be turned on at any time.
 INNER_POOL, INNER_POOL_IPV6 = "198.18.0.0/16", "fdfa:6972:7761:7900::/112"
 SITE_PORT = 51873  # UDP
+UNREACHABLE = "unreachable"  # the condition of a host that the overlay does not reach; only the leader sets it
 AUTOMATIC = "auto"  # in place of a public address: the one that the join comes from
 
 # (node id, private address) -> the address at which this host reaches that one.

@@ -108,3 +108,19 @@ def test_a_trace_follows_a_call_to_the_gateways(world):
     assert "accepts" in traced(PORT, True)["gateway"] and "address" not in traced(PORT, True)
     assert traced(PORT, False)["gateway"] == f"{gateway}:7456: no answer"
     assert traced(81, True)["export"] == "shop/api of region us is exported at the TCP ports 8000"
+
+
+def test_a_region_whose_gateways_do_not_answer_is_reported(world):
+    def problems():
+        return {each["name"]: each.get("gateway_problem", "") for each in world["eu"].json("region", "ls")}
+
+    world["us"].deploy(shop())
+    world["eu"].sleep(30)
+    assert not any(problems().values())
+    world.links.drop_port(7456)
+    world["eu"].poll(lambda: problems()["us"], "the gateways of us are missed")
+    said = f"no gateway answers at TCP port 7456 of {world['us'].hosts[0].address}"
+    assert said in world["eu"].fairway("region", "ls").stdout and not problems()["ap"]
+    assert f"the exports of region us cannot be reached: {said}" in world["eu"].fairway("doctor", ok=False).stdout
+    world.links.heal()
+    assert world["eu"].poll(lambda: not problems()["us"], "they answer again") < 15

@@ -291,7 +291,33 @@ def test_a_public_address_that_cuts_a_host_off_is_announced_and_can_be_undone(
     cluster.fairway("node", "label", worker.name, "zone=rack2")
     said = cluster.fairway("node", "public-address", voter.name, "203.0.113.9").stderr
     assert "host-2 in other zones will reach host-1 at 203.0.113.9" in said and "host-2 will have no address" in said
+    assert "probes from host-2 do not arrive at host-1 by 203.0.113.9, UDP port 51873" in said
     cluster.wait(lambda: cluster.node(worker).state == objects.NODE_STATE_DOWN, "the worker is cut off")
     cluster.fairway("node", "label", "--force", worker.name, "zone=rack1")
     cluster.fairway("node", "public-address", voter.name, "none")
     wait_mended(cluster)
+
+
+def test_a_strict_cluster_refuses_a_change_of_paths_whose_probes_fail(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    voter, worker = cluster.hosts
+    cluster.fairway("strict", "--yes")
+    cluster.fairway("node", "label", worker.name, "zone=rack2")
+    change = ("node", "public-address", voter.name, "203.0.113.9")
+    assert "hosts would be cut off" in cluster.fairway(*change, ok=False).stderr
+    assert not cluster.node(voter).public_address
+    voter.site.outside_address = "203.0.113.9"
+    assert "probes" not in cluster.fairway(*change).stderr
+    wait_mended(cluster)
+    assert "probes from host-2" in cluster.fairway("node", "public-address", voter.name, "203.0.113.8", "-y").stderr
+    assert cluster.node(voter).public_address == "203.0.113.8"
+
+
+def test_a_move_to_another_zone_is_probed(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=2)
+    voter, worker, gone = cluster.hosts
+    cluster.fairway("node", "public-address", voter.name, "203.0.113.9")
+    gone.cut_power()
+    assert "probes" not in cluster.fairway("node", "label", gone.name, "zone=rack3").stderr  # it could not be asked
+    said = cluster.fairway("node", "label", worker.name, "zone=rack2").stderr
+    assert "probes from host-2 do not arrive at host-1" in said

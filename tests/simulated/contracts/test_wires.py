@@ -40,7 +40,7 @@ from proto.host_pb2 import (
 from proto.host_pb2_grpc import HostStub
 from proto.process import clock
 from proto.process.grpc_trio import Aborted, Portal, call, patient
-from proto.process.sockets import Sockets
+from proto.process.sockets import PROBE_BYTES, Sockets
 from proto.rules.metadata import REFUSAL_CODE
 from tests.daemon.small_cluster import SmallCluster
 from tests.simulated.contracts.signatures import assert_same_signatures
@@ -531,6 +531,29 @@ def test_datagrams_are_answered_for_known_hosts(kind: str, tmp_path: Path) -> No
             while not probes.refused_count:
                 assert await probes.probe(hosts.address, timeout_seconds=0.05) is None
             assert probes.answered_count == 3
+            nursery.cancel_scope.cancel()
+
+    with two_hosts(kind, tmp_path) as hosts:
+        hosts.run(story)
+
+
+@pytest.mark.parametrize("kind", [pytest.param("real", marks=pytest.mark.root), "simulated"])
+def test_probes_are_seen_at_a_port_that_nobody_has(kind: str, tmp_path: Path) -> None:
+    wanted, at_other_port, unasked = (bytes([each]) * PROBE_BYTES for each in range(3))
+
+    async def send(hosts: TwoHosts) -> None:
+        while True:
+            for port, probe in ((hosts.port ^ 1, at_other_port), (hosts.port, unasked), (hosts.port, wanted)):
+                hosts.client.sockets.send_probe(hosts.address, port, probe)
+            await trio.sleep(0.01)
+
+    async def story(hosts: TwoHosts) -> None:
+        await_probes = hosts.server.sockets.await_probes
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send, hosts)
+            assert await await_probes(hosts.port, {wanted}, PATIENCE_S, ipv6=False) == {wanted}
+            assert not await await_probes(hosts.port, {at_other_port}, 0.1, ipv6=False)
+            assert not await await_probes(hosts.port, {wanted}, 0.1, ipv6=True)
             nursery.cancel_scope.cancel()
 
     with two_hosts(kind, tmp_path) as hosts:

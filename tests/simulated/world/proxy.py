@@ -8,6 +8,7 @@ from __future__ import annotations
 import shutil
 from typing import TYPE_CHECKING
 
+from net.model import GATEWAY_PORT
 from net.proxy.crossings import CROSSINGS
 from net.proxy.gateway import GATEWAY
 from net.proxy.model import ProxySettings
@@ -37,6 +38,10 @@ class SimulatedProxy:
         if wanted.listeners:
             self._host.simulation.fail("routes and the mesh need Envoy, which is not simulated")
         self._wanted = wanted.regions
+        owner = self._host.wires.owner(None)
+        owner.stop_listening(GATEWAY_PORT)
+        if self._listener(GATEWAY) is not None:
+            owner.listen(GATEWAY_PORT, lambda end: end.close())
 
     def refusal(self, wanted: Configuration) -> str:
         return ""

@@ -32,4 +32,14 @@ def region_finding(region: Region) -> Finding | None:
     if region.state == Region.STATE_PAIRING and region.problem:
         advice = f"it is tried again until `fairway region rm {name}`"
         return warning(_CHECK, f"region {name} has not confirmed the pairing{why}", advice)
+    if region.gateway_problem:
+        message = f"the exports of region {name} cannot be reached: {region.gateway_problem}"
+        return warning(_CHECK, message, gateway_advice(name))
     return None
+
+
+def gateway_advice(name: str) -> str:
+    return (
+        f"open that port at the hosts of {name} that serve routes; if they are behind NAT, run `fairway node "
+        "public-address` there"
+    )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from daemon.monitoring.doctor.findings.regions import gateway_advice
 from daemon.monitoring.doctor.trace.ends import Exported, Target
 from daemon.monitoring.doctor.trace.walk import HopRecorder, milliseconds
 from proto.doctor_pb2 import PathObservation
@@ -34,8 +35,6 @@ def to_export(
         walk.note("tasks", region, "they were not traced", f"`fairway ps {exported.export.app} --regions {region}`")
     else:
         tried = "; ".join(f"{host_port_text(each.address, each.port)}: {each.error}" for each in far.connects)
-        advice = (
-            f"open that port at the hosts of {region} that serve routes; if they are behind NAT, run `fairway node "
-            "public-address` there"
+        walk.fail(
+            "gateway", region, tried or "the region has no healthy host that serves routes", gateway_advice(region)
         )
-        walk.fail("gateway", region, tried or "the region has no healthy host that serves routes", advice)

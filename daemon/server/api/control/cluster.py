@@ -8,6 +8,7 @@ from daemon.access.call import Call
 from daemon.leader.context import VoterContext
 from daemon.leader.writer import Author
 from daemon.monitoring.doctor.raft_status import hand_over
+from daemon.network.sites.path_probes import blocked_paths, new_dials
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity import tokens
 from daemon.node.identity.certificates import load_certificate
@@ -92,6 +93,13 @@ class ControlCluster:
         node = await call.commit(lambda draft: plan_update_node(draft, request, call.actor))
         reply.node.CopyFrom(call.store.get(objects.Node, node.meta.id) or node)
         return reply
+
+    async def probe_paths(self, request: control.ProbePathsRequest, call: Call) -> control.ProbePathsReply:
+        store = await call.current_store()
+        before = lookup.find_node(store, request.change.node)
+        after = plan_update_node(Draft(store, clock.unix_ms(), new_id), request.change)
+        dials = new_dials(store.table(objects.Node), before, after)
+        return control.ProbePathsReply(blocked=await blocked_paths(call.peers, dials))
 
     async def remove_node(self, request: control.RemoveNodeRequest, call: Call) -> control.RemoveNodeReply:
         return await remove_node(call, request, call)

@@ -45,6 +45,7 @@ class Wires:
         self.responder: SimulatedProbes | None = None
         self.other_addresses: list[str] = []  # at which it answers probes too
         self.drops_datagrams = False  # as a firewall does that lets only TCP pass
+        self.probe_taps: list[Callable[[int, bytes], None]] = []  # get the port and content of each probe
         self.random = host.simulation.random(f"{host.name}/wires")
         self._host = host
         self._owners: dict[Process | None, Owner] = {}

@@ -60,8 +60,7 @@ class SimulatedProbes:
         host, answers, answered = self._host, [], trio.Event()
         if host.wires.responder is not self:
             return None
-        far = host_at(host, address)
-        far = far or next((each for each in host.links.hosts if address in each.wires.other_addresses), None)
+        far = _host_with(host, address)
         source = source_address(host, address)
 
         def hear(content: bytes) -> None:
@@ -73,7 +72,7 @@ class SimulatedProbes:
                 responder._owner.run(partial(responder._answer, host, source, note, hear))
 
         if far is not None:
-            _send(host, far, arrive)
+            send(host, far, arrive)
         with trio.move_on_after(timeout_seconds):
             await answered.wait()
         return answers[0] if answers else None
@@ -85,10 +84,21 @@ class SimulatedProbes:
         content = b"" if note is None else self._owner.context().run(self._on_note, note)
         if content is not None:
             self.answered_count += 1
-            _send(self._host, asker, partial(hear, content[:CONTENT_BYTES_MAX]))
+            send(self._host, asker, partial(hear, content[:CONTENT_BYTES_MAX]))
 
 
-def _send(source: Host, target: Host, arrive: Act) -> None:
+def _host_with(source: Host, address: str) -> Host | None:
+    """The overlay reaches a host's tunnel address only where the underlay reaches the host."""
+    if (far := host_at(source, address)) is not None:
+        return far
+    known = source.kernel.applied.hosts if source.kernel.applied is not None else ()
+    through = [host_at(source, each.address) for each in known if each.tunnel_address == address]
+    return next(
+        (each for each in through or source.links.hosts if each and address in each.wires.other_addresses), None
+    )
+
+
+def send(source: Host, target: Host, arrive: Act) -> None:
     links = source.links
     if not source.wires.drops_datagrams and not target.wires.drops_datagrams and links.passes(source, target):
         source.simulation.later(links.latency_s(source, target), arrive)

@@ -6,11 +6,14 @@ import errno
 import ipaddress
 import os
 from collections import deque
+from collections.abc import Set
 from functools import partial
 from types import SimpleNamespace
 
 import trio
 
+from tests.simulated.world.sites import host_at
+from tests.simulated.world.wires.datagrams import send
 from tests.simulated.world.wires.tcp import CLOSED, Dial, End, Owner
 
 ANY_ADDRESS = ("::", "0.0.0.0")
@@ -55,6 +58,27 @@ class SimulatedSockets:
         if ends and ends[0] is not None:
             ends[0].close()
         return bool(ends)
+
+    def send_probe(self, address: str, port: int, probe: bytes) -> None:
+        if (far := host_at(self._host, address)) is not None:
+            send(self._host, far, lambda: [tap(port, probe) for tap in far.wires.probe_taps])
+
+    async def await_probes(self, port: int, probes: Set[bytes], timeout_s: float, *, ipv6: bool) -> set[bytes]:
+        arrived, complete = set(), trio.Event()
+
+        def tap(to_port: int, probe: bytes) -> None:
+            if to_port == port and probe in probes and ipv6 == (":" in self._host.address):
+                arrived.add(probe)
+                if arrived == probes:
+                    self._owner.run(complete.set)
+
+        self._host.wires.probe_taps.append(tap)
+        try:
+            with trio.move_on_after(timeout_s):
+                await complete.wait()
+        finally:
+            self._host.wires.probe_taps.remove(tap)
+        return arrived
 
     def is_own_address(self, address: str) -> bool:
         return address == self._host.address or ipaddress.ip_address(address).is_loopback

@@ -1,0 +1,98 @@
+"""Probes the paths between sites that a change of a host would bring into use."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
+
+import grpc
+import trio
+
+from daemon.node.rpc.fan_out import ask_each
+from daemon.node.rpc.peers import Peers
+from proto import objects_pb2 as objects
+from proto.paths_pb2 import AwaitProbesRequest, SendProbeRequest
+from proto.process.grpc_trio import call
+from proto.process.sockets import PROBE_BYTES
+from proto.rules.paths import SITE_PORT, Path, path_between, public_place, zone_of
+from spec.words import names_text
+
+PATHS_MAX = 32
+PROBING_S = 2.0  # for which a host sends a probe again and again, or waits for probes
+ANSWER_S_MAX = 5.0
+
+
+class Dial(NamedTuple):
+    """Stands for the path from a host to the public address of another."""
+
+    source: objects.Node
+    target: objects.Node
+
+
+def new_dials(nodes: Iterable[objects.Node], before: objects.Node, after: objects.Node) -> list[Dial]:
+    """Returns the paths between ready hosts that the change of one of them needs, some of each zone first. Pure."""
+    moves = zone_of(after) != zone_of(before)
+    if after.state != objects.NODE_STATE_READY or not (moves or public_place(after) != public_place(before)):
+        return []
+    others = [node for node in nodes if node.meta.id != after.meta.id and node.state == objects.NODE_STATE_READY]
+    dials = [Dial(node, after) for node in others]
+    if moves or not after.public_address:
+        dials += [Dial(after, node) for node in others]
+    by_zones: dict[tuple[str, str], list[Dial]] = defaultdict(list)
+    for dial in dials:
+        if path_between(dial.source, dial.target, stretched=True) is Path.PUBLIC:
+            by_zones[zone_of(dial.source), zone_of(dial.target)].append(dial)
+    ranked = [(rank, dial) for group in by_zones.values() for rank, dial in enumerate(group)]
+    return [dial for _, dial in sorted(ranked, key=lambda each: each[0])[:PATHS_MAX]]
+
+
+async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
+    """Returns a sentence for each public address that probes were sent to in vain. A host that cannot be asked, or is
+    too old for it, proves nothing."""
+    by_target: dict[str, list[Dial]] = defaultdict(list)
+    for dial in dials:
+        by_target[dial.target.meta.id].append(dial)
+    found = []
+
+    async def probe(group: list[Dial]) -> None:
+        target = group[0].target
+        if names := await _unheard(peers, target, [dial.source for dial in group]):
+            found.append(
+                f"probes from {names_text(names, 'hosts')} do not arrive at {target.meta.name} by "
+                f"{target.public_address}, UDP port {target.public_port or SITE_PORT}"
+            )
+
+    await ask_each(by_target.values(), probe)
+    return sorted(found)
+
+
+async def _unheard(peers: Peers, target: objects.Node, sources: Sequence[objects.Node]) -> list[str]:
+    """Returns the names of the sources whose probes did not arrive while the target was waiting for them."""
+    probes = {os.urandom(PROBE_BYTES): node for node in sources}
+    sent_s: dict[bytes, float] = {}
+
+    async def send(probe: bytes) -> None:
+        node = probes[probe]
+        request = SendProbeRequest(address=target.public_address, port=target.public_port or SITE_PORT, probe=probe)
+        with contextlib.suppress(grpc.aio.AioRpcError):
+            async with peers.temporary_host(node.meta.id, node.address, node.api_port) as stub:
+                sending: Any = stub.SendProbe(request, timeout=ANSWER_S_MAX)
+                await call(sending)
+                sent_s[probe] = trio.current_time()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(ask_each, probes, send)
+        try:
+            async with peers.temporary_host(target.meta.id, target.address, target.api_port) as stub:
+                request = AwaitProbesRequest(probes=probes, ipv6=":" in target.address)
+                waiting: Any = stub.AwaitProbes(request, timeout=ANSWER_S_MAX)
+                missing, waited_s = probes.keys() - set((await call(waiting)).probes), trio.current_time()
+        except grpc.aio.AioRpcError:
+            missing = set()
+        if not missing:
+            nursery.cancel_scope.cancel()
+    overlapping = (each for each in missing & sent_s.keys() if abs(sent_s[each] - waited_s) < PROBING_S / 2)
+    return sorted(probes[each].meta.name for each in overlapping)
