@@ -28,6 +28,7 @@ from daemon.leader.orchestration.controller import SHARE_MAX, Orchestrator, rele
 from daemon.leader.planner_names import ORCHESTRATOR
 from daemon.leader.rebalancer import Rebalancer, is_under_pressure
 from daemon.leader.reports.address import has_refused_address, plan_refused_addresses
+from daemon.leader.reports.reachability import concerns_reachability, plan_reachability
 from daemon.leader.reports.shutdown import plan_shutdowns
 from daemon.leader.sessions import REPORTS_AT_ONCE_MAX, Sessions
 from daemon.leader.variable_keys import OpenVariables
@@ -278,6 +279,9 @@ class Leadership:
         async def settle_addresses() -> None:
             await commit(plan_refused_addresses)
 
+        async def mark_unreachable() -> None:
+            await commit(plan_reachability)
+
         async def forget_copies() -> None:
             await commit(plan_copies_gone)
 
@@ -316,6 +320,7 @@ class Leadership:
             Loop("clock jumps", 1, ClockJumpController(writer).work),
             Loop("shutdowns", 10, drain_for_shutdowns, wakes=changes_to("nodes"), settle_s=0.25),
             Loop("host addresses", 1, settle_addresses, needed=any_of(Node, has_refused_address)),
+            Loop("reachability", 1, mark_unreachable, needed=any_of(Node, concerns_reachability)),
             Loop("copies of hosts", 60, forget_copies, needed=any_of(Node, has_running_copy)),
             Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),
             Loop("feature level", 1, partial(raise_feature_level, self._member, writer), needed=may_rise),

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from daemon.node.host.conditions import is_unreachable
 from daemon.state import constraints
 from daemon.state.export_permission import export_of
 from daemon.state.pending_reasons import ZONE_LABEL
@@ -73,6 +74,7 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
         ready=ready and in_use,
         kept=is_kept(spec_of(task)) and wanted(task) and in_use,
         away=kept(task),
+        unreachable=is_unreachable(node),
         networks=task.networks,
         weight=weight_of(store, task, node),
         zone=node.meta.labels.get(ZONE_LABEL, ""),

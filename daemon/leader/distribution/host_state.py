@@ -18,6 +18,7 @@ from google.protobuf.message import Message
 
 from daemon.leader.planner_names import DISTRIBUTION
 from daemon.leader.variable_keys import OpenVariables
+from daemon.node.host.conditions import is_unreachable
 from daemon.state.allocator import FLOATING_PREFIX
 from daemon.state.endpoints import ENDPOINTS_LABEL, endpoint_of, frontend_of, is_partial, partial_by_default
 from daemon.state.export_permission import has_export
@@ -382,7 +383,8 @@ def _tenant_item(tenant: objects.Tenant | None) -> HostItem | None:
 
 def _node_endpoint_inputs(node: objects.Node) -> tuple[object, ...]:
     """Returns the node fields that its endpoints depend on: its state, and what determines weights and zones."""
-    return (node.state, node.role, node.meta.name, dict(node.meta.labels), node.description.architecture)
+    labels, architecture = dict(node.meta.labels), node.description.architecture
+    return (node.state, is_unreachable(node), node.role, node.meta.name, labels, architecture)
 
 
 def _service_endpoint_inputs(service: objects.Service) -> tuple[object, ...]:

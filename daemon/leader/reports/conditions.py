@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from copy import deepcopy
 
 from proto import objects_pb2 as objects
+from proto.rules.paths import UNREACHABLE
 
-CONDITIONS_MAX = 32  # of one host; the rest is counted
+CONDITIONS_MAX = 32  # that one host reports; the rest is counted
 MESSAGE_CHARACTERS_MAX = 300
 MORE = "more"
-BLOCKED_PATH_KINDS = ("underlay path", "overlay path", "overlay MTU")
-PATH_KINDS = (*BLOCKED_PATH_KINDS, "underlay loss", "overlay loss")
+DEAD_PATH_KINDS = ("underlay path", "overlay path")  # no packet of a task passes
+BLOCKED_PATH_KINDS = (*DEAD_PATH_KINDS, "overlay MTU")
+FAILING_PATH_KINDS = (*BLOCKED_PATH_KINDS, "underlay loss", "overlay loss")
+CLOSED_PROBE_PORT = "probe port"  # tasks do not notice
+PATH_KINDS = (*FAILING_PATH_KINDS, CLOSED_PROBE_PORT)
 
 
 def merged(
-    before: Iterable[objects.NodeCondition],
+    before: Collection[objects.NodeCondition],
     reported: Iterable[objects.NodeCondition],
     down: Collection[str],
     now_unix_ms: int,
@@ -22,12 +27,12 @@ def merged(
     """Returns a host's conditions after its report, in a fixed order, each with the time when it began.
 
     Conditions of paths to hosts that are down (`down`: node ids) are dropped. A changed message does not make a
-    condition new.
+    condition new. The leader's own condition stays, at the end.
     """
     since = {(each.kind, each.node_id): each.since_unix_ms for each in before}
     kept: dict[tuple[str, str], objects.NodeCondition] = {}
     for each in reported:
-        if each.node_id in down and each.kind in PATH_KINDS:
+        if each.kind == UNREACHABLE or (each.node_id in down and each.kind in PATH_KINDS):
             continue
         key = (each.kind, each.node_id)
         kept[key] = objects.NodeCondition(
@@ -37,10 +42,12 @@ def merged(
             since_unix_ms=since.get(key) or now_unix_ms,
         )
     found = [kept[key] for key in sorted(kept)]
+    of_leader = [deepcopy(each) for each in before if each.kind == UNREACHABLE]
     if len(found) <= CONDITIONS_MAX:
-        return found
+        return [*found, *of_leader]
+    found.sort(key=lambda each: (bool(each.node_id), each.kind == CLOSED_PROBE_PORT))  # what matters least is left out
     left_out = len(found) - CONDITIONS_MAX + 1
     more = objects.NodeCondition(
         kind=MORE, message=f"{left_out} more conditions", since_unix_ms=since.get((MORE, "")) or now_unix_ms
     )
-    return [*found[: CONDITIONS_MAX - 1], more]
+    return [*found[: CONDITIONS_MAX - 1], more, *of_leader]

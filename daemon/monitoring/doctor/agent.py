@@ -16,6 +16,7 @@ from net.errors import NetworkError
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import ExamineReply, ObservePathRequest, PathObservation, ReadMetricsReply
 from proto.host_pb2 import ReadPolicyCountsReply
+from proto.process.sockets import Sockets
 
 AT_ONCE_MAX = 4  # examinations and observations; each takes a thread and some CPU
 
@@ -26,6 +27,7 @@ class DoctorAgent:
     def __init__(
         self,
         subject: HostContext,
+        sockets: Sockets,
         reports: Reports,
         metrics: Registry,
         cleanup_advice: Callable[[], Mapping[int, str]],
@@ -33,7 +35,7 @@ class DoctorAgent:
         """`cleanup_advice` returns advice on freeing space on a full file system, by device."""
         self._metrics = metrics
         self._network = subject.network
-        self._prober = Prober(subject.network, reports, metrics)
+        self._prober = Prober(subject.network, sockets, reports, metrics)
         self._view = subject.view
         self._examiner = HostCheck(subject.system, subject, self._prober.failing, cleanup_advice)
         self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)

@@ -8,6 +8,7 @@ from typing import Any
 import trio
 
 from daemon.leader.leadership import Leadership
+from daemon.leader.reports.conditions import FAILING_PATH_KINDS
 from daemon.monitoring.doctor.findings.host import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
 from daemon.monitoring.doctor.findings.sites import SiteFacts, configured_findings, site_findings, small_path_findings
 from daemon.monitoring.doctor.host_context import HostContext
@@ -96,7 +97,7 @@ class HostCheck:
             "drift": [
                 (now_s - at, words) for at, words in network.counters.recent_drift if now_s - at < RECENT_DRIFT_S
             ],
-            "path_problems": [each.message for each in self._failing_paths()],
+            "path_problems": [each.message for each in self._failing_paths() if each.kind in FAILING_PATH_KINDS],
             "upstreams": upstreams,
             "ports_taken": await trio.to_thread.run_sync(self._ports_taken, network),
             "quarantined_files": [

@@ -8,25 +8,31 @@ from collections.abc import Iterable
 import trio
 
 from daemon.agent.reports import Reports
+from daemon.leader.reports.conditions import CLOSED_PROBE_PORT
 from daemon.network.sites.relay import UNDERLAY_PATH
 from daemon.node.metrics import Registry
-from net.model import DesiredNetwork, Host
+from net.model import PROBE_PORT, DesiredNetwork, Host
 from net.network import Network
 from net.probes.plan import PEERS_PER_PERIOD_MAX, PERIOD_SECONDS, SMALL_PACKET_BYTES, PathState, ring, sample
+from net.probes.socket import PROBE_SECONDS_MAX
 from proto import objects_pb2 as objects
 from proto.process import clock, ticker
+from proto.process.sockets import Sockets
 from proto.rules.paths import SITE_PORT
 
 logger = logging.getLogger(__name__)
 
 UNDERLAY, OVERLAY, OVERLAY_MTU = UNDERLAY_PATH, "overlay path", "overlay MTU"
+_PATHS = (UNDERLAY, OVERLAY, OVERLAY_MTU)
 ATTEMPTS_A_ROUND_MAX = 3
 IDLE_INTERVAL_FACTOR = 2
-REPEAT_CONDITIONS_SECONDS = 300.0  # the leader discards paths to down hosts, so they are reported again
+# The leader discards paths to down hosts, so they are reported again: each second by one host, within these limits.
+REPEAT_SECONDS_MIN, REPEAT_SECONDS_MAX = 10.0, 300.0
 SOURCE = "probes"
 LOSSES = {UNDERLAY: "underlay loss", OVERLAY: "overlay loss"}
 _PROBLEMS = {
     UNDERLAY: "probes of {name} at {address} are not answered",
+    CLOSED_PROBE_PORT: f"the overlay to {{name}} works, but probes of its UDP port {PROBE_PORT} are not answered",
     OVERLAY: "probes of {name} over the overlay ({address}) are not answered, those over the underlay are",
     LOSSES[UNDERLAY]: "many probes of {name} at {address} are lost on the way",
     LOSSES[OVERLAY]: "many probes of {name} over the overlay ({address}) are lost, those over the underlay are not",
@@ -37,11 +43,15 @@ _PROBLEMS = {
 class Prober:
     """Probes the paths from this host to the others. `period_s` is for tests."""
 
-    def __init__(self, network: Network, reports: Reports, metrics: Registry, period_s: float = PERIOD_SECONDS) -> None:
+    def __init__(
+        self, network: Network, sockets: Sockets, reports: Reports, metrics: Registry, period_s: float = PERIOD_SECONDS
+    ) -> None:
         self._network = network
+        self._sockets = sockets
         self._reports = reports
         self._period_s = period_s
         self._states: dict[tuple[str, str], PathState] = {}  # (node id, path) -> state
+        self._answer_by_tcp: set[str] = set()  # ids of the hosts that the overlay reaches, though its probes are lost
         self._names: dict[str, str] = {}  # of the hosts of the last round, by node id
         self._sent = metrics.counter("fairway_probes_sent_total", "Probes of other hosts that were sent.", ("path",))
         self._answered = metrics.counter("fairway_probes_answered_total", "Probes that were answered.", ("path",))
@@ -55,17 +65,15 @@ class Prober:
 
     async def run(self) -> None:
         """Probes until cancelled."""
-        repeat_at = trio.current_time() + REPEAT_CONDITIONS_SECONDS
+        repeated_s = trio.current_time()
         while True:
             round_index = int(clock.unix_s() / self._period_s)
             desired = self._network.desired
             if desired is not None:
                 await self._round(desired, round_index)
-                if (
-                    any(state.failing or state.lossy for state in self._states.values())
-                    and trio.current_time() > repeat_at
-                ):
-                    repeat_at = trio.current_time() + REPEAT_CONDITIONS_SECONDS
+                due_s = repeated_s + min(max(len(desired.hosts), REPEAT_SECONDS_MIN), REPEAT_SECONDS_MAX)
+                if trio.current_time() > due_s and any(each.failing or each.lossy for each in self._states.values()):
+                    repeated_s = trio.current_time()
                     self._reports.repeat_conditions()
             # A cluster so small that each round has all hosts needs fewer rounds while no probe is lost.
             small = desired is not None and len(desired.hosts) - 1 <= PEERS_PER_PERIOD_MAX
@@ -77,20 +85,24 @@ class Prober:
         desired = self._network.desired
         if desired is None:
             return []
-        hosts = {host.node_id: host for host in desired.hosts}
-        found = []
-        for (node_id, path), state in sorted(self._states.items()):
-            kind = path if state.failing else LOSSES.get(path, "") if state.lossy else ""
-            if kind and node_id in hosts and not self._is_inhibited(node_id, path):
-                words = self._message(hosts[node_id], kind)
-                found.append(objects.NodeCondition(kind=kind, node_id=node_id, message=words))
-        return found
+        suspects = {node_id for (node_id, _), state in self._states.items() if state.failing or state.lossy}
+        hosts = sorted((host for host in desired.hosts if host.node_id in suspects), key=lambda host: host.node_id)
+        return [
+            objects.NodeCondition(kind=kind, node_id=host.node_id, message=self._message(host, kind))
+            for host in hosts
+            if (kind := self._condition_of(host.node_id))
+        ]
 
-    def _is_inhibited(self, node_id: str, path: str) -> bool:
-        """Returns whether a simpler path to the same host is failing or lossy too."""
-        order = (UNDERLAY, OVERLAY, OVERLAY_MTU)
-        simpler = (self._states.get((node_id, each)) for each in order[: order.index(path)])
-        return any(state is not None and (state.failing or state.lossy) for state in simpler)
+    def _condition_of(self, node_id: str) -> str:
+        """Returns the kind of the simplest path's trouble. While the overlay works, lost probes show a closed port."""
+        underlay, overlay, large = (self._states.get((node_id, each), PathState()) for each in _PATHS)
+        if node_id in self._answer_by_tcp:
+            return CLOSED_PROBE_PORT if underlay.failing or overlay.failing else ""
+        is_closed = underlay.failing and not overlay.lost_rounds
+        for path, state in zip(_PATHS, (PathState() if is_closed else underlay, overlay, large), strict=True):
+            if state.failing or state.lossy:
+                return path if state.failing else LOSSES.get(path, "")
+        return CLOSED_PROBE_PORT if is_closed else ""
 
     def _message(self, host: Host, kind: str) -> str:
         address = host.address if kind in (UNDERLAY, LOSSES[UNDERLAY]) else host.tunnel_address
@@ -104,22 +116,28 @@ class Prober:
         suspects = {node_id for (node_id, _), state in self._states.items() if state.suspicious}
         async with trio.open_nursery() as nursery:
             for host in sample(others, round_index, suspects):
-                nursery.start_soon(self._probe, host)
+                nursery.start_soon(self._probe_path, host, UNDERLAY, host.address, SMALL_PACKET_BYTES)
+                nursery.start_soon(self._probe_overlay, host)
         self._reports.conditions(SOURCE, self.failing())
 
     def _forget_all_but(self, hosts: Iterable[Host]) -> None:
         before, self._names = self._names, {host.node_id: host.name for host in hosts}
+        self._answer_by_tcp &= self._names.keys()
         for node_id, path in [key for key in self._states if key[0] not in self._names]:
             del self._states[node_id, path]
             for gauge in (self._failing, self._peer_latency):
                 gauge.forget(path, before[node_id])
 
-    async def _probe(self, host: Host) -> None:
-        if not await self._probe_path(host, UNDERLAY, host.address, SMALL_PACKET_BYTES):
-            return
+    async def _probe_overlay(self, host: Host) -> None:
         large_bytes = self._network.mtu_bytes_to(host.node_id)
-        if await self._probe_path(host, OVERLAY, host.tunnel_address, SMALL_PACKET_BYTES) and large_bytes:
+        answered = await self._probe_path(host, OVERLAY, host.tunnel_address, SMALL_PACKET_BYTES)
+        if answered and large_bytes:
             await self._probe_path(host, OVERLAY_MTU, host.tunnel_address, large_bytes)
+        port = next(iter(host.daemon_ports), 0)
+        if not answered and port and await self._sockets.answers(host.tunnel_address, port, PROBE_SECONDS_MAX):
+            self._answer_by_tcp.add(host.node_id)
+        else:
+            self._answer_by_tcp.discard(host.node_id)
 
     async def _probe_path(self, host: Host, path: str, address: str, packet_bytes: int) -> bool:
         seconds: float | None = None

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import cast
 
 from daemon.leader.copies import copy_text, has_running_copy
+from daemon.leader.reports.reachability import UNREACHABLE_MESSAGE
+from daemon.node.host.conditions import is_unreachable
 from daemon.state.claims import format_failover
 from daemon.state.history import format_change, kind_name_of, name_of
 from daemon.state.services import is_global, is_job
@@ -176,6 +178,8 @@ def _node(before: objects.Node | None, after: objects.Node | None) -> list[Event
         words.append(("voter", "has a vote now" if after.voter else "has no vote any more", False))
     if before.address != after.address:
         words.append(("moved", f"from {before.address} to {after.address}", False))
+    if is_unreachable(before) != is_unreachable(after):
+        words.append(("unreachable", UNREACHABLE_MESSAGE, True) if is_unreachable(after) else ("reachable", "", False))
     if has_running_copy(after) and not has_running_copy(before):
         words.append(("copied", copy_text(after), True))
     return words

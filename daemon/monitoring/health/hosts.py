@@ -16,12 +16,14 @@ from daemon.state.tasks import wanted
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from proto.disk_pb2 import DiskStop
+from proto.rules.paths import UNREACHABLE
 from spec import alerts as names
 from spec.words import names_text
 
 DISK_STOP_SUPPRESS_MS_MAX = 3_600_000  # its alert suppresses those of the disk that it filled for this long
 
 _UNHEALTHY = {*conditions.BLOCKING, conditions.PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER}
+_UNHEALTHY -= {UNREACHABLE}  # path-failing reports it
 
 
 def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Problem]:
@@ -71,10 +73,11 @@ def _path_problems(node: objects.Node, context: HealthContext) -> Iterator[Probl
     peers = sorted({context.name_of(each.peer_id) for each in blocked or paths})
     kinds = ", ".join(sorted({each.kind for each in blocked or paths}))
     fate = "do not arrive" if blocked else "are often lost"
+    effect = "; it gets no new tasks and no traffic" if conditions.is_unreachable(node) else ""
     yield Problem(
         names.PATH_FAILING,
         node,
-        f"packets between this host and {names_text(peers, 'hosts')} {fate} ({kinds})",
+        f"packets between this host and {names_text(peers, 'hosts')} {fate} ({kinds}){effect}",
         f"`fairway net trace {node.meta.name} {peers[0]}` says which hop fails",
         critical=bool(blocked),
         excused=all(context.any_planned([node.meta.id, each.peer_id]) for each in paths),

@@ -6,7 +6,8 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from daemon.leader.reports.conditions import BLOCKED_PATH_KINDS, PATH_KINDS
+from daemon.leader.reports.conditions import BLOCKED_PATH_KINDS, FAILING_PATH_KINDS
+from daemon.node.host.conditions import is_unreachable
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -29,10 +30,12 @@ def failing_paths(store: Store) -> dict[str, set[FailingPath]]:
     ends: dict[str, set[FailingPath]] = defaultdict(set)
     for node in nodes.where(_reports_paths):
         for each in node.conditions:
-            if each.kind in PATH_KINDS and (peer := nodes.get(each.node_id)) and peer.state == objects.NODE_STATE_READY:
+            peer = nodes.get(each.node_id) if each.kind in FAILING_PATH_KINDS else None
+            if peer is not None and peer.state == objects.NODE_STATE_READY:
                 ends[node.meta.id].add(FailingPath(peer.meta.id, each.kind))
                 ends[peer.meta.id].add(FailingPath(node.meta.id, each.kind))
-    rank = {node_id: (len({each.peer_id for each in paths}), node_id) for node_id, paths in ends.items()}
+    unreachable = {node.meta.id for node in nodes.where(is_unreachable)}
+    rank = {key: (key in unreachable, len({each.peer_id for each in paths}), key) for key, paths in ends.items()}
     return {
         node_id: own
         for node_id, paths in ends.items()
@@ -75,4 +78,4 @@ class BlockedPaths:
 
 
 def _reports_paths(node: objects.Node) -> bool:
-    return node.state == objects.NODE_STATE_READY and any(each.kind in PATH_KINDS for each in node.conditions)
+    return node.state == objects.NODE_STATE_READY and any(each.kind in FAILING_PATH_KINDS for each in node.conditions)

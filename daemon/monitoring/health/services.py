@@ -289,7 +289,8 @@ def _outside_causes(health: ServiceHealth, context: HealthContext) -> tuple[bool
     broken = (
         node for node in filter(None, map(context.node, sorted(hosts))) if conditions.evicting_since_unix_ms(node)
     )
-    causes += [(node.meta.id, names.HOST_UNHEALTHY) for node in broken]
+    for node in broken:
+        causes.append((node.meta.id, names.PATH_FAILING if conditions.is_unreachable(node) else names.HOST_UNHEALTHY))
     return context.any_planned(hosts), [*host_causes(hosts), (service.meta.id, names.PLANNER_FAILING), *causes]
 
 

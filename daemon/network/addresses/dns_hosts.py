@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from ipaddress import ip_address
 
+from daemon.node.host.conditions import is_unreachable
 from daemon.node.identity.authority import cluster_of
 from daemon.state.allocator import FLOATING_PREFIX, lease_id
 from daemon.state.cluster_addresses import allowed_hosts, is_private, proxy_fails, usable_addresses
@@ -99,4 +100,5 @@ def of_family(addresses: Iterable[str], address: ClusterAddress) -> list[str]:
 def _takes_traffic(node: objects.Node) -> bool:
     """Returns whether a node can take traffic. A silent one can: its proxy serves while its daemon restarts."""
     up = node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT) and node.life.stop not in _HOST_STOPS
-    return up and node.availability != objects.AVAILABILITY_DRAINING and serves_ingress(node)
+    available = node.availability != objects.AVAILABILITY_DRAINING and not is_unreachable(node)
+    return up and available and serves_ingress(node)

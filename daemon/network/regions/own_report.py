@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from daemon.node.host.conditions import is_unreachable
 from daemon.node.identity.authority import cluster_of
 from daemon.node.known_peers import has_voter_role
 from daemon.state.exports import catalogue_for
@@ -66,7 +67,8 @@ def _shared_names(store: Store) -> list[SharedName]:
 def _ingress_addresses(store: Store) -> list[str]:
     stretched = is_stretched(cluster_of(store))
     nodes = store.table(objects.Node).where(_is_healthy_ingress)
-    return sorted({address_from(None, node, stretched) for node in nodes} - {""})
+    found = {address: node for node in nodes if (address := address_from(None, node, stretched))}
+    return sorted([address for address, node in found.items() if not is_unreachable(node)] or found)
 
 
 def _is_healthy_ingress(node: objects.Node) -> bool:

@@ -11,6 +11,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from proto.objects_pb2 import Node, NodeCondition
+from proto.rules.paths import UNREACHABLE
 from proto.storage_pb2 import Pool
 
 MEMORY, CPU, DISK, PIDS = "memory pressure", "CPU pressure", "disk pressure", "PID pressure"
@@ -34,9 +35,10 @@ BLOCKING = {
     FAILING: ("a file system that fails", "look at the disk of {host}: dmesg says what fails"),
     CONTAINERD: ("a containerd that does not answer", "look at `systemctl status containerd` on {host}"),
     CLOCK: ("a clock that is wrong", "have chrony or systemd-timesyncd set the clock of {host}"),
+    UNREACHABLE: ("no working path to most other hosts", "`fairway why {host}` says how to find what blocks it"),
 }
 # Conditions that also call for moving running tasks away.
-EVICTING = frozenset({MEMORY, DISK, PIDS, READ_ONLY, FAILING, CONTAINERD})
+EVICTING = frozenset({MEMORY, DISK, PIDS, READ_ONLY, FAILING, CONTAINERD, UNREACHABLE})
 
 MEMORY_FRACTION, MEMORY_FRACTION_ENDS = 0.04, 0.07  # available
 MEMORY_STALLED, MEMORY_STALLED_ENDS = 0.25, 0.10  # PSI "full", over a minute
@@ -138,6 +140,10 @@ def clock_condition(ahead_ms: float, uncertain_ms: float, holding: bool) -> list
 def blocking_conditions(node: Node) -> list[str]:
     """Returns the kinds of the node's conditions that block new tasks."""
     return [each.kind for each in node.conditions if each.kind in BLOCKING]
+
+
+def is_unreachable(node: Node) -> bool:
+    return any(each.kind == UNREACHABLE for each in node.conditions)
 
 
 def evicting_since_unix_ms(node: Node) -> int | None:

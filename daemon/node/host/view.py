@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 
 from daemon.node.host.state_parts import OWN, follow_digests, kind_of, part_of
+from daemon.node.host.usable_endpoints import avoided_tasks
 from proto.alerts_pb2 import AlertRule
 from proto.host_pb2 import HostItem, HostState
 from proto.objects_pb2 import Cluster, Endpoint, Frontend, Image, Node, Task, TaskStatus, Volume
@@ -31,13 +32,19 @@ class HostView:
         self._withdrawn_at: dict[str, int] = {}  # task id -> revision without a ready endpoint of it
         self._is_ready: Callable[[Endpoint], bool] | None = None
         self._uncorrected: dict[str, HostItem] = {}  # the leader's version of each overridden endpoint, by key
+        self._unreachable: set[str] = set()  # keys of the endpoints on hosts that the overlay does not reach
 
     def apply(self, state: HostState) -> set[str]:
         """Applies a complete state or a delta. Returns the affected kinds of item ("task", "endpoint", ...)."""
-        is_ready = self._is_ready
-        corrected = self.correct_endpoints(None)
-        touched = self._apply(state)
-        if self.correct_endpoints(is_ready) or corrected:
+        told = {item.key for item in state.put}.union(state.removed_keys)
+        restored = list(self._uncorrected if state.complete else told & self._uncorrected.keys())
+        for key in restored:
+            self._put(self._uncorrected.pop(key))
+        touched = self._apply(state, told)
+        if restored:
+            self._versions["endpoint"] = self.version("endpoint") + 1
+        is_due = self.corrects_endpoints or "endpoint" in touched or restored
+        if (is_due and self.correct_endpoints(self._is_ready)) or restored:
             touched.add("endpoint")
         return touched
 
@@ -48,13 +55,18 @@ class HostView:
     def correct_endpoints(self, is_ready: Callable[[Endpoint], bool] | None) -> bool:
         """Overrides the readiness of endpoints from now on, and returns whether any changed.
 
-        `is_ready` gets each endpoint as the leader sent it. None restores the leader's values.
+        `is_ready` gets each endpoint as the leader sent it. None restores the leader's values. Either way, endpoints
+        that the overlay does not reach are avoided.
         """
         self._is_ready, changed = is_ready, set()
         endpoints = self._items.get("endpoint", {})
-        for key in list(endpoints if is_ready is not None else self._uncorrected):
-            told = self._uncorrected.get(key, endpoints[key])
-            ready = is_ready(told.endpoint) if is_ready is not None else told.endpoint.ready
+        keys = endpoints if is_ready is not None or self._unreachable else self._uncorrected
+        as_told = {key: self._uncorrected.get(key, endpoints[key]) for key in keys}
+        wanted = [item.endpoint for item in as_told.values() if (is_ready or _is_ready_as_told)(item.endpoint)]
+        avoided = avoided_tasks(wanted, self._is_own) if self._unreachable else set()
+        ready_ids = {each.task_id for each in wanted} - avoided
+        for key, told in as_told.items():
+            ready = told.endpoint.task_id in ready_ids
             if ready == endpoints[key].endpoint.ready:
                 continue
             changed.add(key)
@@ -68,9 +80,11 @@ class HostView:
             self._note_changed(changed)
         return bool(changed)
 
-    def _apply(self, state: HostState) -> set[str]:
+    def _is_own(self, endpoint: Endpoint) -> bool:
+        return self.item(f"task/{endpoint.task_id}") is not None
+
+    def _apply(self, state: HostState, told: set[str]) -> set[str]:
         touched = set()
-        told = {item.key for item in state.put}.union(state.removed_keys)
         if state.complete:
             touched = self._drop_replaced(state)
             self.complete = True
@@ -85,6 +99,9 @@ class HostView:
         for kind in touched:
             self._versions[kind] = self.version(kind) + 1
         self.revision = max(state.revision, self.revision) if not state.complete else state.revision
+        endpoints = self._items.get("endpoint", {})
+        suspects = self._unreachable | told
+        self._unreachable = {key for key in suspects if key in endpoints and endpoints[key].endpoint.unreachable}
         self._note_withdrawn(None if state.complete else told)
         self._note_changed(None if state.complete else told)
         return touched
@@ -123,7 +140,7 @@ class HostView:
         tasks = {task.meta.id for task in self.tasks}
         for task_id in tasks:
             key = f"endpoint/{task_id}"
-            item = self.item(key)
+            item = self._uncorrected.get(key) or self.item(key)
             if item is not None and item.endpoint.ready:
                 self._withdrawn_at.pop(task_id, None)
             elif told is None or key in told or task_id not in self._withdrawn_at:
@@ -247,3 +264,7 @@ class HostView:
         for state in states:
             self.apply(state)
         self.complete = False
+
+
+def _is_ready_as_told(endpoint: Endpoint) -> bool:
+    return endpoint.ready

@@ -199,7 +199,7 @@ class Parts:
         self.garbage = GarbageCollector(
             config, node_id, machine.system, runtime, view, volumes, images, reports, agent, self.metrics, clock.unix_ms
         )
-        self.doctor = DoctorAgent(subject, reports, self.metrics, self.garbage.cleanup_advice)
+        self.doctor = DoctorAgent(subject, machine.sockets, reports, self.metrics, self.garbage.cleanup_advice)
 
         sources = partial(secret_sources, voter, peers, link.leader, places.voters)
         self.proxy = ProxyAgent(

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from ipaddress import ip_address
 
+from daemon.node.host.conditions import is_unreachable
 from daemon.state import constraints
 from daemon.state.allocator import FLOATING_PREFIX
 from daemon.state.cluster_addresses import allowed_hosts, proxy_fails
@@ -54,7 +55,7 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
         else:
             needed = [text for each in services for text in each.spec.constraints]
             in_site = _site_of(address, holder, nodes, needed) if stretched else _anywhere
-            if holder is not None and _fit(holder, routed) and in_site(holder):
+            if holder is not None and _may_keep(draft, holder, routed, wanted[address]) and in_site(holder):
                 return
             able = [node_id for node_id, node in nodes.items() if _fit(node, routed) and in_site(node)]
         if not able or (holder is not None and holder.meta.id in able):
@@ -139,7 +140,18 @@ def _asks(service: objects.Service) -> bool:
     return bool(service.spec.floating_addresses) and not service.removing
 
 
+def _may_keep(draft: Draft, holder: objects.Node, routed: bool, service_ids: list[str]) -> bool:
+    """An unreachable host keeps an address while no other has a ready task for it."""
+    return _is_up(holder, routed) and (
+        not is_unreachable(holder) or _ready_tasks(draft, service_ids).keys() == {holder.meta.id}
+    )
+
+
 def _fit(node: objects.Node, routed: bool) -> bool:
+    return _is_up(node, routed) and not is_unreachable(node)
+
+
+def _is_up(node: objects.Node, routed: bool) -> bool:
     well = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_DRAINING
     return well and (not routed or serves_ingress(node))
 

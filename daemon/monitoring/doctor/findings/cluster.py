@@ -8,7 +8,7 @@ from copy import deepcopy
 from dataclasses import dataclass
 from statistics import median
 
-from daemon.leader.reports.conditions import PATH_KINDS
+from daemon.leader.reports.conditions import CLOSED_PROBE_PORT, FAILING_PATH_KINDS, PATH_KINDS
 from daemon.monitoring.doctor.findings.backup_coverage import coverage_findings
 from daemon.monitoring.doctor.findings.backups import backup_findings
 from daemon.monitoring.doctor.findings.builders import error, format_list, note, warning
@@ -385,10 +385,10 @@ def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Findi
         answer = facts.answers.get(node.meta.id)
         for condition in node.conditions:
             stale = node.meta.id in down or (condition.kind in PATH_KINDS and condition.node_id in down)
-            if stale or (condition.kind in PATH_KINDS and isinstance(answer, Answer)):
+            if stale or (condition.kind in FAILING_PATH_KINDS and isinstance(answer, Answer)):
                 continue  # a host that answers reports its failing paths itself
             seconds = max(0, facts.now_unix_ms - condition.since_unix_ms) // 1000
-            make = note if condition.kind in (CPU, REBOOT_NEEDED, SECURITY_UPDATES) else warning
+            make = note if condition.kind in (CPU, REBOOT_NEEDED, SECURITY_UPDATES, CLOSED_PROBE_PORT) else warning
             finding = make(
                 "conditions",
                 f"{condition.kind}: {condition.message} (since {seconds} s)",

@@ -13,17 +13,25 @@ from daemon.node.metrics import Registry
 from net.model import DesiredNetwork, Host, NetworkConfig
 from net.network import Network
 from proto import objects_pb2 as objects
+from proto.process.sockets import Sockets
 
-HOSTS = tuple(Host(f"n{n}", f"host-{n}", f"192.0.2.{n}", f"10.112.{n}.0/24", f"10.112.{n}.1", "", n) for n in (1, 2, 3))
+HOSTS = tuple(
+    Host(f"n{n}", f"host-{n}", f"192.0.2.{n}", f"10.112.{n}.0/24", f"10.112.{n}.1", "", n, daemon_ports=(7443,))
+    for n in (1, 2, 3)
+)
 
 
 class Paths:
-    """Stands in for `Network`: answers all but what is lost."""
+    """Stands in for `Network` and `Sockets`: answers all but what is lost."""
 
     def __init__(self) -> None:
         self.desired = DesiredNetwork(NetworkConfig("10.112.0.0/13", "10.120.0.0/16"), HOSTS[0], HOSTS)
         self.lost: set[tuple[str, int]] = set()
         self.lost_once: set[str] = set()
+        self.open_to_tcp: set[str] = set()
+
+    async def answers(self, address: str, _port: int, _timeout_s: float) -> bool:
+        return address in self.open_to_tcp
 
     def mtu_bytes_to(self, _node_id: str) -> int:
         return 1450
@@ -38,7 +46,7 @@ class Paths:
 
 def probing() -> tuple[Paths, Prober, Reports, Registry]:
     paths, reports, registry = Paths(), Reports(), Registry()
-    return paths, Prober(cast(Network, paths), reports, registry), reports, registry
+    return paths, Prober(cast(Network, paths), cast(Sockets, paths), reports, registry), reports, registry
 
 
 def conditions(reports: Reports) -> list[tuple[str, str]]:
@@ -91,6 +99,24 @@ def test_only_the_simplest_path_that_fails_is_a_condition() -> None:
     run(work)
 
 
+def test_a_closed_probe_port_is_no_failing_path() -> None:
+    async def work() -> None:
+        paths, prober, reports, _ = probing()
+        paths.lost.add(("192.0.2.2", 0))
+        await rounds(prober, paths, 2)
+        assert conditions(reports) == [("probe port", "n2")]
+        assert "the overlay to host-2 works" in prober.failing()[0].message
+        paths.lost.add(("10.112.2.1", 1450))
+        await rounds(prober, paths, 2)
+        assert conditions(reports) == [(OVERLAY_MTU, "n2")]
+        paths.lost.add(("10.112.2.1", 0))  # a firewall of the host closes the port for the overlay too
+        paths.open_to_tcp.add("10.112.2.1")
+        await rounds(prober, paths, 2)
+        assert conditions(reports) == [("probe port", "n2")]
+
+    run(work)
+
+
 def test_loss_is_a_condition_of_its_own() -> None:
     async def work() -> None:
         paths, prober, reports, _ = probing()
@@ -105,7 +131,7 @@ def test_loss_is_a_condition_of_its_own() -> None:
 def test_a_host_that_is_removed_takes_its_conditions_with_it() -> None:
     async def work() -> None:
         paths, prober, reports, _ = probing()
-        paths.lost.add(("192.0.2.3", 0))
+        paths.lost |= {("192.0.2.3", 0), ("10.112.3.1", 0)}
         await rounds(prober, paths, 2)
         assert conditions(reports) == [(UNDERLAY, "n3")]
         paths.desired = DesiredNetwork(paths.desired.config, HOSTS[0], HOSTS[:2])

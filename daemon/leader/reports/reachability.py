@@ -1,0 +1,70 @@
+"""Decides which ready hosts the overlay does not reach, and gives them the condition `unreachable`. Pure.
+
+An answered probe proves that packets pass both ways, and an unanswered one may only show a firewall in front of the
+responder. So a host is unreachable only if its probes of most hosts fail, and also their probes of it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from daemon.leader.reports.conditions import DEAD_PATH_KINDS
+from daemon.node.host.conditions import is_unreachable
+from daemon.state.draft import Draft
+from proto import objects_pb2 as objects
+from proto.rules.paths import UNREACHABLE
+from raft.store import Store
+
+OWN_PATHS_MAX = 16  # stand for most in a large cluster, where a host reports only some of its paths
+_CLOSED = (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING)
+READY_MS_MIN = 15_000  # until then, failed probes may date from a host's absence
+UNREACHABLE_MESSAGE = "tasks on it cannot be reached from most other hosts; it gets no new tasks and no traffic"
+
+
+def concerns_reachability(node: objects.Node) -> bool:
+    return any(each.kind == UNREACHABLE or each.kind in DEAD_PATH_KINDS for each in node.conditions)
+
+
+def plan_reachability(draft: Draft) -> None:
+    nodes = draft.store.table(objects.Node)
+    unreachable = unreachable_hosts(draft.store, draft.now_unix_ms)
+    for node in nodes.where(concerns_reachability):
+        if is_unreachable(node) == (node.meta.id in unreachable):
+            continue
+        conditions = draft.edit(node).conditions
+        if node.meta.id in unreachable:
+            conditions.add(kind=UNREACHABLE, message=UNREACHABLE_MESSAGE, since_unix_ms=draft.now_unix_ms)
+        else:
+            del conditions[[each.kind for each in conditions].index(UNREACHABLE)]
+
+
+def unreachable_hosts(store: Store, now_unix_ms: int) -> set[str]:
+    """Returns their ids. If that would be more than half of the hosts, the fault is the network's, and none is named.
+    Nor is any if no other host takes tasks."""
+    nodes = store.table(objects.Node)
+    ready = nodes.where(_is_ready)
+    settled = {node.meta.id for node in ready if node.state_since_unix_ms + READY_MS_MIN <= now_unix_ms}
+    reporters = [node for node in nodes.where(concerns_reachability) if node.meta.id in settled]
+    incoming = Counter(peer_id for node in reporters for peer_id in _dead_paths(node))
+    majority = (len(ready) - 1) // 2 + 1
+
+    def is_cut_off(node: objects.Node) -> bool:
+        if is_unreachable(node):  # the others forget their probes when their daemons restart
+            return len(_dead_paths(node)) >= min(majority, OWN_PATHS_MAX)
+        return len(_dead_paths(node) & settled) >= min(majority, OWN_PATHS_MAX) and incoming[node.meta.id] >= majority
+
+    found = list(filter(is_cut_off, reporters))
+    if len(found) == len(ready) == 2:  # probes cannot tell whose fault it is
+        later = max(found, key=lambda node: (node.meta.created_unix_ms, node.network.ordinal))
+        found = list(filter(is_unreachable, found)) or ([later] if len(nodes) == 2 else [])
+    ids = {node.meta.id for node in found}
+    others_serve = any(node.meta.id not in ids and node.availability not in _CLOSED for node in ready)
+    return ids if others_serve and 2 * len(ids) <= len(ready) else set()
+
+
+def _dead_paths(node: objects.Node) -> set[str]:
+    return {each.node_id for each in node.conditions if each.kind in DEAD_PATH_KINDS}
+
+
+def _is_ready(node: objects.Node) -> bool:
+    return node.state == objects.NODE_STATE_READY
