@@ -6,8 +6,7 @@ know the new leader, and the connection that brings the new state would otherwis
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
+from daemon.node.host.view import HostView
 from proto import objects_pb2 as objects
 from raft.member import Member
 from raft.schema import kind_of_message
@@ -41,14 +40,22 @@ async def sync_raft_peers(member: Member) -> None:
                 _update_peers(member, told)
 
 
-def adopt_session_peers(member: Member, nodes: Iterable[objects.Node]) -> None:
-    """Updates Raft's peers with the `nodes` from the leader session, but only while Raft has no quorum here."""
-    if member.status().quorum:
-        return
+def adopt_session_peers(member: Member, view: HostView, adopted: set[str]) -> None:
+    """Updates Raft's peers with the view's nodes while Raft has no quorum here, and takes that back once it has.
+
+    `adopted` holds their ids between calls. A view from disk may be older than the store, so it only adds nodes.
+    """
     own = voter_peers(member.store)
-    for node in nodes:
-        if node.role == objects.NODE_ROLE_VOTER and node.address and own.get(node.meta.id) != peer_of(node):
+    if member.status().quorum:
+        for node_id in adopted & own.keys():
+            member.update_peer_address(own[node_id])
+        adopted.clear()
+        return
+    for node in filter(has_voter_role, view.nodes):
+        stored = own.get(node.meta.id)
+        if node.address and stored != peer_of(node) and (view.complete or stored is None):
             member.update_peer_address(peer_of(node))
+            adopted.add(node.meta.id)
 
 
 def _update_peers(member: Member, told: dict[str, Peer]) -> None:

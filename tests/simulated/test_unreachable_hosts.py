@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from daemon.network.regions.own_report import own_report
 from daemon.node.host.conditions import is_unreachable
+from tests.simulated.addresses import CREATE, HOOK, IP, NAME, holders, wait_records
 from tests.simulated.health.apps import app, pinned_to
-from tests.simulated.test_addresses import CREATE, HOOK, IP, NAME, holders, wait_records
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
 from tests.simulated.world.kernel.traffic import Load, failure_from

@@ -82,11 +82,12 @@ class VoterDirectory:
     async def remember_voters(self, member: Member | None) -> None:
         """Keeps the voters' addresses on disk for the next start, until cancelled."""
         remembered: list[KnownNode] = []
+        adopted: set[str] = set()
         while True:
             nodes = [known_node(node) for node in self._view.nodes if node.role == objects.NODE_ROLE_VOTER]
             own = self._view.node(self._identity.node_id)
             if member is not None:
-                adopt_session_peers(member, self._view.nodes)
+                adopt_session_peers(member, self._view, adopted)
             if nodes and nodes != remembered:
                 try:
                     name = own.meta.name if own is not None else None
