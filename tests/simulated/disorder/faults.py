@@ -44,7 +44,7 @@ AIM_S_MAX = 1.0  # for which a fault that is due waits for a change of tasks
 LEADER_SHARE = 0.4
 CLOCK_JUMP_S_MAX = (30.0, 1800.0)  # two of them stay within what certificates allow
 _DAEMON_POLL_S = 0.1
-_FIRST_FREE_NUMBER = 100  # of hosts and their addresses
+_FIRST_FREE_NUMBER = 200  # of hosts and their addresses; apps have floating ones from 100 to 199
 
 
 class Faults:
