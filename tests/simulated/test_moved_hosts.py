@@ -135,6 +135,16 @@ def test_a_copy_of_a_host_starts_nothing_and_can_leave(make_cluster: Callable[..
     assert "another machine" not in cluster.fairway("doctor", ok=False).stdout
 
 
+def test_a_copy_restarts_no_task_that_its_host_keeps(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    cluster.load_image()
+    cluster.deploy(APP.replace("}}", "}, x-fairway: {on_disconnect: keep}}"))
+    cluster.sleep(5)
+    copy = copy_of(cluster.hosts[1], 99)
+    cluster.sleep(30)
+    assert cluster.node(cluster.hosts[1]).copies and not copy.containerd.containers
+
+
 def test_a_copy_that_finds_a_new_leader_first_stays_out(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=3, workers=1)
     original, former = cluster.hosts[3], cluster.wait_leader()

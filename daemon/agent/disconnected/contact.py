@@ -11,9 +11,13 @@ from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartb
 
 
 class Contact:
-    """Tracks the leader's last acknowledgement. For `majority_silent_s`, see RaftStatus."""
+    """Tracks the leader's last acknowledgement. For `majority_silent_s`, see RaftStatus. `is_copy` says
+    whether a leader has refused this machine as the copy of a host."""
 
-    def __init__(self, view: HostView, heartbeat_ms: int, majority_silent_s: Callable[[], float]) -> None:
+    def __init__(
+        self, view: HostView, heartbeat_ms: int, majority_silent_s: Callable[[], float], is_copy: Callable[[], bool]
+    ) -> None:
+        self.is_copy = is_copy
         self._view = view
         self._heartbeat_ms = heartbeat_ms
         self._majority_silent_s = majority_silent_s

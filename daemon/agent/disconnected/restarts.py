@@ -47,8 +47,9 @@ class Restarts:
         self._now_unix_ms = now_unix_ms
 
     async def after(self, task: objects.Task, end: objects.TaskStatus, attempt: int) -> Restart | None:
-        """Returns the restart to perform, or None if a leader can replace the task or its restart policy ends it."""
-        if await self._contact.leader_answers():
+        """Returns the restart to perform, or None if a leader can replace the task or its restart policy ends it.
+        A copy of a host restarts nothing, since the original runs the task."""
+        if await self._contact.leader_answers() or self._contact.is_copy():
             return None
         over = deepcopy(task)
         over.status.CopyFrom(end)

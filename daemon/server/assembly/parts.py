@@ -135,7 +135,9 @@ class Parts:
         network_agent = NetworkAgent(network, node_id, view, reports, config.network.metadata_service_allowed)
         self.network_agent = network_agent
         failsafe = Failsafe(partial(leader_of, peers), machine.sockets, peers.address_of)
-        self.contact = Contact(view, config.timing.heartbeat_ms, self._majority_silent_s)
+        self.contact = Contact(
+            view, config.timing.heartbeat_ms, self._majority_silent_s, lambda: self.link.connection.is_copy
+        )
         self.agent = agent = Agent(
             runtime,
             network_agent,
