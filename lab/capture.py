@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import socket
 import struct
 import threading
@@ -14,12 +13,12 @@ from dataclasses import dataclass
 from lab import system_calls
 from lab.layout import LabError
 from lab.processes import ProcessMark
+from proto.process.packet_filter import accept_only
 
 CAPTURED_BYTES_MAX = 512 << 20
 _BUFFER_BYTES = 64 << 20
 _QUIET_SECONDS = 0.05
 _ETH_P_IP, _SO_RCVBUFFORCE, _SOL_PACKET, _PACKET_STATISTICS = 0x0800, 33, 263, 6
-_SO_ATTACH_FILTER, _BPF_RETURN = 26, 0x06
 _PROTOCOLS = {1: "icmp", 6: "tcp", 17: "udp"}
 
 
@@ -90,5 +89,4 @@ def _open_tap(core: ProcessMark) -> socket.socket:
 
 def _stop_taking(tap: socket.socket) -> None:
     """A filter that lets nothing more in, so that the reader gets to the end of the queue."""
-    program = ctypes.create_string_buffer(struct.pack("HBBI", _BPF_RETURN, 0, 0, 0))
-    tap.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", 1, ctypes.addressof(program)))
+    accept_only(tap, (), size_bytes=0)
