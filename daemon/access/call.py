@@ -15,6 +15,7 @@ from daemon.access.rights import rights_of
 from daemon.access.views import planning_view, reading_view
 from daemon.access.writes import check_action, check_writes
 from daemon.leader.context import VoterContext
+from daemon.node.effects import note_effect
 from daemon.node.identity.authority import cluster_of
 from daemon.node.ids import new_id
 from daemon.node.rpc.caller import Caller
@@ -120,6 +121,7 @@ class Call(VoterContext):
         """Records an action on `subjects` that writes nothing to the store; call it before acting. Raises Refused,
         also if the caller lacks the call's right on one of them."""
         check_action(self.access, subjects)
+        note_effect()
         if self.auditor is not None:
             await self.auditor.record_action(self, subjects)
 

@@ -18,6 +18,7 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 
 import trio
 
+from daemon.node.effects import note_effect
 from daemon.node.errors import Kind, NotLeading, Refused
 from daemon.state.draft import Draft, Plan
 from proto.process import clock
@@ -230,6 +231,7 @@ class Writer:
         if result.code != TransactionResult.OK:
             raise Refused(result.message, Kind.CONFLICT if result.code == TransactionResult.DUPLICATE else Kind.INVALID)
         change.committed = True
+        note_effect()
         return result.revision
 
     async def _result(self, change: _Change[Any], transaction: Transaction) -> TransactionResult:

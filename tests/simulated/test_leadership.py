@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import grpc
 import pytest
@@ -208,3 +209,31 @@ def test_connections_to_a_silent_host_time_out_and_return_with_it(cluster: Clust
     assert busy_s + cluster.wait(lambda: not connected(idle), "keep-alive probes are not answered") < 7.5
     lost.power_on()
     assert cluster.wait(lambda: connected(leader) and connected(idle), "both are connected again") < 3.5
+
+
+@pytest.mark.parametrize("through", ["the leader", "its successor", "a third host"])
+def test_changes_that_arrive_during_a_hand_over_are_made_once(cluster: Cluster, through: str) -> None:
+    former, (wanted, third) = cluster.wait_leader(), cluster.followers()
+    stub = cluster.control({"the leader": former, "its successor": wanted, "a third host": third}[through])
+    names, answers = [f"token-{number}" for number in range(60)], []
+
+    async def create(name: str, after_s: float) -> None:
+        await trio.sleep(after_s)
+        try:
+            answers.append(
+                (
+                    await stub.CreateToken(control.CreateTokenRequest(name=name, role=objects.NODE_ROLE_WORKER))
+                ).token.meta.name
+            )
+        except grpc.aio.AioRpcError as error:
+            answers.append(error.details())
+
+    for number, name in enumerate(names):
+        cluster.simulation.start(partial(create, name, number / 2000))
+    cluster.wait(lambda: answers, "the first change is made")
+    cluster.simulation.call(former.raft.member.transfer_leadership, cluster.node(wanted).meta.id)
+    assert len(answers) < len(names)
+    cluster.wait(lambda: len(answers) == len(names), "all calls are answered")
+    assert sorted(answers) == sorted(names)
+    stored = [token["meta"]["name"] for token in cluster.json("token", "ls")]
+    assert sorted(name for name in stored if name in names) == sorted(names)

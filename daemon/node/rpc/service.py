@@ -28,6 +28,7 @@ from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
+from daemon.node.effects import track_effects
 from daemon.node.errors import NotLeading, Refused
 from daemon.node.rpc.access import admitted_caller
 from daemon.node.rpc.caller import Caller
@@ -201,16 +202,17 @@ async def _run(
         return await function(*arguments)
     until_s, repeatable = math.inf, method.is_repeatable(request)
     while True:  # a leader that was stalled learns from this very call that another one leads
-        began = False
-        try:
-            if await redirect(method, caller, context, receive, send, None if streams_in else request):
-                return replies[0] if replies else None
-            began = True
-            if repeatable:
-                arguments[0] = copy.deepcopy(request)  # the method may change it
-            return await function(*arguments)
-        except NotLeading:
-            until_s = min(until_s, trio.current_time() + STEP_DOWN_S_MAX)
-            if trio.current_time() >= until_s or (began and not repeatable):
-                raise
+        with track_effects() as effects:
+            try:
+                if await redirect(method, caller, context, receive, send, None if streams_in else request):
+                    return replies[0] if replies else None
+                if method.is_stream:
+                    effects.happened = True  # its messages cannot be read or sent a second time
+                else:
+                    arguments[0] = copy.deepcopy(request)  # the method may change it
+                return await function(*arguments)
+            except NotLeading:
+                until_s = min(until_s, trio.current_time() + STEP_DOWN_S_MAX)
+                if trio.current_time() >= until_s or (effects.happened and not repeatable):
+                    raise
         await trio.sleep(STEP_DOWN_POLL_S)

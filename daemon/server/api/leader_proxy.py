@@ -4,7 +4,8 @@ The message bytes go through unread. The leader trusts the operator name that a 
 of this cluster can call it with a node's certificate.
 
 A leader that freezes keeps its connections open. A call to it is abandoned once another host leads, and retried
-there if that is safe. A call that cannot be repeated waits for a leader that answers.
+there if that is safe. A call that cannot be repeated waits for a leader that answers, and goes on to the next one only
+if the first says that it did nothing.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import trio
 from daemon.agent.session.connection import Leader
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.caller import BEHALF_KEY, CALLER_KEY, ORIGIN_KEY, Caller, forwarded_actor
-from daemon.node.rpc.errors import NO_LEADER
+from daemon.node.rpc.errors import NO_LEADER, refusal_code
 from daemon.node.rpc.peers import Peers
 from daemon.node.rpc.relay import relay
 from daemon.node.rpc.service import Context, Method, Receive, Send
@@ -32,6 +33,7 @@ ELECTION_S_MAX = 4.5  # where a majority is up: the first round may end in a spl
 POLL_INTERVAL_S = 0.05
 WATCH_S = 0.25  # between checks of who leads while a call is in progress
 ANSWER_S_MAX = 2.0  # within which a healthy host answers
+_SUPERSEDED = "superseded"  # the code of a former leader's refusal: it did nothing, and knows who leads now
 _SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
 
 OUTCOME_UNKNOWN = (
@@ -85,7 +87,10 @@ class Forwarder:
                 late = trio.current_time() > failed_s + ELECTION_S_MAX and not self._is_superseded(leader)
                 if error.code() != grpc.StatusCode.UNAVAILABLE:
                     raise
-                if late or once:
+                if refusal_code(error) == _SUPERSEDED:
+                    if late or method.is_stream:
+                        raise Refused(NO_LEADER, Kind.UNAVAILABLE) from None
+                elif late or once:
                     if await self._answers(leader):
                         raise
                     raise Refused(OUTCOME_UNKNOWN, Kind.UNAVAILABLE) from None
@@ -178,11 +183,12 @@ class Forwarder:
             fault, now_s = self._fault(), trio.current_time()
             if leader is not None and leader.node_id != self._node_id:
                 self._lost_s = None
-                if not here_only:
-                    return leader
-            elif self._lost_s is None:
+                if here_only:
+                    raise Refused(NO_LEADER, Kind.UNAVAILABLE, _SUPERSEDED)
+                return leader
+            if self._lost_s is None:
                 self._lost_s = now_s
-            if fault or self._lost_s is None or now_s >= self._lost_s + ELECTION_S_MAX:
+            if fault or now_s >= self._lost_s + ELECTION_S_MAX:
                 raise Refused(STOPPED.format(fault=fault) if fault else NO_LEADER, Kind.UNAVAILABLE)
             await trio.sleep(POLL_INTERVAL_S)
 

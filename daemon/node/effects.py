@@ -1,0 +1,32 @@
+"""Tracks whether a call has had an effect yet. One that has had none can go on to the next leader."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
+
+
+@dataclass
+class Effects:
+    happened: bool = False
+
+
+_current: ContextVar[Effects | None] = ContextVar("effects", default=None)
+
+
+@contextlib.contextmanager
+def track_effects() -> Iterator[Effects]:
+    """Collects the effects of the block, including those of the tasks that it starts."""
+    token = _current.set(effects := Effects())
+    try:
+        yield effects
+    finally:
+        _current.reset(token)
+
+
+def note_effect() -> None:
+    """Marks the current call, if there is one, as having changed something."""
+    if (effects := _current.get()) is not None:
+        effects.happened = True
