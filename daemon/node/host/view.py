@@ -6,8 +6,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 
+from daemon.node.host.endpoints import Endpoints
 from daemon.node.host.state_parts import OWN, follow_digests, kind_of, part_of
-from daemon.node.host.usable_endpoints import avoided_tasks
 from proto.alerts_pb2 import AlertRule
 from proto.host_pb2 import HostItem, HostState
 from proto.objects_pb2 import Cluster, Endpoint, Frontend, Image, Node, Task, TaskStatus, Volume
@@ -27,63 +27,13 @@ class HostView:
         self.status_watchers: list[Callable[[Task, TaskStatus], None]] = []  # get a task as it was, and its new status
         self.position = 0  # for `changed_since`
         self._changed_keys: deque[str] = deque(maxlen=CHANGED_KEYS_MAX)  # changed keys, the latest last
-        self._items: dict[str, dict[str, HostItem]] = {}  # kind -> key -> item
+        self._endpoints = Endpoints()
+        self._items: dict[str, dict[str, HostItem]] = {"endpoint": self._endpoints.shown}  # kind -> key -> item
         self._versions: dict[str, int] = {}  # kind -> counts its changes
         self._withdrawn_at: dict[str, int] = {}  # task id -> revision without a ready endpoint of it
-        self._is_ready: Callable[[Endpoint], bool] | None = None
-        self._uncorrected: dict[str, HostItem] = {}  # the leader's version of each overridden endpoint, by key
-        self._unreachable: set[str] = set()  # keys of the endpoints on hosts that the overlay does not reach
 
     def apply(self, state: HostState) -> set[str]:
         """Applies a complete state or a delta. Returns the affected kinds of item ("task", "endpoint", ...)."""
-        told = {item.key for item in state.put}.union(state.removed_keys)
-        restored = list(self._uncorrected if state.complete else told & self._uncorrected.keys())
-        for key in restored:
-            self._put(self._uncorrected.pop(key))
-        touched = self._apply(state, told)
-        if restored:
-            self._versions["endpoint"] = self.version("endpoint") + 1
-        is_due = self.corrects_endpoints or "endpoint" in touched or restored
-        if (is_due and self.correct_endpoints(self._is_ready)) or restored:
-            touched.add("endpoint")
-        return touched
-
-    @property
-    def corrects_endpoints(self) -> bool:
-        return self._is_ready is not None
-
-    def correct_endpoints(self, is_ready: Callable[[Endpoint], bool] | None) -> bool:
-        """Overrides the readiness of endpoints from now on, and returns whether any changed.
-
-        `is_ready` gets each endpoint as the leader sent it. None restores the leader's values. Either way, endpoints
-        that the overlay does not reach are avoided.
-        """
-        self._is_ready, changed = is_ready, set()
-        endpoints = self._items.get("endpoint", {})
-        keys = endpoints if is_ready is not None or self._unreachable else self._uncorrected
-        as_told = {key: self._uncorrected.get(key, endpoints[key]) for key in keys}
-        wanted = [item.endpoint for item in as_told.values() if (is_ready or _is_ready_as_told)(item.endpoint)]
-        avoided = avoided_tasks(wanted, self._is_own) if self._unreachable else set()
-        ready_ids = {each.task_id for each in wanted} - avoided
-        for key, told in as_told.items():
-            ready = told.endpoint.task_id in ready_ids
-            if ready == endpoints[key].endpoint.ready:
-                continue
-            changed.add(key)
-            if ready == told.endpoint.ready:
-                endpoints[key] = self._uncorrected.pop(key)
-            else:
-                self._uncorrected[key], endpoints[key] = told, HostItem(key=key, endpoint=told.endpoint)
-                endpoints[key].endpoint.ready = ready
-        if changed:
-            self._versions["endpoint"] = self.version("endpoint") + 1
-            self._note_changed(changed)
-        return bool(changed)
-
-    def _is_own(self, endpoint: Endpoint) -> bool:
-        return self.item(f"task/{endpoint.task_id}") is not None
-
-    def _apply(self, state: HostState, told: set[str]) -> set[str]:
         touched = set()
         if state.complete:
             touched = self._drop_replaced(state)
@@ -92,19 +42,35 @@ class HostView:
         follow_digests(self.digests, state)
         for item in state.put:
             self._put(item)
-            touched.add(kind_of(item.key))
         for key in state.removed_keys:
-            self._items.get(kind_of(key), {}).pop(key, None)
-            touched.add(kind_of(key))
+            self._remove(key)
+        told = {item.key for item in state.put}.union(state.removed_keys)
+        touched.update(map(kind_of, told))
         for kind in touched:
             self._versions[kind] = self.version(kind) + 1
         self.revision = max(state.revision, self.revision) if not state.complete else state.revision
-        endpoints = self._items.get("endpoint", {})
-        suspects = self._unreachable | told
-        self._unreachable = {key for key in suspects if key in endpoints and endpoints[key].endpoint.unreachable}
         self._note_withdrawn(None if state.complete else told)
         self._note_changed(None if state.complete else told)
-        return touched
+        return touched | {"endpoint"} if self._derive_endpoints() else touched
+
+    @property
+    def corrects_endpoints(self) -> bool:
+        return self._endpoints.is_ready is not None
+
+    def correct_endpoints(self, is_ready: Callable[[Endpoint], bool] | None) -> bool:
+        """Overrides the readiness of endpoints from now on, and returns whether any changed.
+
+        `is_ready` gets each endpoint as the leader sent it. None restores the leader's values. Either way, endpoints
+        that the overlay does not reach are avoided.
+        """
+        self._endpoints.override(is_ready)
+        return self._derive_endpoints()
+
+    def _derive_endpoints(self) -> bool:
+        if changed := self._endpoints.derive({f"endpoint/{task.meta.id}" for task in self.tasks}):
+            self._versions["endpoint"] = self.version("endpoint") + 1
+            self._note_changed(changed)
+        return bool(changed)
 
     def _note_changed(self, told: set[str] | None) -> None:
         if told is None:
@@ -125,9 +91,10 @@ class HostView:
         """Drops the items that a complete state replaces, and returns their kinds."""
         replaced, touched = {OWN, *state.digests}, set()
         for kind, items in self._items.items():
-            kept = {key: item for key, item in items.items() if part_of(item) not in replaced} if state.resumed else {}
-            if len(kept) < len(items) or not state.resumed:
-                self._items[kind] = kept
+            dropped = [key for key, item in items.items() if not state.resumed or part_of(item) in replaced]
+            for key in dropped:
+                self._remove(key)
+            if dropped or (kind in self._versions and not state.resumed):
                 touched.add(kind)
         return touched
 
@@ -140,7 +107,7 @@ class HostView:
         tasks = {task.meta.id for task in self.tasks}
         for task_id in tasks:
             key = f"endpoint/{task_id}"
-            item = self._uncorrected.get(key) or self.item(key)
+            item = self._endpoints.told.get(key)
             if item is not None and item.endpoint.ready:
                 self._withdrawn_at.pop(task_id, None)
             elif told is None or key in told or task_id not in self._withdrawn_at:
@@ -181,7 +148,16 @@ class HostView:
         return self._items.get(kind_of(key), {}).get(key)
 
     def _put(self, item: HostItem) -> None:
-        self._items.setdefault(kind_of(item.key), {})[item.key] = item
+        if (kind := kind_of(item.key)) == "endpoint":
+            self._endpoints.put(item)
+        else:
+            self._items.setdefault(kind, {})[item.key] = item
+
+    def _remove(self, key: str) -> None:
+        if (kind := kind_of(key)) == "endpoint":
+            self._endpoints.remove(key)
+        else:
+            self._items.get(kind, {}).pop(key, None)
 
     @property
     def cluster(self) -> Cluster | None:
@@ -254,7 +230,7 @@ class HostView:
 
     def to_state(self) -> HostState:
         """Returns the view as one complete state, with the endpoints as the leader sent them."""
-        put = (self._uncorrected.get(key, item) for items in self._items.values() for key, item in items.items())
+        put = (self._endpoints.told.get(key, item) for items in self._items.values() for key, item in items.items())
         return HostState(
             complete=True, revision=self.revision, put=put, names_logs=self.names_logs, digests=self.digests
         )
@@ -264,7 +240,3 @@ class HostView:
         for state in states:
             self.apply(state)
         self.complete = False
-
-
-def _is_ready_as_told(endpoint: Endpoint) -> bool:
-    return endpoint.ready

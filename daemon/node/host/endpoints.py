@@ -1,0 +1,74 @@
+"""Holds the endpoints of a host's view, and derives from the leader's version which of them get traffic from here."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from proto.host_pb2 import HostItem
+from proto.objects_pb2 import Endpoint
+
+
+class Endpoints:
+    """Other hosts avoid the tasks of an unreachable host, and that host uses only its own. A service that would be
+    left without a task keeps them all: a call that may fail is better than one that must."""
+
+    def __init__(self) -> None:
+        self.told: dict[str, HostItem] = {}  # by key, as the leader sent them
+        self.shown: dict[str, HostItem] = {}  # the same, with the readiness that holds on this host
+        self.is_ready: Callable[[Endpoint], bool] | None = None  # overrides the leader's readiness
+        self._keys: dict[str, set[str]] = {}  # by service id
+        self._unreachable: set[str] = set()  # keys
+        self._due: set[str] = set()  # ids of the services to derive again
+        self._preferred: set[str] = set()  # the keys of this host's endpoints, while it is unreachable
+
+    def put(self, item: HostItem) -> None:
+        self._forget(item.key)
+        self.told[item.key] = self.shown[item.key] = item
+        self._keys.setdefault(item.endpoint.service_id, set()).add(item.key)
+        if item.endpoint.unreachable:
+            self._unreachable.add(item.key)
+        if self._unreachable:
+            self._due.add(item.endpoint.service_id)
+
+    def remove(self, key: str) -> None:
+        self._forget(key)
+        self.told.pop(key, None)
+        self.shown.pop(key, None)
+
+    def override(self, is_ready: Callable[[Endpoint], bool] | None) -> None:
+        if self.is_ready is not None:
+            self._due.update(self._keys)
+        self.is_ready = is_ready
+
+    def derive(self, own: set[str]) -> set[str]:
+        """Brings `shown` up to date, and returns the keys that changed. `own` has the keys for this host's tasks."""
+        preferred = own if any(map(self._is_wanted, own & self._unreachable)) else set()
+        everything = self.is_ready is not None or bool(preferred) != bool(self._preferred)
+        self._due.update(self.told[key].endpoint.service_id for key in preferred ^ self._preferred if key in self.told)
+        due, self._due, self._preferred = self._keys if everything else self._due, set(), preferred
+        return {key for service_id in due for key in self._derive_service(service_id)}
+
+    def _derive_service(self, service_id: str) -> list[str]:
+        keys = self._keys.get(service_id, set())
+        wanted = set(filter(self._is_wanted, keys))
+        usable = (wanted & self._preferred if self._preferred else wanted - self._unreachable) or wanted
+        changed = [key for key in keys if self.shown[key].endpoint.ready != (key in usable)]
+        for key in changed:
+            self.shown[key] = HostItem(key=key, endpoint=self.told[key].endpoint)
+            self.shown[key].endpoint.ready = key in usable
+        return changed
+
+    def _is_wanted(self, key: str) -> bool:
+        endpoint = self.told[key].endpoint
+        return endpoint.ready if self.is_ready is None else self.is_ready(endpoint)
+
+    def _forget(self, key: str) -> None:
+        if (item := self.told.get(key)) is None:
+            return
+        service_id = item.endpoint.service_id
+        if self._unreachable:
+            self._due.add(service_id)
+        self._unreachable.discard(key)
+        self._keys[service_id].remove(key)
+        if not self._keys[service_id]:
+            del self._keys[service_id]
