@@ -41,12 +41,15 @@ async def sync_raft_peers(member: Member) -> None:
 
 
 def adopt_session_peers(member: Member, view: HostView, adopted: set[str]) -> None:
-    """Updates Raft's peers with the view's nodes while Raft has no quorum here, and takes that back once it has.
+    """Updates Raft's peers with the view's nodes while Raft has no quorum here, and takes that back once its store
+    has caught up.
 
     `adopted` holds their ids between calls. A view from disk may be older than the store, so it only adds nodes.
     """
     own = voter_peers(member.store)
     if member.status().quorum:
+        if member.store.revision < view.revision:
+            return
         for node_id in adopted & own.keys():
             member.update_peer_address(own[node_id])
         adopted.clear()

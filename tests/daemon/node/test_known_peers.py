@@ -23,11 +23,16 @@ def test_an_old_address_in_the_view_does_not_outlast_the_lack_of_a_quorum(
     monkeypatch.setattr(known_peers, "voter_peers", lambda _: {"moved": known_peers.peer_of(voter("moved", NEW))})
     dialled, status, adopted = {"moved": NEW}, SimpleNamespace(quorum=False), set()
     member = SimpleNamespace(
-        store=None, status=lambda: status, update_peer_address=lambda peer: dialled.update({peer.node_id: peer.address})
+        store=SimpleNamespace(revision=6),
+        status=lambda: status,
+        update_peer_address=lambda peer: dialled.update({peer.node_id: peer.address}),
     )
-    view = SimpleNamespace(complete=complete, nodes=[voter("moved", OLD), voter("unknown", OLD)])
+    view = SimpleNamespace(complete=complete, revision=7, nodes=[voter("moved", OLD), voter("unknown", OLD)])
     known_peers.adopt_session_peers(member, view, adopted)
     assert dialled == {"moved": without_quorum, "unknown": OLD}
     status.quorum = True
+    known_peers.adopt_session_peers(member, view, adopted)
+    assert dialled == {"moved": without_quorum, "unknown": OLD}, "the store may still have an older address"
+    member.store.revision = view.revision
     known_peers.adopt_session_peers(member, view, adopted)
     assert dialled == {"moved": NEW, "unknown": OLD}
