@@ -30,3 +30,7 @@ def note_effect() -> None:
     """Marks the current call, if there is one, as having changed something."""
     if (effects := _current.get()) is not None:
         effects.happened = True
+
+
+def has_had_effect() -> bool:
+    return (effects := _current.get()) is not None and effects.happened

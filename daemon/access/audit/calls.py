@@ -15,7 +15,8 @@ from daemon.access.audit.masking import safe_text
 from daemon.access.audit.recorder import Recorder, is_recording, new_record
 from daemon.access.call import Call
 from daemon.access.history import ASKED_TENANT, record_owner
-from daemon.node.errors import Kind, Refused
+from daemon.node.effects import has_had_effect
+from daemon.node.errors import Kind, NotLeading, Refused
 from daemon.node.rpc.service import Receive
 from proto.audit_pb2 import AuditRecord
 from proto.rules.callers import Scope
@@ -114,6 +115,8 @@ class _CallAudit:
     async def record_refusal(self, refused: Refused) -> None:
         is_refusal = refused.kind is Kind.DENIED or refused.code in _RIGHTS_CODES
         if refused.kind is Kind.UNAVAILABLE and not is_refusal:
+            if isinstance(refused, NotLeading) and not has_had_effect():
+                self._too_large = None
             return  # it is tried again, here or by the caller
         self._too_large = None
         if not is_refusal and not self._is_failure():

@@ -13,6 +13,7 @@ import trio
 from daemon.access.call import Call
 from daemon.access.tenants.target_grants import sharing_warnings, usable_targets
 from daemon.access.writes import check_action
+from daemon.node.effects import note_effect
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.cluster.target_access import host_access
 from daemon.operations.backup.data import passwords, targets
@@ -73,6 +74,8 @@ class ControlDataBackups:
         kept = targets.kept_host_password(call.identity, before, request.access)
         with target_errors(request.name):
             hosts, initialised = await targets.prepare(self._open, request.access, kept)
+        if initialised:
+            note_effect()  # a second attempt would not know that the repository is new
         target = await call.commit(lambda draft: targets.plan_set(draft, call.identity, request, hosts, initialised))
         self._controller.target_maintenance.note_changed(request.name, initialised)
         warnings = [*targets.tenant_access_warnings(unfiltered(call.store), target), *await _host_warnings(call, hosts)]
