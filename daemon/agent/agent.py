@@ -311,7 +311,9 @@ class Agent:
             return
         if not self.view.complete and not self._trusts_saved_view:
             return
-        wanted = {task.meta.id: task for task in self.view.tasks}
+        # A copy of a host may have restarted kept tasks before the leader refused it. The original runs them.
+        is_copy = not self.view.complete and self._contact is not None and self._contact.is_copy()
+        wanted = {} if is_copy else {task.meta.id: task for task in self.view.tasks}
         for task_id, task in wanted.items():
             if task_id in self._runners:
                 self._runners[task_id].update(task)

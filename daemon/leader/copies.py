@@ -93,5 +93,6 @@ def ambiguous_caller_text(node: objects.Node) -> str:
 def copy_advice(name: str) -> str:
     return (
         "on the copy, run `fairway leave` and join it as a new host; if it is to take the place of the other, switch "
-        f"that off for good and join with a token from `fairway token create --replace {name}`"
+        f"that off for good and join with a token from `fairway token create --replace {name}`. If the copy "
+        "has run while the original was off, keep both disks: either may have the newer data"
     )

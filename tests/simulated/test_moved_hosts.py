@@ -12,6 +12,8 @@ from daemon.leader.copies import GONE_AFTER_MS, Origin
 from daemon.network.addresses.dns_hosts import addresses_of
 from daemon.node.rpc.peers import Peers
 from proto import objects_pb2 as objects
+from storage.replica import RECORD
+from tests.simulated.volumes import INTERVAL_S, replicated
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
 from tests.simulated.world.sites import Site
@@ -143,6 +145,36 @@ def test_a_copy_restarts_no_task_that_its_host_keeps(make_cluster: Callable[...,
     copy = copy_of(cluster.hosts[1], 99)
     cluster.sleep(30)
     assert cluster.node(cluster.hosts[1]).copies and not copy.containerd.containers
+
+
+def test_a_copy_stops_the_kept_tasks_that_it_restarted_before_it_was_refused(
+    make_cluster: Callable[..., Cluster],
+) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    original = cluster.hosts[1]
+    cluster.load_image()
+    cluster.deploy(APP.replace("}}", "}, x-fairway: {on_disconnect: keep}}"))
+    cluster.sleep(5)
+    copy = copy_of(original, 99)
+    cluster.links.partition([copy])
+    cluster.wait(lambda: copy.containerd.containers, "the copy restarts a task")
+    cluster.links.heal()
+    cluster.wait(lambda: cluster.node(original).copies and not copy.containerd.containers, "it is refused, and stops")
+    cluster.sleep(30)
+    assert original.containerd.containers and not copy.containerd.containers
+
+
+def test_a_machine_that_was_refused_as_a_copy_overwrites_no_replica(cluster: Cluster) -> None:
+    data = replicated(cluster, cluster.followers()[0])
+    sender, pool = data.home.daemon.parts.host_volumes.host, data.copies[0].disks.pools["default"]
+    record = pool / data.id / RECORD
+    sender.is_copy = lambda: True
+    cluster.sleep(1)  # a transfer may be under way
+    before = record.read_text()
+    cluster.sleep(3 * INTERVAL_S)
+    assert record.read_text() == before
+    sender.is_copy = lambda: False
+    cluster.wait(lambda: record.read_text() != before, "the replica is written again")
 
 
 def test_a_copy_that_finds_a_new_leader_first_stays_out(make_cluster: Callable[..., Cluster]) -> None:

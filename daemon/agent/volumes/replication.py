@@ -129,6 +129,8 @@ class Sending:
         node = role.host.view.node(sender.told.node_id)
         if node is None:
             raise StorageFailure("its host is not in the cluster")
+        if role.host.is_copy():
+            raise StorageFailure("another machine has this host's key, and keeps the copies")
         channel = role.host.peers.channel(node.meta.id, node.address, node.api_port)
         there: ListPointsReply = await relay(channel, host_method("ListPoints"), self._header(), timeout=ANSWER_S_MAX)
         async with role.lock:

@@ -56,6 +56,7 @@ class VolumeHost:
     disks: Disks
     holds: Holds
     has_task: Callable[[str], bool]  # whether something of it may still be here
+    is_copy: Callable[[], bool] = lambda: False  # whether the leader has given this host's place to another machine
     promises: Promises = field(default_factory=lambda: Promises(clock.boot_s()))
     roles: dict[str, Role] = field(default_factory=dict)
     pins: Counter[str] = field(default_factory=Counter)  # by volume id: imports, exports and clones under way

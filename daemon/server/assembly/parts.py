@@ -209,7 +209,8 @@ class Parts:
         )
 
         holds = machine.holds()
-        host = VolumeHost(node_id, view, reports, peers, machine.disks(holds, reports), holds, agent.may_have)
+        disks = machine.disks(holds, reports)
+        host = VolumeHost(node_id, view, reports, peers, disks, holds, agent.may_have, self.contact.is_copy)
         self.host_volumes = host_volumes = HostVolumes(host, link.leader, machine.renewal_thread())
         self.data_guard = DataGuard(host_volumes.host, volumes, host_volumes.open, agent.may_still_write)
         self.serving = VolumeServing(host_volumes.host, self.data_guard)

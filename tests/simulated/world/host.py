@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import shutil
 from collections.abc import Callable
+from copy import deepcopy
 from pathlib import Path
 
 import trio
@@ -144,9 +145,11 @@ class Host:
     # ---- the machine ----------------------------------------------------------------------------------
 
     def copy(self, number: int) -> Host:
-        """Returns another machine with a copy of this one's state. Its daemon has not started."""
+        """Returns another machine with a copy of this one's state and images. Its daemon has not started."""
         copy = Host(self.simulation, self.links, number, self.folder.parent, f"copy-{number}")
         shutil.copytree(self.config.host.state_folder, copy.config.host.state_folder)
+        for part in ("names", "blobs", "snapshots"):
+            getattr(copy.containerd.images, part).update(deepcopy(getattr(self.containerd.images, part)))
         return copy
 
     def jump_clock(self, seconds: float) -> None:
