@@ -80,6 +80,8 @@ def test_hosts_that_boot_at_other_addresses_find_each_other(
     hosts = cluster.hosts
     reboot_at({hosts[who]: fresh(who) if to is None else hosts[to].address for who, to in moves.items()})
     wait_mended(cluster)
+    cluster.sleep(15)  # a host that stayed may not have noticed yet that its session is dead
+    assert cluster.is_steady()
 
 
 @pytest.mark.parametrize("asked", [0, 3], ids=["voter", "worker"])
