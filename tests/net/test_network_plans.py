@@ -15,7 +15,7 @@ from net.firewall.host_sets import dns_peers
 from net.firewall.rules import RulesetPlan, group_name
 from net.keyed import KeyedCollection
 from net.model import ENDPOINT_KEY, DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo, Port
-from net.netlink.routes import Neighbour, pack_address
+from net.netlink.routes import ROUTE_UNICAST, ROUTE_UNREACHABLE, Neighbour, pack_address
 from net.nftables.ruleset import TYPE_MARK, Data, ObservedRuleset, Ruleset, RulesetChange, SetShape, repair
 from net.overlay.plan import mtu_bytes, overlay_of, replacing
 from tests.net.world import CONFIG, ENDPOINTS, FRONTENDS, HOSTS, NETWORKS
@@ -232,6 +232,13 @@ def test_ipv6_adds_the_same_of_its_own_and_no_second_fdb_entry() -> None:
     assert set(routes) == {"fd00:f00d::a70:300/120", "::/0"}
     assert routes["fd00:f00d::a70:300/120"].source == "fd00:f00d::a70:101"
     assert {rule.family for rule in after.rules - before.rules} == {socket.AF_INET, socket.AF_INET6}
+
+
+@pytest.mark.parametrize(("path_bytes", "kind"), [(1230, ROUTE_UNREACHABLE), (1280, ROUTE_UNICAST)])
+def test_a_path_that_is_too_small_for_ipv6_carries_only_ipv4(path_bytes: int, kind: int) -> None:
+    overlay = overlay_of(DesiredNetwork(CONFIG, HOSTS[0], HOSTS[:2]), 7, path_mtus={HOSTS[1].node_id: path_bytes})
+    kinds = {route.destination: route.kind for route in overlay.routes}
+    assert (kinds[HOSTS[1].block], kinds["fd00:f00d::a70:200/120"]) == (ROUTE_UNICAST, kind)
 
 
 def test_what_is_replaced_under_its_key_is_not_removed_first() -> None:

@@ -10,7 +10,7 @@ import pytest
 from daemon.monitoring.doctor.trace.ends import find_source, find_target
 from daemon.monitoring.doctor.trace.isolation import Verdict
 from daemon.monitoring.doctor.trace.plan import Evidence, trace
-from daemon.state.imports import gateways_of
+from daemon.state.imports import gateways_of, region_items
 from proto.accounts_api_pb2 import VoterAddress
 from proto.doctor_pb2 import ConnectResult, PathObservation
 from proto.objects_pb2 import Lease
@@ -83,6 +83,15 @@ def test_an_export_ends_with_its_pairing_or_its_permission(world):
 def test_a_region_behind_nat_is_called_at_the_address_of_its_pairing(reported, tried):
     given = [VoterAddress(host="203.0.113.7"), VoterAddress(host="us.example.test")]
     assert gateways_of(Region(report=RegionReport(gateway_addresses=reported), fixed_addresses=given)) == tried
+
+
+def test_hosts_are_told_the_address_that_a_joining_region_gave(make_world):
+    world = make_world(eu=1, us=1)
+    token = world["eu"].fairway("region", "invite", "-q").stdout.strip()
+    world["us"].fairway("region", "join", token, "--address", "203.0.113.7")
+    world.wait_state("eu", "us", Region.STATE_ANSWERING)
+    [item] = region_items(world["eu"].store).values()
+    assert [each.address for each in item.region.gateways] == ["203.0.113.7", world["us"].hosts[0].address]
 
 
 def test_a_trace_follows_a_call_to_the_gateways(world):
