@@ -262,6 +262,13 @@ def test_a_login_outlasts_its_leader(cluster: Cluster) -> None:
     assert "You are login/anna@corp" in login.result().stdout
 
 
+def test_creating_a_rule_with_only_an_environment_warns(site: Site) -> None:
+    site.admin(f"provider create ci --type github --issuer {ISSUER}")
+    rule = "--provider ci --repository acme/shop --environment prod --role viewer"
+    assert "whoever can push any branch" in site.admin(f"rule create wide {rule}")
+    assert "any branch" not in site.admin(f"rule create main {rule} --branch main")
+
+
 def test_a_pipeline_deploys_with_its_own_token(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = site.cluster
     cluster.load_image()

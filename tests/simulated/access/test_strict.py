@@ -8,9 +8,11 @@ from collections.abc import Callable
 import pytest
 
 from daemon.node.identity.authority import cluster_of
+from daemon.node.identity.certificates import serves_api
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account
 from tests.simulated.access.accounts import add_tenant
+from tests.simulated.rotation.rotating import identity_of
 from tests.simulated.world import host as simulated_host
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -61,6 +63,16 @@ def test_a_strict_cluster_encrypts_once_a_public_host_joins(make_cluster: Callab
     assert "turns on encryption" in join(cluster, host_in(cluster, "203.0.113.0"))
     cluster.wait(lambda: cluster_of(cluster.store).encryption.sending, "hosts encrypt")
     assert "security" not in cluster.fairway("doctor", ok=False).stdout
+
+
+@pytest.mark.parametrize(("options", "worker_has_it"), [(["--strict"], False), ([], True)])
+def test_only_voters_of_a_strict_cluster_get_the_name_of_the_api(
+    make_cluster: Callable[..., Cluster], options: list[str], worker_has_it: bool
+) -> None:
+    cluster = make_cluster(hosts=0)
+    cluster.fairway("init", "--no-context", *options, host=host_in(cluster, "10.1.0.0"))
+    join(cluster, host_in(cluster, "10.1.0.0"))
+    assert [serves_api(identity_of(host).certificate) for host in cluster.hosts] == [True, worker_has_it]
 
 
 def test_an_admin_decides_where_hosts_talk_already(make_cluster: Callable[..., Cluster]) -> None:
