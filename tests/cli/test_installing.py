@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import fcntl
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -53,3 +55,21 @@ def test_a_failure_of_ssh_is_reported_in_its_words(tmp_path: Path, monkeypatch: 
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(CommandFailed, match="ssh failed: Host key verification"):
         installing.Installer().install("ssh://root@host")
+
+
+def test_apt_updates_its_lists_only_when_no_other_run_holds_their_lock(tmp_path: Path) -> None:
+    (lock := tmp_path / "apt/lists/lock").parent.mkdir(parents=True)
+    (programs := tmp_path / "bin").mkdir()
+    stand_ins = {"apt-get": 'echo "$*"', "sleep": "echo waits; exec /bin/sleep 0.05", "dpkg": "", "modprobe": ""}
+    for name, text in stand_ins.items():
+        (programs / name).write_text(f"#!/bin/sh\n{text}\n")
+        (programs / name).chmod(0o755)
+    command = ["sh", "-ec", installing._one_line(installing._PREPARE).replace("/var/lib/", f"{tmp_path}/")]
+    variables = {"PATH": f"{programs}:/usr/bin:/bin"}
+    with lock.open("w") as held:
+        fcntl.lockf(held, fcntl.LOCK_EX)
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, env=variables) as script:
+            assert script.stdout is not None
+            first = script.stdout.readline()
+            held.close()
+            assert first == b"waits\n" and script.stdout.read().endswith(b" update\n")

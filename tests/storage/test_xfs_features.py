@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-import pytest
+from pathlib import Path
 
-from storage.drivers.image import xfs_options
+import pytest
+import trio
+
+from spec.volumes.storage import XFS
+from storage.drivers.image import make_file_system, xfs_options
+from storage.mounting import Command
 
 
 @pytest.mark.parametrize(
@@ -19,3 +24,15 @@ from storage.drivers.image import xfs_options
 )
 def test_new_features_are_off_where_mkfs_knows_them(version: str, turned_off: list[str]) -> None:
     assert xfs_options(f"mkfs.xfs version {version}\n")[1::2] == turned_off
+
+
+def test_an_image_is_made_with_those_options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    commands: list[Command] = []
+
+    async def run(command: Command) -> str:
+        commands.append(command)
+        return "mkfs.xfs version 6.6.0\n"
+
+    monkeypatch.setattr("storage.drivers.image.run", run)
+    trio.run(make_file_system, XFS, tmp_path / "image")
+    assert "nrext64=0" in commands[-1]

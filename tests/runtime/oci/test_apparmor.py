@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
+from fnmatch import fnmatchcase
 from typing import Any
 
 import pytest
@@ -53,6 +55,13 @@ def test_a_container_is_confined_unless_it_says_otherwise(spec: ContainerSpec, p
     first = process(spec)
     assert first.get("apparmorProfile") == profile
     assert for_exec(first, ["sh"], {}, None, "", tty=False).get("apparmorProfile") == profile
+
+
+@pytest.mark.parametrize("rule", ["signal (send)", "ptrace (read, trace)"])
+def test_the_rules_cover_the_stacked_label_that_ubuntu_gives_to_exec(rule: str) -> None:
+    peers = re.findall(rf"(?m)^ *{re.escape(rule)} peer=(\S+),$", apparmor.TEXT)
+    labels = (apparmor.PROFILE, f"{apparmor.PROFILE}//&unconfined", "unconfined")
+    assert [any(fnmatchcase(label, peer) for peer in peers) for label in labels] == [True, True, False]
 
 
 def test_a_cluster_or_kernel_without_it_starts_containers_all_the_same() -> None:

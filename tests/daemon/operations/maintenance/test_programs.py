@@ -56,6 +56,11 @@ def test_a_program_runs_once(tmp_path: Path, program: dict[str, Any], code: int,
     assert not list((tmp_path / "run/maintenance").iterdir())
 
 
+def test_needrestart_is_suspended_for_a_program(tmp_path: Path) -> None:
+    end_of(tmp_path, command="echo $NEEDRESTART_SUSPEND")
+    assert programs(tmp_path).read_output(RUN, 0) == b"1\n"
+
+
 def test_a_program_whose_end_nobody_saw_is_not_started_again(tmp_path: Path) -> None:
     command = f"echo ran >>{tmp_path}/count; kill -9 $PPID"
     assert end_of(tmp_path, command=command).state == ProgramStatus.STATE_INTERRUPTED

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 
 import pytest
 import trio
@@ -83,6 +83,19 @@ def test_hetzner_assigns_a_floating_ip(hooks: Hooks, address: str, index: int) -
     assert (hooks.hetzner.floating_ips[index]["server"], len(hooks.writes)) == (7, 1)
     hooks("hetzner", "assign", address, "host-2", FAIRWAY_HOST_ADDRESS="10.0.0.3")
     assert hooks.hetzner.floating_ips[index]["server"] == 8
+
+
+def test_hetzner_is_asked_only_a_few_times_about_a_slow_change(hooks: Hooks, monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses_s: list[float] = []
+
+    def sleep(seconds: float) -> None:
+        pauses_s.append(seconds)
+        hooks.hetzner.outcome = {"status": "success" if sum(pauses_s) >= 20 else "running"}
+
+    monkeypatch.setattr(hetzner, "POLL_S", 1.0)
+    monkeypatch.setattr(hetzner, "time", SimpleNamespace(sleep=sleep))
+    hooks("hetzner", "set-txt", NAME, "beat=1")
+    assert 20 <= sum(pauses_s) < 30 and len(pauses_s) <= 6  # a project has 3,600 requests an hour
 
 
 def test_hetzner_reports_what_went_wrong(hooks: Hooks) -> None:
