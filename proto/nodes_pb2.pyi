@@ -1075,6 +1075,7 @@ class NodeNetwork(_message.Message):
     ORDINAL_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
     ENCRYPTION_PROBLEM_FIELD_NUMBER: _builtins.int
+    CLOSED_PORT_FIELD_NUMBER: _builtins.int
     block: _builtins.str
     """CIDR of its tasks' addresses"""
     tunnel_address: _builtins.str
@@ -1085,6 +1086,8 @@ class NodeNetwork(_message.Message):
     """small number, unique in the cluster; used as connection mark"""
     encryption_problem: _builtins.str
     """why it cannot encrypt, in words; empty: it can, or was not asked to"""
+    closed_port: _builtins.int
+    """UDP, of the next epoch, if the leader's probes do not reach the host there"""
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___WireGuardKey]:
         """of the epochs that its devices are ready to receive by"""
@@ -1098,10 +1101,11 @@ class NodeNetwork(_message.Message):
         ordinal: _builtins.int = ...,
         keys: _abc.Iterable[Global___WireGuardKey] | None = ...,
         encryption_problem: _builtins.str = ...,
+        closed_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["block", b"block", "encryption_problem", b"encryption_problem", "keys", b"keys", "ordinal", b"ordinal", "tunnel_address", b"tunnel_address", "tunnel_mac", b"tunnel_mac"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["block", b"block", "closed_port", b"closed_port", "encryption_problem", b"encryption_problem", "keys", b"keys", "ordinal", b"ordinal", "tunnel_address", b"tunnel_address", "tunnel_mac", b"tunnel_mac"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -37,7 +37,7 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11proto/paths.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"c\n\nSiteRoster\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12 \n\x05sites\x18\x02 \x01(\x0b\x32\x11.fairway.v1.Sites\x12\x1f\n\x05nodes\x18\x03 \x03(\x0b\x32\x10.fairway.v1.Node\"@\n\x10SendProbeRequest\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\x12\r\n\x05probe\x18\x03 \x01(\x0c\"\x10\n\x0eSendProbeReply\"2\n\x12\x41waitProbesRequest\x12\x0e\n\x06probes\x18\x01 \x03(\x0c\x12\x0c\n\x04ipv6\x18\x02 \x01(\x08\"\"\n\x10\x41waitProbesReply\x12\x0e\n\x06probes\x18\x01 \x03(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11proto/paths.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"c\n\nSiteRoster\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12 \n\x05sites\x18\x02 \x01(\x0b\x32\x11.fairway.v1.Sites\x12\x1f\n\x05nodes\x18\x03 \x03(\x0b\x32\x10.fairway.v1.Node\"@\n\x10SendProbeRequest\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\x12\r\n\x05probe\x18\x03 \x01(\x0c\"\x10\n\x0eSendProbeReply\"@\n\x12\x41waitProbesRequest\x12\x0e\n\x06probes\x18\x01 \x03(\x0c\x12\x0c\n\x04ipv6\x18\x02 \x01(\x08\x12\x0c\n\x04port\x18\x03 \x01(\r\"\"\n\x10\x41waitProbesReply\x12\x0e\n\x06probes\x18\x01 \x03(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -51,7 +51,7 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SENDPROBEREPLY']._serialized_start=219
   _globals['_SENDPROBEREPLY']._serialized_end=235
   _globals['_AWAITPROBESREQUEST']._serialized_start=237
-  _globals['_AWAITPROBESREQUEST']._serialized_end=287
-  _globals['_AWAITPROBESREPLY']._serialized_start=289
-  _globals['_AWAITPROBESREPLY']._serialized_end=323
+  _globals['_AWAITPROBESREQUEST']._serialized_end=301
+  _globals['_AWAITPROBESREPLY']._serialized_start=303
+  _globals['_AWAITPROBESREPLY']._serialized_end=337
 # @@protoc_insertion_point(module_scope)

@@ -52,7 +52,7 @@ Global___SiteRoster: _TypeAlias = SiteRoster  # noqa: Y015
 
 @_typing.final
 class SendProbeRequest(_message.Message):
-    """Probes of a path between sites that is not in use yet. A probe is a UDP datagram of 16 random bytes."""
+    """Probes of a path that is not in use yet. A probe is a UDP datagram of 16 random bytes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -94,13 +94,14 @@ Global___SendProbeReply: _TypeAlias = SendProbeReply  # noqa: Y015
 
 @_typing.final
 class AwaitProbesRequest(_message.Message):
-    """at the port of the tunnel between sites"""
-
     DESCRIPTOR: _descriptor.Descriptor
 
     PROBES_FIELD_NUMBER: _builtins.int
     IPV6_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
     ipv6: _builtins.bool
+    port: _builtins.int
+    """0: that of the tunnel between sites"""
     @_builtins.property
     def probes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     def __init__(
@@ -108,10 +109,11 @@ class AwaitProbesRequest(_message.Message):
         *,
         probes: _abc.Iterable[_builtins.bytes] | None = ...,
         ipv6: _builtins.bool = ...,
+        port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ipv6", b"ipv6", "probes", b"probes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ipv6", b"ipv6", "port", b"port", "probes", b"probes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -17,13 +17,12 @@ from daemon.leader.autoscaler import Autoscaler, is_autoscaled
 from daemon.leader.canary import CanaryController
 from daemon.leader.clock_jumps.controller import ClockJumpController
 from daemon.leader.copies import has_running_copy, plan_copies_gone
-from daemon.leader.encryption.plan import is_settled, plan_encryption
 from daemon.leader.faults.controller import FaultController
 from daemon.leader.feature_level.controller import may_rise, raise_feature_level
 from daemon.leader.liveness.controller import LivenessController
 from daemon.leader.liveness.plan import Limits
 from daemon.leader.load_weights.plan import is_weighed, plan_weights
-from daemon.leader.loops import CLOSE_POLL_S, Failure, Loop, Loops, any_of, changes_to
+from daemon.leader.loops import Failure, Loop, Loops, any_of, changes_to
 from daemon.leader.orchestration.controller import SHARE_MAX, Orchestrator, relevant
 from daemon.leader.planner_names import ORCHESTRATOR
 from daemon.leader.rebalancer import Rebalancer, is_under_pressure
@@ -269,10 +268,6 @@ class Leadership:
             CanaryController(writer, loads, process_time_s),
         )
 
-        async def encrypt() -> float | None:
-            await commit(lambda draft: plan_encryption(draft, sessions.cluster_network_revision()))
-            return None if is_settled(writer.store, clock.unix_ms()) else CLOSE_POLL_S
-
         async def drain_for_shutdowns() -> None:
             await commit(plan_shutdowns)
 
@@ -322,7 +317,6 @@ class Leadership:
             Loop("host addresses", 1, settle_addresses, needed=any_of(Node, has_refused_address)),
             Loop("reachability", 1, mark_unreachable, needed=any_of(Node, concerns_reachability)),
             Loop("copies of hosts", 60, forget_copies, needed=any_of(Node, has_running_copy)),
-            Loop("encryption", 10, encrypt, wakes=changes_to("clusters")),
             Loop("feature level", 1, partial(raise_feature_level, self._member, writer), needed=may_rise),
             Loop("load balancing", 3, weigh, needed=any_of(Service, is_weighed), boundary=weighing),
             Loop(

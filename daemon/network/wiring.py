@@ -7,6 +7,7 @@ from functools import partial
 
 from daemon.leader.loops import Loop, changes_to
 from daemon.network.addresses.controller import AddressController
+from daemon.network.encryption import EncryptionController
 from daemon.network.ingress.certificates.controller import CertificateController
 from daemon.network.ingress.jwt_keys.controller import KeySetController
 from daemon.network.regions.forwarding import crossing_regions
@@ -41,7 +42,10 @@ def regions(parts: Parts) -> Iterator[Feature]:
 
 def networks(parts: Parts) -> Iterator[Feature]:
     if parts.voter is not None:
-        yield Feature(control_handlers=[ControlAddressPools(), ControlEncryption(), ControlPolicies(parts.doctor)])
+        yield Feature(
+            leader_loops=lambda term: [EncryptionController(term, parts.peers).loop()],
+            control_handlers=[ControlAddressPools(), ControlEncryption(), ControlPolicies(parts.doctor)],
+        )
 
 
 def addresses(parts: Parts) -> Iterator[Feature]:

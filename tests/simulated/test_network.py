@@ -72,3 +72,41 @@ def test_encryption_waits_for_a_host_without_wireguard_and_fails_no_request(clus
     cluster.fairway("net", "encryption", "rotate")
     assert first and sending() == {first + 1}
     assert load.failures == []
+
+
+@pytest.mark.parametrize(
+    ("before", "change", "port"),
+    [
+        pytest.param("none", ["set", "wireguard"], 51872, id="turned on"),
+        pytest.param("wireguard", ["rotate"], 51871, id="new keys"),
+        pytest.param("wireguard", ["set", "wireguard", "--key-age", "1m", "--detach"], 51871, id="keys that age"),
+        pytest.param("wireguard", ["set", "none"], 4789, id="turned off"),
+    ],
+)
+def test_encryption_does_not_change_to_a_closed_port(
+    cluster: Cluster, before: str, change: list[str], port: int
+) -> None:
+    def sending() -> set[int]:
+        return {host.kernel.applied.config.encryption.sending for host in cluster.hosts}
+
+    cluster.fairway("net", "encryption", "set", before)
+    in_use, advice = sending(), f"open UDP port {port} between all hosts"
+    cluster.links.drop_port(port)
+    if "--detach" in change:
+        cluster.fairway("net", "encryption", *change)
+    else:
+        assert advice in cluster.fairway("net", "encryption", *change, "--timeout", "10s", ok=False).stderr
+    cluster.sleep(80)
+    assert sending() == in_use and advice in cluster.fairway("net", "encryption", "status").stdout
+    assert advice in cluster.fairway("doctor", ok=False).stdout
+    assert f"UDP port {port}" in cluster.fairway("why", "host-2").stdout
+    cluster.links.heal()
+    cluster.wait(lambda: sending().isdisjoint(in_use), "the change goes on by itself")
+    assert advice not in cluster.fairway("doctor").stdout
+
+
+def test_a_port_that_is_closed_holds_nothing_up_if_the_one_in_use_is_closed_too(cluster: Cluster) -> None:
+    for port in (4789, 51872):
+        cluster.links.drop_port(port)
+    cluster.fairway("net", "encryption", "set", "wireguard")
+    assert cluster.json("net", "encryption", "status")["state"]["sending"]

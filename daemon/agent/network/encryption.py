@@ -7,6 +7,7 @@ import trio
 from daemon.agent.reports import Reports
 from net.model import Encryption
 from net.network import Network
+from net.overlay.wireguard_plan import device_port
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport
 from proto.process import ticker
@@ -22,6 +23,11 @@ def encryption_of(cluster: objects.Cluster) -> Encryption:
         receiving=tuple(state.receiving) or (0,),
         port=cluster.network.wireguard_port or Encryption().port,
     )
+
+
+def port_of(cluster: objects.Cluster, epoch: int) -> int:
+    """Returns the UDP port at which hosts receive what is sent with an epoch."""
+    return device_port(encryption_of(cluster), epoch) if epoch else cluster.network.vxlan_port
 
 
 def report_of(public_keys: dict[int, bytes], problem: str) -> EncryptionReport:

@@ -2,7 +2,7 @@
 
 Hosts send with one epoch of keys (0 means unencrypted) and accept one or two. The steps and their conditions:
 
-    accept  the new epoch is also accepted       no host sends with it yet
+    accept  the new epoch is also accepted       its port is open between the hosts (daemon/network/encryption.py)
     switch  hosts send with it                   all hosts that are up accept it and have exchanged their keys
     drop    the old epoch is no longer accepted  all hosts that are up have sent with the new one for a while
 
@@ -77,6 +77,12 @@ def target_epoch(cluster: objects.Cluster, now_unix_ms: int) -> int:
     if way.sending and not state.rotation_asked and now_unix_ms - state.sending_since_unix_ms < key_age_ms_max:
         return way.sending
     return way.sending if way.sending and way.others else next_epoch(way)
+
+
+def epoch_to_accept(cluster: objects.Cluster, now_unix_ms: int) -> int | None:
+    """Returns the epoch that the next step makes hosts accept, or None if the next step is another or there is none."""
+    way, goal = mode_of(cluster.encryption), target_epoch(cluster, now_unix_ms)
+    return None if goal == way.sending or way.others else goal
 
 
 def next_epoch(way: Mode) -> int:

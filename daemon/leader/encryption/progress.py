@@ -63,6 +63,11 @@ def _summary(store: Store, cluster: objects.Cluster, follows: bool, now_unix_ms:
             taken = " and ".join(f"what is sent {_by(epoch)}" for epoch in way.others)
             return f"{now}; they still take {taken} for a moment{cut_off}"
         return now + cut_off
+    if closed := [node for node in nodes if node.network.closed_port]:
+        return (
+            f"{now}; before they send {_by(goal)}, open UDP port {closed[0].network.closed_port} between all hosts: "
+            f"probes do not reach {_names(closed)} there"
+        )
     waiting = not_ready(nodes, goal, way.sending) if goal in way.receiving else []
     lacking = [node for node in waiting if node.network.encryption_problem]
     if lacking:

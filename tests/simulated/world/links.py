@@ -69,7 +69,7 @@ class Links:
         self.changed(f"cut {' '.join(names)} {'->' if one_way else '<->'} {' '.join(others)}")
 
     def drop_port(self, port: int) -> None:
-        """Drops all packets of TCP connections to this port, as a firewall on each host would."""
+        """Drops all packets of TCP connections, and all probes, to this port, as a firewall on each host would."""
         self.dropped_ports.add(port)
         self.changed(f"port {port} is dropped")
 

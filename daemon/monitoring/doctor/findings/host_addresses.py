@@ -1,4 +1,4 @@
-"""Finds hosts whose new address the cluster refuses, and hosts that have a copy. Pure."""
+"""Finds hosts whose new address the cluster refuses, that have a copy, or whose next port is closed. Pure."""
 
 from __future__ import annotations
 
@@ -17,6 +17,9 @@ def host_address_findings(node: objects.Node) -> Iterator[Finding]:
         found.append(error("hosts", message, "give it an address of its own, or set advertise_address in [host]"))
     if has_running_copy(node):
         found.append(warning("hosts", copy_text(node), copy_advice(node.meta.name)))
+    if port := node.network.closed_port:
+        message = f"a change of the encryption waits, because probes do not reach UDP port {port} of the host"
+        found.append(warning("encryption", message, f"open UDP port {port} between all hosts"))
     for finding in found:
         finding.where = node.meta.name
         yield finding

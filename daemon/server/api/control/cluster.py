@@ -8,7 +8,7 @@ from daemon.access.call import Call
 from daemon.leader.context import VoterContext
 from daemon.leader.writer import Author
 from daemon.monitoring.doctor.raft_status import hand_over
-from daemon.network.sites.path_probes import blocked_paths, new_dials
+from daemon.network.path_probes import blocked_paths, new_dials
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity import tokens
 from daemon.node.identity.certificates import load_certificate

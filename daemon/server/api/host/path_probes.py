@@ -1,10 +1,10 @@
-"""Sends and awaits the probes of a path between sites that is not in use yet."""
+"""Sends and awaits the probes of a path that is not in use yet."""
 
 from __future__ import annotations
 
 import trio
 
-from daemon.network.sites.path_probes import PROBING_S
+from daemon.network.path_probes import PROBING_S
 from daemon.node.rpc.caller import Caller
 from proto.paths_pb2 import AwaitProbesReply, AwaitProbesRequest, SendProbeReply, SendProbeRequest
 from proto.process.sockets import Sockets
@@ -25,5 +25,6 @@ class PathProbesApi:
         return SendProbeReply()
 
     async def await_probes(self, request: AwaitProbesRequest, _caller: Caller) -> AwaitProbesReply:
-        arrived = await self._sockets.await_probes(SITE_PORT, set(request.probes), PROBING_S, ipv6=request.ipv6)
+        port = request.port or SITE_PORT
+        arrived = await self._sockets.await_probes(port, set(request.probes), PROBING_S, ipv6=request.ipv6)
         return AwaitProbesReply(probes=sorted(arrived))

@@ -60,7 +60,7 @@ class SimulatedSockets:
         return bool(ends)
 
     def send_probe(self, address: str, port: int, probe: bytes) -> None:
-        if (far := host_at(self._host, address)) is not None:
+        if (far := host_at(self._host, address)) is not None and port not in self._host.links.dropped_ports:
             send(self._host, far, lambda: [tap(port, probe) for tap in far.wires.probe_taps])
 
     async def await_probes(self, port: int, probes: Set[bytes], timeout_s: float, *, ipv6: bool) -> set[bytes]:

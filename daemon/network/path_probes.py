@@ -1,4 +1,4 @@
-"""Probes the paths between sites that a change of a host would bring into use."""
+"""Probes the paths between hosts that a change would bring into use."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ANSWER_S_MAX = 5.0
 
 
 class Dial(NamedTuple):
-    """Stands for the path from a host to the public address of another."""
+    """Stands for the path from one host to another."""
 
     source: objects.Node
     target: objects.Node
@@ -58,25 +58,29 @@ async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
     found = []
 
     async def probe(group: list[Dial]) -> None:
-        target = group[0].target
-        if names := await _unheard(peers, target, [dial.source for dial in group]):
+        target, sources = group[0].target, [dial.source for dial in group]
+        port = target.public_port or SITE_PORT
+        if names := await unheard(peers, target, sources, target.public_address, port, SITE_PORT):
             found.append(
                 f"probes from {names_text(names, 'hosts')} do not arrive at {target.meta.name} by "
-                f"{target.public_address}, UDP port {target.public_port or SITE_PORT}"
+                f"{target.public_address}, UDP port {port}"
             )
 
     await ask_each(by_target.values(), probe)
     return sorted(found)
 
 
-async def _unheard(peers: Peers, target: objects.Node, sources: Sequence[objects.Node]) -> list[str]:
-    """Returns the names of the sources whose probes did not arrive while the target was waiting for them."""
+async def unheard(
+    peers: Peers, target: objects.Node, sources: Sequence[objects.Node], address: str, port: int, own_port: int
+) -> list[str]:
+    """Returns the names of the sources whose probes to `address` and `port` did not arrive while the target was waiting
+    for them at `own_port`."""
     probes = {os.urandom(PROBE_BYTES): node for node in sources}
     sent_s: dict[bytes, float] = {}
 
     async def send(probe: bytes) -> None:
         node = probes[probe]
-        request = SendProbeRequest(address=target.public_address, port=target.public_port or SITE_PORT, probe=probe)
+        request = SendProbeRequest(address=address, port=port, probe=probe)
         with contextlib.suppress(grpc.aio.AioRpcError):
             async with peers.temporary_host(node.meta.id, node.address, node.api_port) as stub:
                 sending: Any = stub.SendProbe(request, timeout=ANSWER_S_MAX)
@@ -87,7 +91,7 @@ async def _unheard(peers: Peers, target: objects.Node, sources: Sequence[objects
         nursery.start_soon(ask_each, probes, send)
         try:
             async with peers.temporary_host(target.meta.id, target.address, target.api_port) as stub:
-                request = AwaitProbesRequest(probes=probes, ipv6=":" in target.address)
+                request = AwaitProbesRequest(probes=probes, ipv6=":" in target.address, port=own_port)
                 waiting: Any = stub.AwaitProbes(request, timeout=ANSWER_S_MAX)
                 missing, waited_s = probes.keys() - set((await call(waiting)).probes), trio.current_time()
         except grpc.aio.AioRpcError:

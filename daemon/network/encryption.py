@@ -1,0 +1,94 @@
+"""Takes the steps between epochs of encryption, but none towards a port that is closed between hosts.
+
+Each epoch has another UDP port than the one before it. A firewall that passes only the port in use would otherwise
+cut off all hosts at the next change of keys, which comes by itself.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Set
+from functools import partial
+
+import trio
+
+from daemon.agent.network.encryption import port_of
+from daemon.leader.encryption.plan import epoch_to_accept, is_settled, plan_encryption
+from daemon.leader.leadership import Term
+from daemon.leader.loops import CLOSE_POLL_S, Loop, changes_to
+from daemon.network.path_probes import PATHS_MAX, Dial, unheard
+from daemon.node.identity.authority import cluster_of
+from daemon.node.rpc.fan_out import ask_each
+from daemon.node.rpc.peers import Peers
+from daemon.state.draft import Draft
+from daemon.state.site_rules import is_any_stretched
+from proto import objects_pb2 as objects
+from proto.process import clock
+from proto.rules.paths import zone_of
+
+POLL_INTERVAL_S = 10.0
+PASSED_S_MAX = 60.0  # for which probes that arrived count
+
+
+def sample_paths(nodes: Iterable[objects.Node], stretched: bool) -> list[Dial]:
+    """Returns a path to each ready host from another of its site, or an even sample of them. Pure."""
+    sites: dict[str, list[objects.Node]] = defaultdict(list)
+    for node in sorted(nodes, key=lambda node: node.network.ordinal):
+        if node.state == objects.NODE_STATE_READY:
+            sites[zone_of(node) if stretched else ""].append(node)
+    paths = [Dial(site[at - 1], node) for site in sites.values() if len(site) > 1 for at, node in enumerate(site)]
+    return paths[:: math.ceil(len(paths) / PATHS_MAX) or 1]
+
+
+def has_closed_port(node: objects.Node) -> bool:
+    return node.network.closed_port != 0
+
+
+def plan_step(draft: Draft, probed: int | None, closed_ids: Set[str], acknowledged_revision: int) -> None:
+    """Records where the port of the epoch `probed` is closed, and takes the next step if it is nowhere."""
+    cluster, nodes = cluster_of(draft.store), draft.store.table(objects.Node)
+    if epoch_to_accept(cluster, draft.now_unix_ms) != probed:
+        return
+    port = 0 if probed is None else port_of(cluster, probed)
+    for node_id in sorted(closed_ids | {node.meta.id for node in nodes.where(has_closed_port)}):
+        node, wanted = draft.store.get(objects.Node, node_id), port if node_id in closed_ids else 0
+        if node is not None and node.network.closed_port != wanted:
+            draft.edit(node).network.closed_port = wanted
+    if not closed_ids:
+        plan_encryption(draft, acknowledged_revision)
+
+
+class EncryptionController:
+    def __init__(self, term: Term, peers: Peers) -> None:
+        self._term = term
+        self._peers = peers
+        self._passed: tuple[int, float] | None = None  # the epoch whose port was open, and until when that counts
+
+    def loop(self) -> Loop:
+        return Loop("encryption", POLL_INTERVAL_S, self._work, wakes=changes_to("clusters"))
+
+    async def _work(self) -> float | None:
+        writer, sessions = self._term.writer, self._term.sessions
+        epoch = epoch_to_accept(cluster_of(writer.store), clock.unix_ms())
+        closed_ids = set() if epoch is None else await self._probe(epoch)
+        await writer.commit(lambda draft: plan_step(draft, epoch, closed_ids, sessions.cluster_network_revision()))
+        return None if closed_ids or is_settled(writer.store, clock.unix_ms()) else CLOSE_POLL_S
+
+    async def _probe(self, epoch: int) -> set[str]:
+        """Returns the ids of the hosts that probes reach at the port in use, but not at that of `epoch`. A host that
+        they reach at neither has nothing to lose by the change."""
+        if self._passed is not None and self._passed[0] == epoch and trio.current_time() < self._passed[1]:
+            return set()
+        store, closed_ids = self._term.writer.store, set[str]()
+        cluster = cluster_of(store)
+
+        async def probe(path: Dial) -> None:
+            is_closed = partial(unheard, self._peers, path.target, [path.source], path.target.address)
+            coming, in_use = port_of(cluster, epoch), port_of(cluster, cluster.encryption.sending)
+            if await is_closed(coming, coming) and not await is_closed(in_use, in_use):
+                closed_ids.add(path.target.meta.id)
+
+        await ask_each(sample_paths(store.table(objects.Node), is_any_stretched(store)), probe)
+        self._passed = None if closed_ids else (epoch, trio.current_time() + PASSED_S_MAX)
+        return closed_ids
