@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Sequence, Set
 from functools import partial
 
 import trio
@@ -17,7 +17,7 @@ from daemon.agent.network.encryption import port_of
 from daemon.leader.encryption.plan import epoch_to_accept, is_settled, plan_encryption
 from daemon.leader.leadership import Term
 from daemon.leader.loops import CLOSE_POLL_S, Loop, changes_to
-from daemon.network.path_probes import PATHS_MAX, Dial, unheard
+from daemon.network.path_probes import PATHS_MAX, Dial, probe_port
 from daemon.node.identity.authority import cluster_of
 from daemon.node.rpc.fan_out import ask_each
 from daemon.node.rpc.peers import Peers
@@ -26,19 +26,28 @@ from daemon.state.site_rules import is_any_stretched
 from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.rules.paths import zone_of
+from raft.store import Store
 
 POLL_INTERVAL_S = 10.0
 PASSED_S_MAX = 60.0  # for which probes that arrived count
 
 
-def sample_paths(nodes: Iterable[objects.Node], stretched: bool) -> list[Dial]:
-    """Returns a path to each ready host from another of its site, or an even sample of them. Pure."""
+def sites_of(store: Store) -> list[list[objects.Node]]:
+    """Returns the groups of several hosts that reach each other directly. Pure."""
     sites: dict[str, list[objects.Node]] = defaultdict(list)
-    for node in sorted(nodes, key=lambda node: node.network.ordinal):
-        if node.state == objects.NODE_STATE_READY:
-            sites[zone_of(node) if stretched else ""].append(node)
-    paths = [Dial(site[at - 1], node) for site in sites.values() if len(site) > 1 for at, node in enumerate(site)]
-    return paths[:: math.ceil(len(paths) / PATHS_MAX) or 1]
+    stretched = is_any_stretched(store)
+    for node in sorted(store.table(objects.Node), key=lambda node: node.network.ordinal):
+        sites[zone_of(node) if stretched else ""].append(node)
+    return [site for site in sites.values() if len(site) > 1]
+
+
+def sample_paths(sites: Iterable[Sequence[objects.Node]]) -> list[Dial]:
+    """Returns a path to each ready host from another of its site. Of many, it returns an even sample, and those that
+    were found closed. Pure."""
+    groups = ([node for node in site if node.state == objects.NODE_STATE_READY] for site in sites)
+    paths = [Dial(ready[at - 1], node) for ready in groups if len(ready) > 1 for at, node in enumerate(ready)]
+    step = math.ceil(len(paths) / PATHS_MAX)
+    return [path for at, path in enumerate(paths) if at % step == 0 or has_closed_port(path.target)]
 
 
 def has_closed_port(node: objects.Node) -> bool:
@@ -77,18 +86,22 @@ class EncryptionController:
 
     async def _probe(self, epoch: int) -> set[str]:
         """Returns the ids of the hosts that probes reach at the port in use, but not at that of `epoch`. A host that
-        they reach at neither has nothing to lose by the change."""
+        they reach at neither has nothing to lose by the change. One that cannot be probed keeps its last result."""
         if self._passed is not None and self._passed[0] == epoch and trio.current_time() < self._passed[1]:
             return set()
-        store, closed_ids = self._term.writer.store, set[str]()
-        cluster = cluster_of(store)
+        cluster, sites = cluster_of(self._term.writer.store), sites_of(self._term.writer.store)
+        coming, in_use = port_of(cluster, epoch), port_of(cluster, cluster.encryption.sending)
+        closed_ids = {node.meta.id for site in sites for node in site if node.network.closed_port == coming}
 
         async def probe(path: Dial) -> None:
-            is_closed = partial(unheard, self._peers, path.target, [path.source], path.target.address)
-            coming, in_use = port_of(cluster, epoch), port_of(cluster, cluster.encryption.sending)
-            if await is_closed(coming, coming) and not await is_closed(in_use, in_use):
+            at_port = partial(probe_port, self._peers, path.target, [path.source], path.target.address)
+            new = await at_port(coming, coming)
+            old = await at_port(in_use, in_use) if new.lost else new
+            if new.arrived or old.lost:
+                closed_ids.discard(path.target.meta.id)
+            elif new.lost:
                 closed_ids.add(path.target.meta.id)
 
-        await ask_each(sample_paths(store.table(objects.Node), is_any_stretched(store)), probe)
+        await ask_each(sample_paths(sites), probe)
         self._passed = None if closed_ids else (epoch, trio.current_time() + PASSED_S_MAX)
         return closed_ids

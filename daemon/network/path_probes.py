@@ -32,6 +32,13 @@ class Dial(NamedTuple):
     target: objects.Node
 
 
+class Probed(NamedTuple):
+    """Holds the names of the hosts that sent probes. One that proves nothing is in neither list."""
+
+    arrived: list[str]
+    lost: list[str]
+
+
 def new_dials(nodes: Iterable[objects.Node], before: objects.Node, after: objects.Node) -> list[Dial]:
     """Returns the paths between ready hosts that the change of one of them needs, some of each zone first. Pure."""
     moves = zone_of(after) != zone_of(before)
@@ -60,7 +67,7 @@ async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
     async def probe(group: list[Dial]) -> None:
         target, sources = group[0].target, [dial.source for dial in group]
         port = target.public_port or SITE_PORT
-        if names := await unheard(peers, target, sources, target.public_address, port, SITE_PORT):
+        if names := (await probe_port(peers, target, sources, target.public_address, port, SITE_PORT)).lost:
             found.append(
                 f"probes from {names_text(names, 'hosts')} do not arrive at {target.meta.name} by "
                 f"{target.public_address}, UDP port {port}"
@@ -70,11 +77,10 @@ async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
     return sorted(found)
 
 
-async def unheard(
+async def probe_port(
     peers: Peers, target: objects.Node, sources: Sequence[objects.Node], address: str, port: int, own_port: int
-) -> list[str]:
-    """Returns the names of the sources whose probes to `address` and `port` did not arrive while the target was waiting
-    for them at `own_port`."""
+) -> Probed:
+    """Has the sources send probes to `address` and `port`, while the target waits for them at `own_port`."""
     probes = {os.urandom(PROBE_BYTES): node for node in sources}
     sent_s: dict[bytes, float] = {}
 
@@ -93,10 +99,11 @@ async def unheard(
             async with peers.temporary_host(target.meta.id, target.address, target.api_port) as stub:
                 request = AwaitProbesRequest(probes=probes, ipv6=":" in target.address, port=own_port)
                 waiting: Any = stub.AwaitProbes(request, timeout=ANSWER_S_MAX)
-                missing, waited_s = probes.keys() - set((await call(waiting)).probes), trio.current_time()
+                arrived, waited_s = probes.keys() & set((await call(waiting)).probes), trio.current_time()
+                missing = probes.keys() - arrived
         except grpc.aio.AioRpcError:
-            missing = set()
+            arrived, missing = set(), set()
         if not missing:
             nursery.cancel_scope.cancel()
     overlapping = (each for each in missing & sent_s.keys() if abs(sent_s[each] - waited_s) < PROBING_S / 2)
-    return sorted(probes[each].meta.name for each in overlapping)
+    return Probed(*(sorted(probes[each].meta.name for each in group) for group in (arrived, overlapping)))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
 from daemon.node.config.sections import TimingConfig
@@ -103,6 +105,17 @@ def test_encryption_does_not_change_to_a_closed_port(
     cluster.links.heal()
     cluster.wait(lambda: sending().isdisjoint(in_use), "the change goes on by itself")
     assert advice not in cluster.fairway("doctor").stdout
+
+
+def test_a_change_of_encryption_still_waits_while_a_host_cannot_be_probed(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    cluster.links.drop_port(51872)
+    cluster.fairway("net", "encryption", "set", "wireguard", "--timeout", "10s", ok=False)
+    cluster.hosts[1].cut_power()
+    cluster.sleep(90)
+    cluster.hosts[1].power_on()
+    cluster.sleep(30)
+    assert not cluster.json("net", "encryption", "status")["state"]["sending"]
 
 
 def test_a_port_that_is_closed_holds_nothing_up_if_the_one_in_use_is_closed_too(cluster: Cluster) -> None:
