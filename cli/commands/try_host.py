@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import http.client
 import json
 import os
 import secrets
+import signal
 import subprocess
 import sys
 import tempfile
@@ -14,6 +16,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from cli import system
 from cli.connection import Cluster
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
@@ -47,21 +50,30 @@ class _Trial:
         self.results: list[_Result] = []
         self._socket, self._folder, self._image = socket, folder, image
         self._app, self._word = f"try-{secrets.token_hex(3)}", secrets.token_hex(8)
+        self._service: dict[str, object] = {}
         self._undo: list[tuple[str, ...]] = []
 
     def run(self, *, in_cluster: bool) -> None:
+        known = system.signals("SIGINT", "SIGTERM", "SIGHUP")
+        endings = [number for number in known if signal.getsignal(number) != signal.SIG_IGN]  # as under nohup
+        before = {number: signal.signal(number, signal.default_int_handler) for number in endings}
         try:
             started = in_cluster or self._step("create a cluster", self._create_cluster)
             if started and self._step("run a task with a health check", self._deploy):
                 self._step("exec, and signals between processes", self._exec)
                 self._step("keep a volume over a restart", self._restart)
-                self._step("serve a route", self._request)
+                self._step("serve a route on 127.0.0.1", self._request)
         finally:
+            for number in endings:
+                signal.signal(number, signal.SIG_IGN)
             for command in reversed(self._undo):
                 self._step(f"clean up: fairway {' '.join(command)}", lambda: self._fairway(*command))  # noqa: B023
+            for number, handler in before.items():
+                signal.signal(number, handler)
 
     def _step(self, name: str, action: Callable[[], object]) -> bool:
-        print(f"{name} ...", file=sys.stderr, flush=True)
+        with contextlib.suppress(OSError):  # the terminal may be gone
+            print(f"{name} ...", file=sys.stderr, flush=True)
         try:
             action()
         except (_Failed, OSError, subprocess.SubprocessError, http.client.HTTPException) as error:
@@ -86,15 +98,19 @@ class _Trial:
         return done.stdout
 
     def _create_cluster(self) -> None:
-        self._fairway("init", "--name", self._app, "--no-context", "--strict")
-        self._undo.append(("leave", "--force"))
+        self._undo.append(("leave", "--force"))  # also if the command is interrupted
+        try:
+            self._fairway("init", "--name", self._app, "--no-context", "--strict")
+        except _Failed:
+            self._undo.pop()
+            raise
 
     def _deploy(self) -> None:
         image, status = self._image, json.loads(self._fairway("status", "-o", "json"))
         if Path(image).is_file():
             self._fairway("image", "load", str(Path(image).absolute()), "--name", image := f"{self._app}:1")
             self._undo.append(("image", "rm", "--force", image))
-        service = {
+        self._service = {
             "image": image,
             "entrypoint": ["httpd", "-f", "-p", "8000", "-h", "/data"],
             "init": True,
@@ -104,16 +120,18 @@ class _Trial:
                 "placement": {"constraints": [f"node.id == {status['host']['node_id']}"]},
                 "resources": {"limits": {"memory": "64m"}},
             },
-            "x-fairway": {"http": {"port": 8000, "routes": [f"{self._app}.invalid"]}},
         }
-        compose = {"name": self._app, "services": {"web": service}, "volumes": {"data": {}}}
-        (self._folder / "compose.yaml").write_text(json.dumps(compose))
         self._undo.append(("rm", self._app, "--volumes"))
         try:
-            self._fairway("deploy", "--timeout", "3m")
+            self._apply()
         finally:
             node = json.loads(self._fairway("node", "show", status["host"]["node_id"], "-o", "json"))["node"]
             self.host = {name: node.get("description", {}).get(name, "") for name in _SHOWN}
+
+    def _apply(self) -> None:
+        compose = {"name": self._app, "services": {"web": self._service}, "volumes": {"data": {}}}
+        (self._folder / "compose.yaml").write_text(json.dumps(compose))
+        self._fairway("deploy", "--timeout", "3m")
 
     def _exec(self) -> None:
         self._fairway("exec", f"{self._app}/web", "--", "sh", "-ec", f"sleep 9 & kill $!; echo {self._word} >/data/try")
@@ -123,6 +141,9 @@ class _Trial:
         self._expect(self._fairway("exec", f"{self._app}/web", "--", "cat", "/data/try"))
 
     def _request(self) -> None:
+        """Adds the route only now, so that a web server on port 80 fails no other step."""
+        self._service["x-fairway"] = {"http": {"port": 8000, "routes": [f"{self._app}.invalid"]}}
+        self._apply()
         connection = http.client.HTTPConnection("127.0.0.1", timeout=ROUTE_S_MAX)
         try:
             connection.request("GET", "/try", headers={"Host": f"{self._app}.invalid"})
