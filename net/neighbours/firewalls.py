@@ -11,7 +11,7 @@ from collections.abc import Collection
 from contextlib import closing
 
 from net.errors import KernelRefused
-from net.neighbours.firewalls_plan import ChainKey, Opening, OtherChain, OtherRule, chain_text, plan
+from net.neighbours.firewalls_plan import ChainKey, Opening, OtherChain, OtherRule, chain_text, closed, plan
 from net.netlink.pyroute2 import NFNL_SUBSYS_NFTABLES, nft
 from net.netlink.socket import (
     APPEND,
@@ -27,6 +27,7 @@ from net.netlink.socket import (
     text,
 )
 from net.nftables.messages import BEGIN, END
+from net.nftables.ruleset import INPUT
 from net.nftables.table import table_name
 from net.outside_changes_plan import opening_mark
 
@@ -69,6 +70,10 @@ class OtherFirewalls:
         chains, owned = self._observe(), self._owned()
         shut = {each.chain for each in plan(chains, self._prefix)[0]}
         return [chain_text(chain) for chain in chains if chain.key in shut and chain.key[:2] not in owned]
+
+    def closed_inputs(self) -> list[str]:
+        """Chains that drop the connections to this host that their owner has not allowed, in words."""
+        return [chain_text(chain) for chain in closed(self._observe()) if chain.hook == INPUT]
 
     def locked(self) -> list[str]:
         """Tables that drop what Fairway carries and that only their owner may change, as firewalld 2 makes its own."""
@@ -158,6 +163,12 @@ def in_the_way(prefix: str) -> list[str]:
     """See `OtherFirewalls.in_the_way`."""
     with closing(OtherFirewalls(prefix)) as firewalls:
         return firewalls.in_the_way()
+
+
+def closed_inputs(prefix: str) -> list[str]:
+    """See `OtherFirewalls.closed_inputs`."""
+    with closing(OtherFirewalls(prefix)) as firewalls:
+        return firewalls.closed_inputs()
 
 
 def locked(prefix: str) -> list[str]:

@@ -15,7 +15,7 @@ from daemon.node.identity.network_settings import VXLAN_PORT
 from net.dns_ports import PORT_BEHIND_RULES
 from net.errors import KernelRefused
 from net.model import PROBE_PORT
-from net.neighbours.firewalls import locked
+from net.neighbours.firewalls import closed_inputs, locked
 from net.neighbours.networks import host_networks
 from net.neighbours.port_owners import own_sockets
 from net.neighbours.programs import Program, other_programs
@@ -43,6 +43,7 @@ class OtherPrograms:
     programs: Mapping[Program, Sequence[str]] = field(default_factory=dict)  # with their interfaces or processes
     overlay_port_owner: str = ""  # of the default port, on a host without a cluster
     metrics_port_taken: tuple[str, ...] = ()
+    closed_inputs: tuple[str, ...] = ()  # chains that drop connections from outside, unless their owner allows them
 
 
 def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms:
@@ -52,12 +53,13 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
         taken = () if pools else own_ports_taken(config)
         of_metrics = _taken(config, {("tcp", metrics_port(config))})
         locked_firewalls = locked(config.network.interface_prefix)
+        inputs = closed_inputs(config.network.interface_prefix)
         programs = other_programs(config.network.interface_prefix)
         owner = "" if pools else udp_port_owner(config, VXLAN_PORT)
     except KernelRefused as error:
         logger.warning("look at the host's networks, ports and firewalls: %s", error)
         networks, taken, locked_firewalls, programs, owner = [], (), [], {}, ""
-        of_metrics = ()
+        of_metrics, inputs = (), []
     known = pools or (HOST_POOL, VIP_POOL)
     unloadable, loadable = saved_firewalls(table_name(config.network.interface_prefix))
     return OtherPrograms(
@@ -70,6 +72,7 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
         programs,
         owner,
         of_metrics,
+        tuple(inputs),
     )
 
 

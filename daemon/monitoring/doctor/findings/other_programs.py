@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from daemon.monitoring.doctor.findings.builders import error, format_list, note, warning
+from daemon.monitoring.doctor.findings.builders import error, format_list, note, shown_note, warning
 from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.identity.network_settings import VXLAN_PORT
 from net.neighbours.programs import Program
 from proto.doctor_pb2 import Finding
 
 _VPN_ADVICE = (
-    "for a cluster over this VPN, give the host's address in it to `fairway init --address` or `join --advertise`"
+    "for a cluster over this VPN, give the host's address in it to `fairway init --address` or `join --address`"
 )
+_OUTSIDE_PORTS = "80/tcp, 443/tcp and 443/udp for routes, and 7443/tcp for contexts"
 # What a program means for Fairway, and what to consider before `init` or `join`.
 _PROGRAMS = {
     Program.DOCKER: (
@@ -88,7 +89,13 @@ def other_program_findings(seen: OtherPrograms, firewalls: Sequence[str], *, in_
             "packet filters",
             f"another program's firewall drops what it does not know: {format_list(firewalls)}",
             "fairwayd adds rules there for what the cluster sends; open port 7445/tcp for hosts that are to join, "
-            "and 5353/udp if they use `lan`",
+            f"5353/udp if they use `lan`, and {_OUTSIDE_PORTS}",
+        )
+    if seen.closed_inputs and in_cluster:
+        yield shown_note(
+            "packet filters",
+            f"another program's firewall admits only the ports that you have opened: {format_list(seen.closed_inputs)}",
+            f"Fairway opens none to the outside, and cannot test them from here; open {_OUTSIDE_PORTS}",
         )
 
 
