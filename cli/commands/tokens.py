@@ -160,6 +160,8 @@ def state_words(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
         return "revoked"
     if token.expires_unix_ms <= now_unix_ms:
         return "expired"
+    if 0 < token.uses_max <= len(token.used_by):
+        return "used up"
     return f"good for {words.duration(token.expires_unix_ms - now_unix_ms)}"
 
 
