@@ -93,7 +93,7 @@ except AttributeError:
   proto_dot_shipped__pb2 = proto_dot_objects__pb2.proto.shipped_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aproto/membership_api.proto\x12\nfairway.v1\x1a\x13proto/objects.proto\"\x8e\x02\n\x11InitialiseRequest\x12\x14\n\x0c\x63luster_name\x18\x01 \x01(\t\x12\x11\n\tnode_name\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12,\n\x07network\x18\x04 \x01(\x0b\x32\x1b.fairway.v1.NetworkSettings\x12\x39\n\x06labels\x18\x05 \x03(\x0b\x32).fairway.v1.InitialiseRequest.LabelsEntry\x12\x17\n\x0epublic_address\x18\x91\x01 \x01(\t\x12\x0e\n\x06strict\x18< \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xfa\x01\n\x0fInitialiseReply\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12 \n\x18operator_certificate_pem\x18\x03 \x01(\x0c\x12 \n\x18operator_private_key_pem\x18\x04 \x01(\x0c\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x05 \x01(\x0c\x12\x0f\n\x07\x61\x64\x64ress\x18\x06 \x01(\t\x12\x13\n\x0bvoter_token\x18\x07 \x01(\t\x12\x14\n\x0cworker_token\x18\x08 \x01(\t\x12\x11\n\tencrypted\x18\t \x01(\x08\x12\x13\n\x0bon_internet\x18\n \x01(\x08\"\xe6\x01\n\x12JoinClusterRequest\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\r\n\x05token\x18\x02 \x01(\t\x12\x11\n\tnode_name\x18\x03 \x01(\t\x12\x19\n\x11\x61\x64vertise_address\x18\x04 \x01(\t\x12\x17\n\x0epublic_address\x18\x91\x01 \x01(\t\x12:\n\x06labels\x18\x05 \x03(\x0b\x32*.fairway.v1.JoinClusterRequest.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"n\n\x10JoinClusterReply\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x02 \x01(\t\x12\x0f\n\x07node_id\x18\x03 \x01(\t\x12\r\n\x05voter\x18\x04 \x01(\x08\x12\x10\n\x08warnings\x18\x14 \x03(\t\"%\n\x10ReconnectRequest\x12\x11\n\taddresses\x18\x01 \x03(\t\"2\n\x0eReconnectReply\x12\x10\n\x08\x61nswered\x18\x01 \x03(\t\x12\x0e\n\x06silent\x18\x02 \x03(\t\"\x14\n\x12LocalStatusRequest\"\x95\x04\n\x10LocalStatusReply\x12\r\n\x05phase\x18\x01 \x01(\t\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x0f\n\x07node_id\x18\x03 \x01(\t\x12\x11\n\tnode_name\x18\x04 \x01(\t\x12\x11\n\traft_role\x18\x05 \x01(\t\x12\x11\n\tleader_id\x18\x06 \x01(\t\x12\x10\n\x08revision\x18\x07 \x01(\x04\x12\x0e\n\x06quorum\x18\x08 \x01(\x08\x12\x0f\n\x07message\x18\t \x01(\t\x12\x17\n\x0f\x66\x61irway_version\x18\n \x01(\t\x12\x12\n\ntask_count\x18\x0b \x01(\r\x12\x11\n\tuptime_ms\x18\x0c \x01(\x03\x12\x15\n\rfeature_level\x18\r \x01(\r\x12\x1d\n\x15\x63luster_feature_level\x18\x0e \x01(\r\x12\x12\n\tauto_join\x18\x87\x01 \x01(\x08\x12\x16\n\ridentity_lost\x18\x88\x04 \x01(\x08\x12\x37\n\x0bnot_working\x18\x96\x01 \x03(\x0e\x32!.fairway.v1.LocalStatusReply.Part\"\x85\x01\n\x04Part\x12\x14\n\x10PART_UNSPECIFIED\x10\x00\x12\x17\n\x13PART_LEADER_SESSION\x10\x01\x12\x12\n\x0ePART_CONSENSUS\x10\x02\x12\x13\n\x0fPART_CONTAINERS\x10\x03\x12\x10\n\x0cPART_NETWORK\x10\x04\x12\x13\n\x0fPART_SIDE_LOOPS\x10\x05\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aproto/membership_api.proto\x12\nfairway.v1\x1a\x13proto/objects.proto\"\xaa\x02\n\x11InitialiseRequest\x12\x14\n\x0c\x63luster_name\x18\x01 \x01(\t\x12\x11\n\tnode_name\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12,\n\x07network\x18\x04 \x01(\x0b\x32\x1b.fairway.v1.NetworkSettings\x12\x39\n\x06labels\x18\x05 \x03(\x0b\x32).fairway.v1.InitialiseRequest.LabelsEntry\x12\x17\n\x0epublic_address\x18\x91\x01 \x01(\t\x12\x0e\n\x06strict\x18< \x01(\x08\x12\x1a\n\x11suggested_address\x18\x92\x01 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xfa\x01\n\x0fInitialiseReply\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12 \n\x18operator_certificate_pem\x18\x03 \x01(\x0c\x12 \n\x18operator_private_key_pem\x18\x04 \x01(\x0c\x12\x1a\n\x12\x63\x61_certificate_pem\x18\x05 \x01(\x0c\x12\x0f\n\x07\x61\x64\x64ress\x18\x06 \x01(\t\x12\x13\n\x0bvoter_token\x18\x07 \x01(\t\x12\x14\n\x0cworker_token\x18\x08 \x01(\t\x12\x11\n\tencrypted\x18\t \x01(\x08\x12\x13\n\x0bon_internet\x18\n \x01(\x08\"\xe6\x01\n\x12JoinClusterRequest\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\r\n\x05token\x18\x02 \x01(\t\x12\x11\n\tnode_name\x18\x03 \x01(\t\x12\x19\n\x11\x61\x64vertise_address\x18\x04 \x01(\t\x12\x17\n\x0epublic_address\x18\x91\x01 \x01(\t\x12:\n\x06labels\x18\x05 \x03(\x0b\x32*.fairway.v1.JoinClusterRequest.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"n\n\x10JoinClusterReply\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x02 \x01(\t\x12\x0f\n\x07node_id\x18\x03 \x01(\t\x12\r\n\x05voter\x18\x04 \x01(\x08\x12\x10\n\x08warnings\x18\x14 \x03(\t\"%\n\x10ReconnectRequest\x12\x11\n\taddresses\x18\x01 \x03(\t\"E\n\x0eReconnectReply\x12\x10\n\x08\x61nswered\x18\x01 \x03(\t\x12\x0e\n\x06silent\x18\x02 \x03(\t\x12\x11\n\tconnected\x18\x03 \x01(\x08\"\x14\n\x12LocalStatusRequest\"\x95\x04\n\x10LocalStatusReply\x12\r\n\x05phase\x18\x01 \x01(\t\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x0f\n\x07node_id\x18\x03 \x01(\t\x12\x11\n\tnode_name\x18\x04 \x01(\t\x12\x11\n\traft_role\x18\x05 \x01(\t\x12\x11\n\tleader_id\x18\x06 \x01(\t\x12\x10\n\x08revision\x18\x07 \x01(\x04\x12\x0e\n\x06quorum\x18\x08 \x01(\x08\x12\x0f\n\x07message\x18\t \x01(\t\x12\x17\n\x0f\x66\x61irway_version\x18\n \x01(\t\x12\x12\n\ntask_count\x18\x0b \x01(\r\x12\x11\n\tuptime_ms\x18\x0c \x01(\x03\x12\x15\n\rfeature_level\x18\r \x01(\r\x12\x1d\n\x15\x63luster_feature_level\x18\x0e \x01(\r\x12\x12\n\tauto_join\x18\x87\x01 \x01(\x08\x12\x16\n\ridentity_lost\x18\x88\x04 \x01(\x08\x12\x37\n\x0bnot_working\x18\x96\x01 \x03(\x0e\x32!.fairway.v1.LocalStatusReply.Part\"\x85\x01\n\x04Part\x12\x14\n\x10PART_UNSPECIFIED\x10\x00\x12\x17\n\x13PART_LEADER_SESSION\x10\x01\x12\x12\n\x0ePART_CONSENSUS\x10\x02\x12\x13\n\x0fPART_CONTAINERS\x10\x03\x12\x10\n\x0cPART_NETWORK\x10\x04\x12\x13\n\x0fPART_SIDE_LOOPS\x10\x05\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -105,25 +105,25 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_JOINCLUSTERREQUEST_LABELSENTRY']._loaded_options = None
   _globals['_JOINCLUSTERREQUEST_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_INITIALISEREQUEST']._serialized_start=64
-  _globals['_INITIALISEREQUEST']._serialized_end=334
-  _globals['_INITIALISEREQUEST_LABELSENTRY']._serialized_start=289
-  _globals['_INITIALISEREQUEST_LABELSENTRY']._serialized_end=334
-  _globals['_INITIALISEREPLY']._serialized_start=337
-  _globals['_INITIALISEREPLY']._serialized_end=587
-  _globals['_JOINCLUSTERREQUEST']._serialized_start=590
-  _globals['_JOINCLUSTERREQUEST']._serialized_end=820
-  _globals['_JOINCLUSTERREQUEST_LABELSENTRY']._serialized_start=289
-  _globals['_JOINCLUSTERREQUEST_LABELSENTRY']._serialized_end=334
-  _globals['_JOINCLUSTERREPLY']._serialized_start=822
-  _globals['_JOINCLUSTERREPLY']._serialized_end=932
-  _globals['_RECONNECTREQUEST']._serialized_start=934
-  _globals['_RECONNECTREQUEST']._serialized_end=971
-  _globals['_RECONNECTREPLY']._serialized_start=973
-  _globals['_RECONNECTREPLY']._serialized_end=1023
-  _globals['_LOCALSTATUSREQUEST']._serialized_start=1025
-  _globals['_LOCALSTATUSREQUEST']._serialized_end=1045
-  _globals['_LOCALSTATUSREPLY']._serialized_start=1048
-  _globals['_LOCALSTATUSREPLY']._serialized_end=1581
-  _globals['_LOCALSTATUSREPLY_PART']._serialized_start=1448
-  _globals['_LOCALSTATUSREPLY_PART']._serialized_end=1581
+  _globals['_INITIALISEREQUEST']._serialized_end=362
+  _globals['_INITIALISEREQUEST_LABELSENTRY']._serialized_start=317
+  _globals['_INITIALISEREQUEST_LABELSENTRY']._serialized_end=362
+  _globals['_INITIALISEREPLY']._serialized_start=365
+  _globals['_INITIALISEREPLY']._serialized_end=615
+  _globals['_JOINCLUSTERREQUEST']._serialized_start=618
+  _globals['_JOINCLUSTERREQUEST']._serialized_end=848
+  _globals['_JOINCLUSTERREQUEST_LABELSENTRY']._serialized_start=317
+  _globals['_JOINCLUSTERREQUEST_LABELSENTRY']._serialized_end=362
+  _globals['_JOINCLUSTERREPLY']._serialized_start=850
+  _globals['_JOINCLUSTERREPLY']._serialized_end=960
+  _globals['_RECONNECTREQUEST']._serialized_start=962
+  _globals['_RECONNECTREQUEST']._serialized_end=999
+  _globals['_RECONNECTREPLY']._serialized_start=1001
+  _globals['_RECONNECTREPLY']._serialized_end=1070
+  _globals['_LOCALSTATUSREQUEST']._serialized_start=1072
+  _globals['_LOCALSTATUSREQUEST']._serialized_end=1092
+  _globals['_LOCALSTATUSREPLY']._serialized_start=1095
+  _globals['_LOCALSTATUSREPLY']._serialized_end=1628
+  _globals['_LOCALSTATUSREPLY_PART']._serialized_start=1495
+  _globals['_LOCALSTATUSREPLY_PART']._serialized_end=1628
 # @@protoc_insertion_point(module_scope)

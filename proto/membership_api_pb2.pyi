@@ -51,6 +51,7 @@ class InitialiseRequest(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
+    SUGGESTED_ADDRESS_FIELD_NUMBER: _builtins.int
     cluster_name: _builtins.str
     node_name: _builtins.str
     """empty: host name"""
@@ -60,6 +61,10 @@ class InitialiseRequest(_message.Message):
     """ADDRESS[:PORT]; empty: that of fairwayd.toml, or none"""
     strict: _builtins.bool
     """no tokens in the reply, strict ones later, every limit of `Allow`, and"""
+    suggested_address: _builtins.str
+    """unless `network` says otherwise, encryption once a host is on the internet
+    preferred to that of the default route, if it is an IPv4 address of the host
+    """
     @_builtins.property
     def network(self) -> _nodes_pb2.NetworkSettings:
         """empty fields: defaults"""
@@ -76,10 +81,11 @@ class InitialiseRequest(_message.Message):
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         public_address: _builtins.str = ...,
         strict: _builtins.bool = ...,
+        suggested_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_name", b"cluster_name", "labels", b"labels", "network", b"network", "node_name", b"node_name", "public_address", b"public_address", "strict", b"strict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_name", b"cluster_name", "labels", b"labels", "network", b"network", "node_name", b"node_name", "public_address", b"public_address", "strict", b"strict", "suggested_address", b"suggested_address"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -252,6 +258,8 @@ class ReconnectReply(_message.Message):
 
     ANSWERED_FIELD_NUMBER: _builtins.int
     SILENT_FIELD_NUMBER: _builtins.int
+    CONNECTED_FIELD_NUMBER: _builtins.int
+    connected: _builtins.bool
     @_builtins.property
     def answered(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -261,10 +269,11 @@ class ReconnectReply(_message.Message):
         *,
         answered: _abc.Iterable[_builtins.str] | None = ...,
         silent: _abc.Iterable[_builtins.str] | None = ...,
+        connected: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered", b"answered", "silent", b"silent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered", b"answered", "connected", b"connected", "silent", b"silent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from cli.connection import connect_local
-from cli.failure import CommandFailed
+from cli.failure import EXIT_TIMED_OUT, CommandFailed
 from cli.printing import output
 from cli.transport.call_errors import is_unimplemented
 from proto.control_pb2 import ReconnectRequest
@@ -25,4 +25,7 @@ def run(options: argparse.Namespace) -> int:
         raise CommandFailed(_OPERATION, silent)
     if reply.silent:
         output.warn(silent)
+    if not reply.connected:
+        problem = f"reached {', '.join(reply.answered)}, but no leader yet; it keeps trying. See: fairway status"
+        raise CommandFailed(_OPERATION, problem, EXIT_TIMED_OUT)
     return output.print_result(options, reply, f"Reached {', '.join(reply.answered)}. See: fairway status")

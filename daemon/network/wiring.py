@@ -13,8 +13,6 @@ from daemon.network.ingress.jwt_keys.controller import KeySetController
 from daemon.network.regions.forwarding import crossing_regions
 from daemon.network.regions.gateways import GatewayProber
 from daemon.network.sites.relay import plan_relay
-from daemon.network.sites.roster import stored_roster
-from daemon.operations.join.roster_client import RosterClient
 from daemon.server.api.control.address_pools import ControlAddressPools
 from daemon.server.api.control.encryption import ControlEncryption
 from daemon.server.api.control.policies import ControlPolicies
@@ -26,7 +24,6 @@ from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.parts import Parts
 from daemon.server.web_page.agent import WebPageAgent
 from daemon.state.site_rules import is_any_stretched
-from proto import objects_pb2 as objects
 
 
 def regions(parts: Parts) -> Iterator[Feature]:
@@ -82,19 +79,11 @@ def paths(parts: Parts) -> Iterator[Feature]:
         if session.leader is not None and session.leader.node_id in node_ids:
             session.moved()
 
-    def stored_voters() -> Collection[objects.Node]:
-        return stored_roster(voter.store, None).nodes if voter is not None and is_any_stretched(voter.store) else ()
-
     parts.tunnel.rerouted = rerouted
-    client = RosterClient(
-        parts.identity,
-        parts.peer_addresses,
-        parts.machine.sockets,
-        stored_voters,
-        lambda: session.connected,
-        parts.agent.removed,
+    yield Feature(
+        background_loops={"paths to the voters": parts.roster_client.run},
+        followers=[parts.peer_addresses.sync_from_view],
     )
-    yield Feature(background_loops={"paths to the voters": client.run}, followers=[parts.peer_addresses.sync_from_view])
     yield Feature(host_handlers=[PathProbesApi(parts.machine.sockets)])
     if voter is not None:
 

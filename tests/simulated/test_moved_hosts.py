@@ -13,6 +13,7 @@ from daemon.network.addresses.dns_hosts import addresses_of
 from daemon.node.rpc.peers import Peers
 from proto import objects_pb2 as objects
 from storage.replica import RECORD
+from tests.simulated import stretched
 from tests.simulated.volumes import INTERVAL_S, replicated
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -96,6 +97,39 @@ def test_after_all_have_moved_status_names_the_command(make_cluster: Callable[..
     assert "no other host can be at" in cluster.fairway("reconnect", "127.0.0.1", host=host, ok=False).stderr
     cluster.fairway("reconnect", *(each.address for each in cluster.hosts if each is not host), host=host)
     wait_mended(cluster)
+
+
+def test_a_host_of_another_site_reconnects_to_a_voter_with_a_new_public_address(
+    make_cluster: Callable[..., Cluster],
+) -> None:
+    cluster = make_cluster(hosts=0)
+    voter, home = stretched.form(cluster, [("cloud", stretched.NAT)], [("home", stretched.HOME)])
+    home.cut_power()
+    voter.site.outside_address = "203.0.113.77"
+    cluster.fairway("node", "public-address", voter.name, voter.site.outside_address, "--yes")
+    home.power_on()
+    cluster.sleep(40)
+    assert cluster.node(home).state == objects.NODE_STATE_DOWN
+    assert "Reached" in cluster.fairway("reconnect", voter.site.outside_address, host=home).stdout
+    cluster.wait_steady()
+
+
+def test_reconnect_does_not_report_success_without_a_leader(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=2)
+    voter, asked, other = cluster.hosts
+    voter.cut_power()
+    cluster.sleep(20)
+    assert "no leader yet" in cluster.fairway("reconnect", other.address, host=asked, ok=False).stderr
+
+
+def test_a_worker_that_reaches_no_leader_leaves_only_by_force(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    worker = cluster.hosts[1]
+    cluster.links.partition([worker])
+    cluster.sleep(20)
+    assert "add --force" in cluster.fairway("leave", host=worker, ok=False).stderr
+    assert "fairway node rm host-2" in cluster.fairway("leave", "--force", host=worker).stdout
+    assert cluster.json("status", host=worker)["cluster"] is None
 
 
 def test_an_address_is_accepted_once_its_old_host_is_down(make_cluster: Callable[..., Cluster]) -> None:

@@ -7,6 +7,7 @@ and a removed host, which no tunnel accepts any more, learns of its removal.
 
 from __future__ import annotations
 
+import itertools
 import logging
 from collections.abc import Callable, Collection, Iterable
 
@@ -29,6 +30,7 @@ logger = logging.getLogger(__name__)
 
 WAIT_S_MIN, WAIT_S_MAX = 4.0, 16.0  # without a session, between tries
 ASK_S_MAX = 5.0
+GIVEN_S_MAX = 600.0  # for which addresses from an operator are tried
 
 
 class RosterClient:
@@ -45,6 +47,9 @@ class RosterClient:
     ) -> None:
         self._identity, self._peer_addresses, self._sockets = identity, peer_addresses, sockets
         self._stored_voters, self._connected, self._removed = stored_voters, connected, removed
+        self._given: list[tuple[str, int]] = []  # by an operator, with join ports
+        self._given_until_s = 0.0
+        self._answered: set[str] = set()
 
     async def run(self) -> None:
         """Asks for the roster whenever the host has no session, until cancelled."""
@@ -62,26 +67,39 @@ class RosterClient:
             voter_ids = [node.meta.id for node in self._peer_addresses.voters()]
             with trio.move_on_after(ASK_S_MAX):
                 async with trio.open_nursery() as nursery:
+                    for place in self._given if trio.current_time() < self._given_until_s else ():
+                        nursery.start_soon(self._ask, *place, (), nursery.cancel_scope)
                     for node in self._peer_addresses.voters():
                         usual = node.public_address or self._peer_addresses.address_of(node.meta.id, node.address)
-                        nursery.start_soon(self._ask, node, usual, (), nursery.cancel_scope)
+                        nursery.start_soon(self._ask, usual, node.join_port, (), nursery.cancel_scope)
                         # The private address leads there if the zones were a mistake, and else to any machine here.
                         if node.address != usual:
-                            nursery.start_soon(self._ask, node, node.address, voter_ids, nursery.cancel_scope)
+                            nursery.start_soon(self._ask, node.address, node.join_port, voter_ids, nursery.cancel_scope)
 
-    async def _ask(self, node: objects.Node, address: str, node_ids: Collection[str], others: trio.CancelScope) -> None:
+    async def try_addresses(self, addresses: Iterable[str], port: int) -> set[str]:
+        """Asks at addresses that an operator gave, now and for a while, unless the host has a session. Returns those
+        that gave a roster. `port` is the usual join port."""
+        ports = {node.join_port for node in self._peer_addresses.voters()} or {port}
+        self._given = list(itertools.product(addresses, sorted(ports)))
+        self._given_until_s, self._answered = trio.current_time() + GIVEN_S_MAX, set()
+        with trio.move_on_after(0 if self._connected() else ASK_S_MAX):
+            async with trio.open_nursery() as nursery:
+                for place in self._given:
+                    nursery.start_soon(self._ask, *place, (), trio.CancelScope())
+        return self._answered
+
+    async def _ask(self, address: str, port: int, node_ids: Collection[str], others: trio.CancelScope) -> None:
         identity = self._identity
         request = JoinRequest(certificate_request_pem=certificate_request_pem(identity.key), roster_only=True)
         try:
             known = fingerprints(identity.ca_pem)
-            reply, _ = await ask(
-                address, node.join_port, known, request, clock.unix_ms(), self._sockets, node_ids=node_ids
-            )
+            reply, _ = await ask(address, port, known, request, clock.unix_ms(), self._sockets, node_ids=node_ids)
         except Refused as refused:
             if is_removal(refused):
                 self._removed()
-            logger.debug("%s gave no roster: %s", node.meta.name, refused.message)
+            logger.debug("%s gave no roster: %s", address, refused.message)
             return
+        self._answered.add(address)
         if reply.HasField("roster") and not self._connected():
             self._peer_addresses.learn(reply.roster)
             others.cancel()

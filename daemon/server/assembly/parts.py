@@ -50,6 +50,7 @@ from daemon.network.ingress.secret_server import secret_sources
 from daemon.network.regions.controller import RegionController
 from daemon.network.regions.links import Links
 from daemon.network.sites.agent import TunnelAgent
+from daemon.network.sites.roster import stored_roster
 from daemon.node.config.sections import Config
 from daemon.node.config.settings import proxy_settings
 from daemon.node.host.description import own_permissions
@@ -70,11 +71,13 @@ from daemon.operations.address_search import AddressSearch
 from daemon.operations.backup.cluster.project_files import FileArchives
 from daemon.operations.backup.cluster.schedule import ScheduledBackups
 from daemon.operations.join.client import renew_by_join_port
+from daemon.operations.join.roster_client import RosterClient
 from daemon.operations.promotion.agent import PromotionAgent
 from daemon.server.api.host.task_secrets import read_contents
 from daemon.server.assembly.leader_link import LeaderLink
 from daemon.server.assembly.voter_directory import VoterDirectory
 from daemon.server.machine import Machine
+from daemon.state.site_rules import is_any_stretched
 from daemon.workloads.images.pulls import ImagePulls
 from daemon.workloads.images.transfer_limits import TransferLimiter
 from daemon.workloads.images.updates import ImageUpdates
@@ -173,6 +176,14 @@ class Parts:
             places.voters,
             places.voter_found,
             lambda: link.connection.connected,
+        )
+        self.roster_client = RosterClient(
+            identity,
+            self.peer_addresses,
+            machine.sockets,
+            lambda: stored_roster(voter.store, None).nodes if voter and is_any_stretched(voter.store) else (),
+            lambda: link.connection.connected,
+            agent.removed,
         )
         self.renewal = Renewal(identity, self._ask_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew)
         self.promotion = PromotionAgent(view, self.renewal, peers, link.leader, machine.system, reports)

@@ -96,6 +96,8 @@ logger = logging.getLogger(__name__)
 _MEMBER_PHASES = ("starting", "member")  # phases
 START_S_MAX = 20.0  # wait for a start or removal in progress, before telling the caller to retry
 
+RECONNECT_S_MAX, RECONNECT_POLL_S = 20.0, 0.25
+
 
 class LocalApi:
     """Implements the Local gRPC service."""
@@ -234,13 +236,18 @@ class LocalApi:
 
     async def reconnect(self, request: control.ReconnectRequest, _caller: Caller) -> control.ReconnectReply:
         await self._require_settled("reconnect")
-        search = self._require_member("reconnect").address_search
+        parts = self._require_member("reconnect")
         try:
             given = {split_place(text, self._config.api.port): text for text in request.addresses}
         except ValueError as wrong:
             raise Refused(str(wrong)) from None
-        answered = await search.try_addresses(list(given))
-        reply = control.ReconnectReply()
+        answered = await parts.address_search.try_addresses(list(given))
+        by_join_port = await parts.roster_client.try_addresses([each[0] for each in given], self._config.join.port)
+        answered += [each for each in given if each[0] in by_join_port]  # between sites, the API's port may be closed
+        with trio.move_on_after(RECONNECT_S_MAX if answered else 0):
+            while not parts.link.connection.connected:  # noqa: ASYNC110 the connection has no event for it
+                await trio.sleep(RECONNECT_POLL_S)
+        reply = control.ReconnectReply(connected=parts.link.connection.connected)
         for address, text in given.items():
             (reply.answered if address in answered else reply.silent).append(text)
         return reply

@@ -63,10 +63,17 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
                 parts.agent.removed()
                 return message
             await trio.sleep(_PAUSE_S)
+    if voter is None and request.force:
+        parts.agent.removed()
+        name = parts.identity.membership.node_name
+        return f"No leader answered. If the cluster still lists the host, run `fairway node rm {name}` there."
+    remedy = "To leave without telling the cluster, add --force"
+    if voter is not None:
+        remedy = (
+            "If the others are gone for good, `fairway recover` makes this host a cluster of its own, which can be left"
+        )
     raise Refused(
-        f"no leader answers that could remove this host from the cluster ({problem}). If the others are gone for good, "
-        "`fairway recover` makes this host a cluster of its own, which can be left",
-        Kind.UNAVAILABLE,
+        f"no leader answers that could remove this host from the cluster ({problem}). {remedy}", Kind.UNAVAILABLE
     )
 
 
