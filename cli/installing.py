@@ -15,6 +15,7 @@ from pathlib import Path
 from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.shipping.own_wheel import own_wheel, version_of
 from cli.transport import ssh
+from cli.transport.addresses import SOCKET_DEFAULT
 from proto.formats.packages import BUILD_SCRIPT, BUILT_ON_HOST, DEB_MAGIC
 from proto.rules.apt_repository import COMPONENT, KEY_FILE, SUITE
 from proto.rules.levels import FEATURE_LEVEL
@@ -23,18 +24,22 @@ INSTALL_SECONDS_MAX = 1800
 LOCK_SECONDS_MAX = 600
 FETCH_SECONDS_MAX = 30
 KEY_BYTES_MAX = 1 << 20
-_EXIT_ABSENT, _EXIT_NO_SUDO, _EXIT_NO_APT, _EXIT_BUILT_ON_HOST = 90, 91, 92, 93
+_EXIT_ABSENT, _EXIT_NO_SUDO, _EXIT_NO_APT, _EXIT_BUILT_ON_HOST, _EXIT_NO_SYSTEMD = 90, 91, 92, 93, 94
+_CONNECTION = re.compile(r"^fairway-ssh-connection(?: \S+ \d+ (\S+) \d+)?$\n?", re.MULTILINE)
 _REPOSITORY = re.compile(r"https?://[\w.:\[\]-]+(/[\w./~%+-]*)?", re.ASCII)
 _KEY = re.compile(rb"-----BEGIN PGP PUBLIC KEY BLOCK-----.*-----END PGP PUBLIC KEY BLOCK-----", re.DOTALL)
 
 # The scripts pass through the user's login shell, so they are sent as one line and have no backslashes.
 _AS_ROOT = f"""
+echo "fairway-ssh-connection $SSH_CONNECTION"
 [ "$(id -u)" != 0 ] || exec sh -ec "$@"
 sudo -n true || exit {_EXIT_NO_SUDO}
 exec sudo -n sh -ec "$@"
 """
 _START = f"""
-systemctl is-active --quiet fairwayd || systemctl start fairwayd || {{ journalctl -u fairwayd -n 10 -o cat; exit 1; }}
+start() {{ systemctl is-active --quiet fairwayd || systemctl start fairwayd; }}
+[ -d /run/systemd/system ] || [ -S {SOCKET_DEFAULT} ] || exit {_EXIT_NO_SYSTEMD}
+[ ! -d /run/systemd/system ] || start || {{ journalctl -u fairwayd -n 10 -o cat; exit 1; }}
 [ ! -e {BUILT_ON_HOST} ] || exit {_EXIT_BUILT_ON_HOST}
 """
 # A package whose installation was interrupted counts as absent; Fairway from install.sh counts as present.
@@ -43,10 +48,13 @@ state=$(dpkg-query -W -f '${{db:Status-Status}}' fairway 2>/dev/null || true)
 [ "$state" = installed ] || [ -x /usr/local/bin/fairwayd ] || exit {_EXIT_ABSENT}
 {_START}"""
 # On a new server, cloud-init or apt-daily may be running. apt waits for dpkg's lock, but not for that of the lists.
+# sudo drops the proxy that a login gets from /etc/environment.
 # /var/tmp is often mounted noexec, which would keep a build from loading its libraries.
 _PREPARE = f"""
 command -v apt-get >/dev/null || exit {_EXIT_NO_APT}
 export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+proxies=$(grep -siE '^ *(export )?(https?|no)_proxy=' /etc/environment | tr -d '"[:blank:]'"'")
+for each in $proxies; do each=${{each#export}}; printenv "${{each%%=*}}" >/dev/null || export "$each"; done
 apt="apt-get -q -y -o DPkg::Lock::Timeout={LOCK_SECONDS_MAX} -o Dpkg::Options::=--force-confold"
 folder=$(mktemp -d /var/lib/fairway-install.XXXXXX)
 trap 'rm -rf "$folder"' EXIT
@@ -96,6 +104,16 @@ class Source:
     place: str
     key: bytes = b""
     version: str = ""
+
+
+@dataclass(frozen=True)
+class Server:
+    """A host on which fairwayd runs."""
+
+    given: str  # as the user wrote it
+    url: str
+    built_here: bool  # it has built its package itself, now or earlier
+    address: str  # its own end of the SSH connection, or ""
 
 
 def source_of(place: str, key_file: str) -> Source | None:
@@ -164,18 +182,21 @@ class Installer:
     def close(self) -> None:
         self._files.close()
 
-    def install(self, url: str) -> bool:
-        """Leaves fairwayd running there; a Fairway that is already installed keeps its version. Returns whether the
-        host has built its package itself, now or earlier."""
-        destination = ssh.Destination.parse(url)
+    def install(self, given: str) -> Server:
+        """Leaves fairwayd running there; a Fairway that is already installed keeps its version."""
+        destination = ssh.Destination.parse(url := url_of(given))
         operation = f"install Fairway on {destination.host}"
         status, said = _run(operation, destination, _LOOK)
+        address = (found[1] or "") if (found := _CONNECTION.search(said)) else ""
         if status == _EXIT_ABSENT:
             source = self._source = self._source or self._own_version(operation)
             what = f"{source.version}; this takes a few minutes" if source.version else f"from {source.place}"
             print(f"{destination.host}: installing Fairway {what}", file=sys.stderr, flush=True)
             script = _FROM_REPOSITORY if source.key else _FROM_WHEEL if source.version else _FROM_FILE
             status, said = _run(operation, destination, script, source)
+        said = _CONNECTION.sub("", said).strip()
+        if status == _EXIT_NO_SYSTEMD:
+            raise CommandFailed(operation, "systemd does not run there; start containerd and fairwayd, and try again")
         if status == _EXIT_NO_SUDO:
             rule = f"{destination.user or 'USER'} ALL=(root) NOPASSWD: ALL"
             advice = f"log in as root, or allow sudo without a password in sudoers: {rule}"
@@ -186,7 +207,7 @@ class Installer:
             raise CommandFailed(operation, f"ssh failed: {said}", EXIT_UNREACHABLE)
         if status not in (0, _EXIT_BUILT_ON_HOST):
             raise CommandFailed(operation, f"it failed, and can be run again. Its last output:\n{said}", EXIT_FAILED)
-        return status == _EXIT_BUILT_ON_HOST
+        return Server(given, url, status == _EXIT_BUILT_ON_HOST, address)
 
     def _own_version(self, operation: str) -> Source:
         if self.level_min > FEATURE_LEVEL:

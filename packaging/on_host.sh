@@ -7,6 +7,12 @@ free_mib_min=2048
 
 fail() { echo "$*" >&2; exit 1; }
 
+# sudo and systemd drop the proxy that a login gets from this file.
+for name in http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY; do
+    value=$(sed -n "s/^ *\(export \)\{0,1\}$name=//p" /etc/environment 2>/dev/null | tail -n 1 | tr -d "\"'\r")
+    [ -z "$value" ] || printenv $name >/dev/null || export "$name=$value"
+done
+
 case $(dpkg --print-architecture) in
 amd64 | arm64) ;;
 *) fail "Fairway runs on amd64 and arm64, and this system is $(dpkg --print-architecture)" ;;
@@ -27,5 +33,5 @@ mkdir -p "$work/tmp"
 export TMPDIR="$work/tmp" PIP_CACHE_DIR="$work/pip" PIP_DISABLE_PIP_VERSION_CHECK=1 PYTHONDONTWRITEBYTECODE=1
 /usr/bin/python3 -m venv "$work/env"
 "$work/env/bin/python" -m pip install -qq --no-compile --require-hashes --only-binary :all: -r "$here/build.lock" ||
-    fail "pip could not download from PyPI; give this host a mirror in /etc/pip.conf, or use a package from ./run package"
+    fail "pip could not download from PyPI; give this host a mirror in /etc/pip.conf or a proxy in /etc/environment, or use a package from ./run package"
 "$work/env/bin/python" "$here/on_host.py" "$wheel" "$work" "$folder"

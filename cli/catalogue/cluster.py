@@ -118,7 +118,11 @@ CLUSTER: tuple[Command, ...] = (
         "Remove this host from its cluster and undo its network changes. Drain it first: its tasks are stopped.",
         ("fairway leave", "fairway leave --force"),
         (
-            flag("-f", "--force", help="leave even with running tasks or volume data, or as the last member"),
+            flag(
+                "-f",
+                "--force",
+                help="leave even with tasks or volume data, as the last member, or as a worker without a leader",
+            ),
             OUTPUT,
         ),
     ),
@@ -134,6 +138,9 @@ CLUSTER: tuple[Command, ...] = (
             option("hosts", metavar="USER@HOST", nargs="+", help="root, or a user with sudo and no password prompt"),
             *_INSTALL,
             option("--role", choices=["voter", "worker"], help="default: voter until there are five, then worker"),
+            option(
+                "--replace", metavar="NODE", default="", help="take the place of this node, as after a reinstallation"
+            ),
             option("--name", default="", help="name of the node (default: its host name)"),
             option("--address", default="", help="address at which other hosts reach this one"),
             PUBLIC_ADDRESS,

@@ -21,17 +21,29 @@ from cli.commands.cluster import init as init_here
 from cli.commands.doctor import warn_about_host
 from cli.commands.tokens import ROLES, join_addresses
 from cli.connection import Cluster, connect, feature_level_of
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level, require_public_addresses
 from cli.printing import output
+from cli.transport import ssh
+from cli.transport.addresses import API_PORT_DEFAULT, host_port
 from cli.transport.targets import Target, stored_target
 from proto import control_pb2, objects_pb2
 from proto.contexts_pb2 import CreateContextRequest
 from proto.formats.keys import certificate_request_pem, new_private_key, private_key_pem
-from proto.rules.levels import COMPOSE_LEVEL
+from proto.rules.addresses import host_port_text
+from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL
 
 VOTERS_BY_DEFAULT_MAX = 5
 TOKEN_VALID_MS = 10 * 60_000
+_IN_ANOTHER_CLUSTER = (
+    "it is the node {} of another cluster ({}), which may need it. Check with `fairway context ls` that you are "
+    "using the right context. To move the host, drain and remove it in that cluster first"
+)
+_OTHER_NETWORK = (
+    "If the host is on another network than the voters, give each voter an address that it reaches with "
+    "`fairway node public-address NODE ADDRESS`, open TCP 7445 and UDP 51873 there, and add the host with "
+    "--role worker --label zone=NAME."
+)
 
 
 def init(options: argparse.Namespace) -> int:
@@ -40,55 +52,109 @@ def init(options: argparse.Namespace) -> int:
         if options.source or options.repository_key:
             raise CommandFailed("init", "--from and --repository-key need a host: fairway init USER@HOST", EXIT_USAGE)
         return init_here(options)
-    first, *others = options.hosts
-    if others and (options.node_name or options.address or options.public_address):
+    if len(options.hosts) > 1 and (options.node_name or options.address or options.public_address):
         problem = "--node-name, --address and --public-address are for one host; add the others with `fairway node add`"
         raise CommandFailed("init", problem, EXIT_USAGE)
     initialise_request(options)  # checks the options before any host is changed
-    url, *_ = map(installing.url_of, options.hosts)
+    for each in options.hosts:
+        installing.url_of(each)
     if not options.no_context:
         contexts.check_name(options.name)
-    with contextlib.closing(installing.Installer(options.source, options.repository_key)) as installer:
+    with contextlib.ExitStack() as stack:
+        installer = stack.enter_context(
+            contextlib.closing(installing.Installer(options.source, options.repository_key))
+        )
+        server, *further = servers = [installer.install(each) for each in options.hosts]
+        host, *joining = [stack.enter_context(_connection(each)) for each in servers]
+        _require_one_cluster(servers, [host, *joining], options.name)
         # Scripts for versions before 0.10 name one host, which has a package. They keep the defaults that they had.
-        request = initialise_request(options, strict_by_default=installer.install(url) or bool(others))
-        with contextlib.closing(Cluster(Target(addresses=[url]))) as host:
-            result, lines = _create(host, first, request, options)
+        is_new_form = server.built_here or bool(further)
+        request = initialise_request(options, strict_by_default=is_new_form)
+        request.suggested_address = server.address if is_new_form and not options.public_address else ""
+        result = _create(host, server.given, request, options)
+        result["nodes"], members = [], [server]
+        try:
+            for each, daemon in zip(further, joining, strict=True):
+                template = control_pb2.JoinClusterRequest(labels=request.labels)
+                result["nodes"].append(_add(host, each, daemon, template, options))
+                members.append(each)
+        finally:
             if result["context"]:
-                _use(result["context"], url)
-                lines.append(f"Commands now go to the context {result['context']}.")
-            if options.output != "json":
-                print(*lines, sep="\n", flush=True)
-            result["nodes"] = _add(
-                host, installer, others, control_pb2.JoinClusterRequest(labels=request.labels), options
-            )
-    if others and result["context"]:
-        _use(result["context"], url)  # it learns the addresses of the other voters
-    following = "fairway status, fairway deploy" if others else "fairway node add USER@HOST, fairway status"
+                current = _use(result["context"], members[:VOTERS_BY_DEFAULT_MAX], may_use_ssh=is_new_form)
+                _say(options, f"Commands now go to the context {current}.")
+    following = "fairway status, fairway deploy" if further else "fairway node add USER@HOST, fairway status"
     return output.print_result(options, result, f"Next: {following}")
+
+
+def _connection(server: installing.Server) -> contextlib.closing[Cluster]:
+    return contextlib.closing(Cluster(Target(addresses=[server.url])))
+
+
+def _say(options: argparse.Namespace, *lines: str) -> None:
+    if options.output != "json":
+        print(*lines, sep="\n", flush=True)
+
+
+def _require_one_cluster(servers: Sequence[installing.Server], daemons: Sequence[Cluster], name: str) -> None:
+    """Refuses hosts of a cluster that the first host is not in, before a second cluster exists beside it."""
+    operation, first = f"make the cluster {name}", servers[0].given
+    own, *others = [_cluster_of(each, operation) for each in daemons]
+    for server, status in zip(servers[1:], others, strict=True):
+        if status.cluster_id and own.cluster_id and status.cluster_id != own.cluster_id:
+            raise CommandFailed(operation, f"{first} and {server.given} are in different clusters; nothing was changed")
+        if status.cluster_id and not own.cluster_id:
+            known = contexts.read(contexts.folder_of(os.environ)).known.values()
+            context = next((each.name for each in known if each.cluster_id == status.cluster_id), server.url)
+            command = f"fairway --context {context} node add {first}"
+            raise CommandFailed(
+                operation,
+                f"{server.given} is in a cluster already, and {first} is not; no cluster was created.\n"
+                f"To add {first} to that cluster: {command}\n"
+                f"If it was in that cluster and has been reinstalled: {command} --replace NODE",
+            )
 
 
 def _create(
     host: Cluster, given: str, request: control_pb2.InitialiseRequest, options: argparse.Namespace
-) -> tuple[dict[str, Any], list[str]]:
-    """Creates the cluster unless the host is in it already. Returns the result as data, and as lines."""
+) -> dict[str, Any]:
+    """Creates the cluster unless the host is in it already."""
     operation = f"make a cluster on {given}"
     cluster_id = _cluster_of(host, operation).cluster_id
     if created := not cluster_id:
         reply = make_cluster(host, request)
+        _warn_of_earlier_cluster(given, reply.address)
         cluster_id, context = reply.cluster_id, "" if options.no_context else store_context(options.name, reply)
-        lines = [f"The cluster {options.name} is up on {given}.", *say_choices(options, request, reply)]
+        reached = f"Other hosts reach it at {host_port(reply.address)[0]}."
+        _say(options, f"The cluster {options.name} is up on {given}. {reached}", *say_choices(options, request, reply))
     else:
         name = host.read(operation).GetCluster(control_pb2.GetClusterRequest()).cluster.meta.name
         if name != options.name:
             raise CommandFailed(operation, f"it is in the cluster {name}; for a context of that one, add --name {name}")
         context = "" if options.no_context else _context_of(host, name, cluster_id)
-        lines = [f"{given} is already in the cluster {options.name}; its settings were not changed."]
-    return {"cluster_id": cluster_id, "context": context, "created": created}, lines
+        _say(options, f"{given} is already in the cluster {options.name}; its settings were not changed.")
+    return {"cluster_id": cluster_id, "context": context, "created": created}
+
+
+def _warn_of_earlier_cluster(given: str, address: str) -> None:
+    """A reinstalled host knows nothing of its cluster, but a context with other hosts may still name it."""
+    with contextlib.suppress(CommandFailed):
+        for context in contexts.read(contexts.folder_of(os.environ)).known.values():
+            if address in context.addresses and len(context.addresses) > 1:
+                output.warn(
+                    f"this is a new cluster, though the context {context.name} names the same host. To return the host "
+                    f"to that cluster, run `fairway leave` on {given}, and then "
+                    f"`fairway context use {context.name}` and `fairway node add {given} --replace NODE`"
+                )
+
+
+def _status_of(host: Cluster, operation: str) -> control_pb2.LocalStatusReply:
+    status: control_pb2.LocalStatusReply = host.ask_local(operation).Status(control_pb2.LocalStatusRequest())
+    return status
 
 
 def _cluster_of(host: Cluster, operation: str) -> control_pb2.LocalStatusReply:
     """Its status; empty unless it is a member."""
-    status = host.ask_local(operation).Status(control_pb2.LocalStatusRequest())
+    status = _status_of(host, operation)
     return status if status.phase in ("member", "starting") else control_pb2.LocalStatusReply()
 
 
@@ -96,7 +162,7 @@ def _context_of(host: Cluster, name: str, cluster_id: str) -> str:
     """The stored one, or else a new admin's: an earlier run may have ended before it stored any."""
     known = contexts.read(contexts.folder_of(os.environ))
     for context in known.known.values():
-        if context.cluster_id == cluster_id:
+        if context.cluster_id == cluster_id and not context.is_ssh:
             return context.name
     key = new_private_key()
     request = CreateContextRequest(request_pem=certificate_request_pem(key))
@@ -105,23 +171,55 @@ def _context_of(host: Cluster, name: str, cluster_id: str) -> str:
     return contexts.add(known, name, list(reply.voter_addresses), pem, cluster_id, reply.voter_addresses)
 
 
-def _use(context: str, url: str) -> None:
+def _use(context: str, voters: Sequence[installing.Server], *, may_use_ssh: bool) -> str:
+    """Makes a context that reaches the cluster the current one, and returns its name.
+
+    The cluster knows its hosts by the addresses that they use among themselves. Where those do not answer, this tries
+    the addresses that ssh used, and then ssh itself.
+    """
     known = contexts.read(contexts.folder_of(os.environ))
+    if failure := _why_unreachable(context):
+        names = (ssh.Destination.parse(each.url).host_name() for each in voters)
+        new = [
+            each
+            for each in (host_port_text(name, API_PORT_DEFAULT) for name in names)
+            if each not in known.find(context).addresses
+        ]
+        contexts.change_addresses(known, context, new, ())
+        is_unreachable = not new or _why_unreachable(context)
+        if is_unreachable and not may_use_ssh:
+            output.warn(
+                f"{failure}\nAdd an address that it reaches: fairway context update {context} --add-address HOST\n"
+                f"Or go through ssh: fairway context add {context}-ssh {voters[0].url} && "
+                f"fairway context use {context}-ssh"
+            )
+        elif is_unreachable:
+            urls, cluster_id, direct = [each.url for each in voters], known.find(context).cluster_id, context
+            context = contexts.add(known, f"{context[:59]}-ssh", urls, {}, cluster_id)
+            output.warn(
+                f"{failure}, so commands go through ssh. That is slower; once port {API_PORT_DEFAULT}/tcp of the "
+                f"voters is open to this machine, run `fairway context use {direct}`"
+            )
     contexts.use(known, context)
+    return context
+
+
+def _why_unreachable(context: str) -> str:
+    """Connects, which also teaches the context the addresses of all voters. Returns "" if that works."""
     try:
-        with contextlib.closing(Cluster(stored_target(known, context))) as cluster:
-            cluster.open("this machine cannot reach the cluster's API")
+        with contextlib.closing(Cluster(stored_target(contexts.read(contexts.folder_of(os.environ)), context))) as api:
+            api.open("this machine cannot reach the cluster's API")
     except CommandFailed as failure:
-        output.warn(
-            f"{failure}\nAdd an address that it reaches: fairway context update {context} --add-address HOST\n"
-            f"Or go through ssh: fairway context add {context}-ssh {url} && fairway context use {context}-ssh"
-        )
+        return str(failure)
+    return ""
 
 
 def add(options: argparse.Namespace) -> int:
     urls = [installing.url_of(each) for each in options.hosts]
     if len(urls) > 1 and (options.name or options.address or options.public_address not in ("", "auto")):
         raise CommandFailed("node add", "--name, --address and --public-address are for one host at a time", EXIT_USAGE)
+    if options.replace and (len(urls) > 1 or options.role):
+        raise CommandFailed("node add", "--replace is for one host, which gets the role of the node", EXIT_USAGE)
     request = control_pb2.JoinClusterRequest(
         node_name=options.name,
         advertise_address=options.address,
@@ -132,7 +230,12 @@ def add(options: argparse.Namespace) -> int:
         cluster = connect(options, all_tenants=True)
         require_level(cluster, "add a node", COMPOSE_LEVEL, "tokens for one host")
         installer.level_min = feature_level_of(cluster, "add a node")
-        results = _add(cluster, installer, options.hosts, request, options)
+        if options.replace:
+            require_level(cluster, "add a node", RECOVERY_LEVEL, "tokens with --replace")
+        results = []
+        for server in map(installer.install, options.hosts):
+            with _connection(server) as host:
+                results.append(_add(cluster, server, host, request, options))
     if options.output == "json":
         output.print_json(results)
     return EXIT_OK
@@ -140,30 +243,30 @@ def add(options: argparse.Namespace) -> int:
 
 def _add(
     cluster: Cluster,
-    installer: installing.Installer,
-    hosts: Sequence[str],
+    server: installing.Server,
+    host: Cluster,
     request: control_pb2.JoinClusterRequest,
     options: argparse.Namespace,
-) -> list[dict[str, Any]]:
-    results = []
-    for given in hosts:
-        installer.install(url := installing.url_of(given))
-        with contextlib.closing(Cluster(Target(addresses=[url]))) as host:
-            node_id, role = _join(cluster, host, f"add {given}", request, getattr(options, "role", None))
-        results.append({"host": given, "node_id": node_id, "joined": bool(role)})
-        if options.output != "json":
-            print(f"{given} joined as a {role}." if role else f"{given} is already in the cluster.", flush=True)
-    return results
+) -> dict[str, Any]:
+    role, replaced = getattr(options, "role", None), getattr(options, "replace", "")
+    node_id, role = _join(cluster, host, f"add {server.given}", request, role, replaced)
+    _say(options, f"{server.given} joined as a {role}." if role else f"{server.given} is already in the cluster.")
+    return {"host": server.given, "node_id": node_id, "joined": bool(role)}
 
 
 def _join(
-    cluster: Cluster, host: Cluster, operation: str, template: control_pb2.JoinClusterRequest, role: str | None
+    cluster: Cluster,
+    host: Cluster,
+    operation: str,
+    template: control_pb2.JoinClusterRequest,
+    role: str | None,
+    replaced: str,
 ) -> tuple[str, str]:
     """Returns the node's ID, and its role if it joined now."""
     state, status = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()), _cluster_of(host, operation)
     if status.cluster_id:
         if status.cluster_id != state.cluster.meta.id:
-            raise CommandFailed(operation, "it is in another cluster; run 'fairway leave' on it first")
+            raise CommandFailed(operation, _IN_ANOTHER_CLUSTER.format(status.node_name, status.cluster_id))
         if all(node.meta.id != status.node_id for node in state.nodes):
             raise CommandFailed(operation, "it was removed from this cluster; run 'fairway leave --force' on it first")
         return status.node_id, ""
@@ -177,7 +280,7 @@ def _join(
     warn_about_host(host)
     # The token carries the labels, since the hosts of a strict cluster may not label themselves.
     wanted = control_pb2.CreateTokenRequest(
-        role=ROLES[role], valid_ms=TOKEN_VALID_MS, uses_max=1, labels=template.labels
+        role=ROLES[role], valid_ms=TOKEN_VALID_MS, uses_max=1, labels=template.labels, replace=replaced
     )
     token = cluster.ask(operation).CreateToken(wanted)
     request = control_pb2.JoinClusterRequest(address=addresses[0], token=token.text)
@@ -185,10 +288,15 @@ def _join(
     request.ClearField("labels")
     try:
         reply = host.ask_local(operation).Join(request, timeout=MEMBERSHIP_SECONDS_MAX)
-    except CommandFailed:
+    except CommandFailed as failure:
         with contextlib.suppress(CommandFailed):  # it expires soon in any case
             cluster.ask(operation).RevokeToken(control_pb2.RevokeTokenRequest(token=token.token.meta.id))
+        if failure.exit_code == EXIT_UNREACHABLE:
+            raise CommandFailed("", f"{failure}\n{_OTHER_NETWORK}", EXIT_UNREACHABLE) from failure
         raise
     for warning in reply.warnings:
         output.warn(warning)
-    return reply.node_id, role
+    versions = {node.description.fairway_version for node in state.nodes} - {""}
+    if versions and (own := _status_of(host, operation).fairway_version) not in versions:
+        output.warn(f"it has Fairway {own}, and the cluster {', '.join(sorted(versions))}; see `fairway upgrade`")
+    return reply.node_id, ("voter" if reply.voter else "worker") if replaced else role

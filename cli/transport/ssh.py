@@ -83,6 +83,17 @@ class Destination:
         words += ["-p", str(self.port)] if self.port else []
         return [*words, "--", self.host]
 
+    def host_name(self) -> str:
+        """Returns the name or address that ssh connects to, which differs from `host` for an alias."""
+        with contextlib.suppress(OSError, subprocess.TimeoutExpired):
+            command = [shutil.which("ssh") or "ssh", "-G", *self.login(prompts=False)]
+            done = subprocess.run(
+                command, stdin=subprocess.DEVNULL, capture_output=True, timeout=EXIT_S_MAX, check=False
+            )
+            if found := re.search(rb"^hostname ([\w.:-]+)\r?$", done.stdout, re.MULTILINE):
+                return found[1].decode()
+        return self.host
+
 
 def is_url(text: str) -> bool:
     return text.startswith(SCHEME)

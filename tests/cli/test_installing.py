@@ -27,6 +27,7 @@ KEY = b"-----BEGIN PGP PUBLIC KEY BLOCK-----\n\nAAAA\n-----END PGP PUBLIC KEY BL
         ("init root@host --from missing.deb", "No such file"),
         ("init root@host --repository-key text", "needs --from"),
         ("node add root@one root@two --name same", "one host at a time"),
+        ("node add root@one root@two --replace one", "is for one host"),
         ("init root@one root@two --address 192.0.2.1", "are for one host"),
         ("init root@one root:secret@two", "without a password"),
         ("init root@one --strict --no-strict", "not both"),
@@ -60,11 +61,18 @@ def test_a_failure_of_ssh_is_reported_in_its_words(tmp_path: Path, monkeypatch: 
 def test_apt_updates_its_lists_only_when_no_other_run_holds_their_lock(tmp_path: Path) -> None:
     (lock := tmp_path / "apt/lists/lock").parent.mkdir(parents=True)
     (programs := tmp_path / "bin").mkdir()
-    stand_ins = {"apt-get": 'echo "$*"', "sleep": "echo waits; exec /bin/sleep 0.05", "dpkg": "", "modprobe": ""}
+    stand_ins = {
+        "apt-get": 'echo "$http_proxy $*"',
+        "sleep": "echo waits; exec /bin/sleep 0.05",
+        "dpkg": "",
+        "modprobe": "",
+    }
     for name, text in stand_ins.items():
         (programs / name).write_text(f"#!/bin/sh\n{text}\n")
         (programs / name).chmod(0o755)
-    command = ["sh", "-ec", installing._one_line(installing._PREPARE).replace("/var/lib/", f"{tmp_path}/")]
+    (tmp_path / "environment").write_text("export http_proxy='http://proxy:3128'\n")
+    text = installing._one_line(installing._PREPARE).replace("/var/lib/", f"{tmp_path}/")
+    command = ["sh", "-ec", text.replace("/etc/", f"{tmp_path}/")]
     variables = {"PATH": f"{programs}:/usr/bin:/bin"}
     with lock.open("w") as held:
         fcntl.lockf(held, fcntl.LOCK_EX)
@@ -72,4 +80,14 @@ def test_apt_updates_its_lists_only_when_no_other_run_holds_their_lock(tmp_path:
             assert script.stdout is not None
             first = script.stdout.readline()
             held.close()
-            assert first == b"waits\n" and script.stdout.read().endswith(b" update\n")
+            rest = script.stdout.read()
+    assert first == b"waits\n" and rest.endswith(b" update\n") and b"http://proxy:3128 " in rest
+
+
+def test_the_build_on_a_host_takes_the_proxy_of_logins(tmp_path: Path) -> None:
+    (tmp_path / "environment").write_bytes(b'PATH="/bin"\r\nexport https_proxy="http://proxy:3128"\r\nno_proxy=own\r\n')
+    text = (Path(__file__).parents[2] / "packaging/on_host.sh").read_text().partition("case $(dpkg")[0]
+    script = text.replace("/etc/", f"{tmp_path}/") + "printenv https_proxy no_proxy"
+    variables = {"PATH": "/usr/bin:/bin", "no_proxy": "given"}
+    done = subprocess.run(["sh", "-c", script, "sh", "", ""], env=variables, capture_output=True, check=True)
+    assert done.stdout.split() == [b"http://proxy:3128", b"given"]

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from collections.abc import Iterator
 
 import pytest
 
-from lab.formation import wait_for_daemon
-from tests.system.cluster import ROOT, Cluster
+from tests.system.cluster import Cluster
 from tests.system.conftest import keep_logs, make_lab
+from tests.system.laptop import Laptop
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
 
@@ -25,28 +23,15 @@ services:
     ports: ["8080:8000"]
     deploy: {{mode: global}}
 """
-# The daemons run already, so the installation has nothing to do. tests/matrix/from_clone.py has real ssh and apt.
-SSH = """#!/bin/sh
-case "$*" in *dial-stdio*) ;; *) exit 0 ;; esac
-while [ "$1" != -- ]; do shift; done
-FAIRWAY_SOCKET={folder}/$2 exec {python} -m cli.main context dial-stdio
-"""
 CLOSED = "table inet provider { chain in { type filter hook prerouting priority -400; udp dport 51871-51872 drop; }; }"
 
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp("public")
-    (folder / "ssh").write_text(SSH.format(folder=folder, python=sys.executable))
-    (folder / "ssh").chmod(0o755)
     with make_lab(sites="a=public,b=public,c=public", delay_ms=0, form=False) as lab:
         try:
-            for host in lab.hosts():
-                wait_for_daemon(lab.socket(host), host, lambda: None)
-                (folder / lab.address(host)).symlink_to(lab.socket(host))
-            laptop = dict(os.environ, PATH=f"{folder}:{os.environ['PATH']}", FAIRWAY_CONFIG=str(folder / "laptop"))
-            init = ["init", *(f"root@{lab.address(host)}" for host in lab.hosts())]
-            lab.run_in(lab.client(), [sys.executable, "-m", "cli.main", *init], env=laptop, cwd=ROOT)
+            Laptop(lab, folder).type("init", *(f"root@{lab.address(host)}" for host in lab.hosts()))
             cluster = Cluster(lab, folder)
             cluster.load_image("busybox")
             yield cluster

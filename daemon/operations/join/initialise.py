@@ -32,7 +32,7 @@ from proto import control_pb2
 from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process.sockets import Sockets
-from proto.rules.addresses import host_port_text, is_on_internet
+from proto.rules.addresses import host_port_text, is_loopback, is_on_internet
 from proto.rules.levels import FEATURE_LEVEL, RELEASES_LEVEL
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.store import Store
@@ -62,7 +62,7 @@ def initialise(
 ) -> NewCluster:
     """Returns a new cluster with this host as its only node. Raises Refused for an invalid setting."""
     node_name = request.node_name or config.host.name or node_name_from_hostname(description.hostname)
-    address = first_address(config, request.address, sockets)
+    address = first_address(config, request.address, sockets, request.suggested_address)
     cluster_name = request.cluster_name or "fairway"
     problem = node_name_error(node_name) or labels_error(request.labels) or _cluster_name_error(cluster_name)
     if problem is not None:
@@ -183,11 +183,13 @@ def _store_of(cluster: objects.Cluster, now_unix_ms: int) -> Store:
     return store
 
 
-def first_address(config: Config, wanted: str, sockets: Sockets) -> str:
+def first_address(config: Config, wanted: str, sockets: Sockets, suggested: str = "") -> str:
     """Returns the address for a cluster's first host, which no other host has seen yet. Raises Refused."""
     address = wanted or config.host.advertise_address
     if not address:
-        return own_address(sockets)
+        # An IPv6 cluster could take no host without IPv6, so a client that happens to use it does not decide that.
+        usable = ":" not in suggested and not unicast_address_error(suggested) and not is_loopback(suggested)
+        return suggested if usable and sockets.is_own_address(suggested) else own_address(sockets)
     problem = unicast_address_error(address)
     if problem is not None:
         raise Refused(f"cannot initialise: {problem}")

@@ -235,8 +235,9 @@ def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> No
     if named is not None and named.meta.id != node_id:
         raise Refused(
             f"the cluster has a node named {request.name} already, with another key, at {named.address}. "
-            f"If this is that host, it gets back its node and its volumes with a token from `fairway token create "
-            f"--replace {request.name}`. If not, give another name",
+            "If this is that host, it gets back its node and its volumes with "
+            f"`fairway node add USER@HOST --replace {request.name}`, or with a token from "
+            f"`fairway token create --replace {request.name}`. If not, give another name",
             Kind.CONFLICT,
         )
 
