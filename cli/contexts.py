@@ -189,14 +189,15 @@ def change_addresses(contexts: Contexts, name: str, added: Sequence[str], remove
 
 
 def learn_addresses(folder: Path, name: str, used: Mapping[str, bytes], working: str, voters: Sequence[str]) -> None:
-    """Puts `working` first, adds new voters and drops former ones. `used`: the PEM texts that reached the cluster."""
+    """Puts `working` first, adds new voters and drops former ones. `working` always stays: this machine may not reach
+    the voters' new addresses. `used`: the PEM texts that reached the cluster."""
     voters = list(voters[:VOTERS_MAX])
 
     def planned(known: Contexts) -> tuple[Context, bool]:
         context = known.find(name)
         before = voters_of(known, context)
         listed = dict.fromkeys([*(each for each in context.addresses if each == working), *context.addresses, *voters])
-        kept = [each for each in listed if each in voters or each not in before]
+        kept = [each for each in listed if each in voters or each not in before or each == working]
         return replace(context, addresses=kept), kept != context.addresses or before != voters
 
     if not voters or not planned(read(folder))[1] or not _is_ours(_file_of(folder).parent):

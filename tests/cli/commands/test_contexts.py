@@ -176,6 +176,12 @@ def test_learning_voters_keeps_a_linked_file_and_the_keys_that_released_versions
     assert written.keys() == {"addresses", "certificate", "key", "ca", "cluster_id"}
 
 
+def test_the_address_that_works_stays_when_the_voters_move_to_others(tmp_path: Path) -> None:
+    contexts.add(contexts.read(tmp_path), "prod", ["public-a:1", "public-b:1"], PEM, "", ["public-a:1", "public-b:1"])
+    contexts.learn_addresses(tmp_path, "prod", PEM, "public-b:1", ["private-a:1", "private-b:1"])
+    assert contexts.read(tmp_path).find("prod").addresses == ["public-b:1", "private-a:1", "private-b:1"]
+
+
 def test_root_does_not_rewrite_the_files_of_a_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     contexts.add(contexts.read(tmp_path), "prod", ["a:1"], PEM)
     monkeypatch.setattr(os, "geteuid", lambda: tmp_path.stat().st_uid + 1)
