@@ -278,6 +278,9 @@ def _join(
         raise CommandFailed(operation, "no voter has an address that new hosts reach; use 'fairway join' on the host")
     require_public_addresses(host, template.public_address)
     warn_about_host(host)
+    versions = {node.description.fairway_version for node in state.nodes} - {""}
+    if versions and (own := _status_of(host, operation).fairway_version) not in versions:
+        output.warn(f"it has Fairway {own}, and the cluster {', '.join(sorted(versions))}; see `fairway upgrade`")
     # The token carries the labels, since the hosts of a strict cluster may not label themselves.
     wanted = control_pb2.CreateTokenRequest(
         role=ROLES[role], valid_ms=TOKEN_VALID_MS, uses_max=1, labels=template.labels, replace=replaced
@@ -296,7 +299,4 @@ def _join(
         raise
     for warning in reply.warnings:
         output.warn(warning)
-    versions = {node.description.fairway_version for node in state.nodes} - {""}
-    if versions and (own := _status_of(host, operation).fairway_version) not in versions:
-        output.warn(f"it has Fairway {own}, and the cluster {', '.join(sorted(versions))}; see `fairway upgrade`")
     return reply.node_id, ("voter" if reply.voter else "worker") if replaced else role
