@@ -12,7 +12,7 @@ import pytest
 from daemon.monitoring.doctor.findings.other_programs import other_program_findings
 from daemon.node.host.other_programs import OtherPrograms, saved_firewalls
 from net.addresses import GATEWAY_ADDRESS
-from net.neighbours.firewalls import in_the_way, locked
+from net.neighbours.firewalls import closed_inputs, in_the_way, locked
 from net.netlink.namespaces import within_namespace
 from tests.net.one_host import DESIRED, UNDERLAY
 from tests.net.world import CLIENT, HostProcess, World, ask, ask_by_udp, succeeds, wait_until
@@ -181,6 +181,14 @@ def test_a_table_that_only_its_owner_may_change_does_not_keep_others_closed(host
         assert "table firewalld" in finding.message
         assert within_namespace(host.namespace, lambda: in_the_way("fw")) == []
     assert within_namespace(host.namespace, lambda: locked("fw")) == []
+
+
+@pytest.mark.parametrize(("rules", "noted"), [(DOCKER, False), (UFW, True), (OWN, True)], ids=["docker", "ufw", "own"])
+def test_a_firewall_that_may_block_routes_is_noted_with_their_ports(host: HostProcess, rules: str, noted: bool) -> None:
+    host.shell(rules)
+    seen = OtherPrograms(closed_inputs=tuple(within_namespace(host.namespace, lambda: closed_inputs("fw"))))
+    found = other_program_findings(seen, (), in_cluster=True)
+    assert ["80/tcp" in each.advice and each.always_shown for each in found] == [True] * noted
 
 
 def test_a_saved_firewall_loads_again_with_our_table_and_without(host: HostProcess, tmp_path: Path) -> None:
