@@ -7,15 +7,17 @@ import shlex
 from decimal import Decimal, InvalidOperation
 
 _DURATION_PART = re.compile(r"(\d+(?:\.\d+)?)(ns|us|µs|ms|s|m|h|d)")
-_DURATION_MS = {
-    "ns": Decimal("0.000001"),
-    "us": Decimal("0.001"),
-    "µs": Decimal("0.001"),
-    "ms": Decimal(1),
-    "s": Decimal(1000),
-    "m": Decimal(60_000),
-    "h": Decimal(3_600_000),
-    "d": Decimal(86_400_000),
+NANOSECONDS = {
+    "ns": 1,
+    "us": 1_000,
+    "µs": 1_000,
+    "μs": 1_000,
+    "ms": 1_000_000,
+    "s": 1_000_000_000,
+    "m": 60_000_000_000,
+    "h": 3_600_000_000_000,
+    "d": 86_400_000_000_000,
+    "w": 604_800_000_000_000,
 }
 _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmgt]?)(?:i?b)?", re.IGNORECASE)
 _SIZE_SHIFT = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40}
@@ -34,20 +36,20 @@ KERNEL_CAPABILITIES = """
 CAPABILITIES = frozenset(["ALL", *KERNEL_CAPABILITIES.split()])
 
 
+def duration_ns(text: str, part: re.Pattern[str], as_written: str) -> Decimal:
+    """Adds up a duration. `part` matches one number with its unit, in the spellings that the caller accepts."""
+    total, position = Decimal(0), 0
+    while match := part.match(text, position):
+        total += Decimal(match.group(1)) * NANOSECONDS[match.group(2)]
+        position = match.end()
+    if text != "0" and (not text or position != len(text)):
+        raise ValueError(f'{as_written!r} is not a duration; write it like "90s" or "1m30s"')
+    return total
+
+
 def duration_ms(text: str) -> int:
     """ "1m30s" -> 90000. A unit is required, as in Compose; "0" needs none."""
-    stripped = text.strip()
-    if stripped == "0":
-        return 0
-    total, position = Decimal(0), 0
-    while position < len(stripped):
-        match = _DURATION_PART.match(stripped, position)
-        if match is None:
-            break
-        total += Decimal(match.group(1)) * _DURATION_MS[match.group(2)]
-        position = match.end()
-    if not stripped or position != len(stripped):
-        raise ValueError(f'{text!r} is not a duration; write it like "90s" or "1m30s"')
+    total = duration_ns(text.strip(), _DURATION_PART, text) / NANOSECONDS["ms"]
     if total > DURATION_MS_MAX:
         raise ValueError(f"{text!r} is longer than a year")
     return int(total)

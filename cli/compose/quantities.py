@@ -6,18 +6,8 @@ import re
 import struct
 from decimal import Decimal
 
-_NANOSECONDS = {
-    "ns": 1,
-    "us": 1_000,
-    "µs": 1_000,
-    "μs": 1_000,
-    "ms": 1_000_000,
-    "s": 1_000_000_000,
-    "m": 60_000_000_000,
-    "h": 3_600_000_000_000,
-    "d": 86_400_000_000_000,
-    "w": 604_800_000_000_000,
-}
+from spec.values import NANOSECONDS, duration_ns
+
 _PART = re.compile(r"(\d{1,19}(?:\.\d{0,30})?|\.\d{1,30})(ns|us|µs|μs|ms|s|m|h|d|w)")
 _SIZE = re.compile(r"(\d{1,19}(?:\.\d{0,30})?)\s*([kmgtp]?)(?:i?b)?", re.IGNORECASE)
 _SHIFTS = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40, "p": 50}
@@ -28,12 +18,7 @@ def duration(text: str) -> str:
     """ "90s" -> "1m30s". Raises ValueError."""
     stripped = text.strip()
     sign, rest = ("-", stripped[1:]) if stripped.startswith("-") else ("", stripped.removeprefix("+"))
-    total, position = Decimal(0), 0
-    while match := _PART.match(rest, position):
-        total += Decimal(match.group(1)) * _NANOSECONDS[match.group(2)]
-        position = match.end()
-    if rest != "0" and (not rest or position != len(rest)):
-        raise ValueError(f'{text!r} is not a duration; write it like "90s" or "1m30s"')
+    total = duration_ns(rest, _PART, text)
     if total > _INTEGER_MAX:
         raise ValueError(f"{text!r} is longer than 292 years")
     return (sign if total else "") + _duration_text(int(total))
@@ -42,12 +27,12 @@ def duration(text: str) -> str:
 def _duration_text(nanoseconds: int) -> str:
     if nanoseconds < 1_000_000_000:
         for unit in ("ms", "µs", "ns"):
-            if nanoseconds >= _NANOSECONDS[unit]:
-                return _decimal_text(nanoseconds, _NANOSECONDS[unit]) + unit
+            if nanoseconds >= NANOSECONDS[unit]:
+                return _decimal_text(nanoseconds, NANOSECONDS[unit]) + unit
         return "0s"
-    minutes, rest = divmod(nanoseconds, _NANOSECONDS["m"])
+    minutes, rest = divmod(nanoseconds, NANOSECONDS["m"])
     hours, minutes = divmod(minutes, 60)
-    text = _decimal_text(rest, _NANOSECONDS["s"]) + "s"
+    text = _decimal_text(rest, NANOSECONDS["s"]) + "s"
     if hours or minutes:
         text = f"{minutes}m{text}"
     return f"{hours}h{text}" if hours else text
