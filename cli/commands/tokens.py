@@ -16,6 +16,7 @@ from cli.printing import output, words
 from proto import control_pb2, objects_pb2
 from proto.rules.addresses import host_port_text
 from proto.rules.join_addresses import entries_error
+from proto.rules.join_tokens import is_used_up
 from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from proto.rules.paths import ZONE_LABEL, address_from, is_stretched, zone_of
 from spec.http.service import INGRESS_LABEL
@@ -160,7 +161,7 @@ def state_words(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
         return "revoked"
     if token.expires_unix_ms <= now_unix_ms:
         return "expired"
-    if 0 < token.uses_max <= len(token.used_by):
+    if is_used_up(token):
         return "used up"
     return f"good for {words.duration(token.expires_unix_ms - now_unix_ms)}"
 

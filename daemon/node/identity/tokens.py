@@ -16,6 +16,7 @@ from daemon.node.errors import Refused
 from daemon.node.identity import base32
 from daemon.node.ids import ALPHABET, LENGTH
 from proto import objects_pb2 as objects
+from proto.rules.join_tokens import is_used_up
 
 SECRET_BYTES = 20
 VALID_MS_DEFAULT = 24 * 3_600_000
@@ -78,8 +79,7 @@ def parse(text: str) -> ParsedToken:
 
 def is_usable(token: objects.JoinToken, now_unix_ms: int) -> bool:
     """Returns whether another host can still join with the token."""
-    used_up = token.uses_max and len(token.used_by) >= token.uses_max
-    return not (token.revoked or used_up) and now_unix_ms < token.expires_unix_ms
+    return not (token.revoked or is_used_up(token)) and now_unix_ms < token.expires_unix_ms
 
 
 def check(token: objects.JoinToken | None, secret: bytes, now_unix_ms: int, node_id: str = "") -> str | None:
@@ -99,7 +99,7 @@ def check(token: objects.JoinToken | None, secret: bytes, now_unix_ms: int, node
         return "the join token was revoked; make another with `fairway token create`"
     if now_unix_ms >= token.expires_unix_ms:
         return "the join token has expired; make another with `fairway token create`"
-    if token.uses_max and len(token.used_by) >= token.uses_max and node_id not in token.used_by:
+    if is_used_up(token) and node_id not in token.used_by:
         hosts = f"{token.uses_max} hosts have" if token.uses_max > 1 else "a host has"
         return f"the join token is used up: {hosts} joined with it; make another with `fairway token create`"
     return None

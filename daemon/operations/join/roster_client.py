@@ -19,6 +19,7 @@ from daemon.node.identity.identity import Identity
 from daemon.node.identity.keys import certificate_request_pem
 from daemon.node.join_port.client import ask
 from daemon.node.rpc.errors import is_removal
+from daemon.operations.address_search import TRY_S_MAX
 from proto import objects_pb2 as objects
 from proto.formats.authorities import fingerprints
 from proto.host_pb2 import JoinRequest
@@ -30,7 +31,6 @@ logger = logging.getLogger(__name__)
 
 WAIT_S_MIN, WAIT_S_MAX = 4.0, 16.0  # without a session, between tries
 ASK_S_MAX = 5.0
-GIVEN_S_MAX = 600.0  # for which addresses from an operator are tried
 
 
 class RosterClient:
@@ -81,7 +81,7 @@ class RosterClient:
         that gave a roster. `port` is the usual join port."""
         ports = {node.join_port for node in self._peer_addresses.voters()} or {port}
         self._given = list(itertools.product(addresses, sorted(ports)))
-        self._given_until_s, self._answered = trio.current_time() + GIVEN_S_MAX, set()
+        self._given_until_s, self._answered = trio.current_time() + TRY_S_MAX, set()
         with trio.move_on_after(0 if self._connected() else ASK_S_MAX):
             async with trio.open_nursery() as nursery:
                 for place in self._given:
