@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import fnmatch
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES
@@ -70,15 +70,29 @@ def create_run(
     for old in [run for run in runs if has_ended(run)][:-ENDED_RUNS_KEPT_MAX]:
         draft.delete(old)
     number = runs[-1].number + 1 if runs else 1
+    hosts = [MaintenanceHost(node_id=node.meta.id, name=node.meta.name) for node in nodes]
+    if spec.HasField("package"):
+        _supersede_upgrades(draft, {host.node_id for host in hosts}, f"superseded by run-{number}")
     return draft.create(
         Maintenance(
             meta=objects.Meta(id=run_id, name=f"run-{number}", tenant="default", format=1),
             number=number,
             spec=spec,
-            hosts=[MaintenanceHost(node_id=node.meta.id, name=node.meta.name) for node in nodes],
+            hosts=hosts,
             started_by=started_by,
         )
     )
+
+
+def _supersede_upgrades(draft: Draft, node_ids: Collection[str], why: str) -> None:
+    """Takes the hosts out of earlier upgrades, which would install their own package over the new one if resumed."""
+    for run in [draft.edit(each) for each in open_runs(draft.store) if each.spec.HasField("package")]:
+        pending = hosts_in(run, MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_FAILED)
+        taken = [host for host in pending if host.node_id in node_ids]
+        for host in taken:
+            end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, why)
+        if taken and not hosts_in(run, *OPEN):
+            end_run(draft, run, Maintenance.STATE_ABORTED, why)
 
 
 def release(draft: Draft, run: Maintenance, host: MaintenanceHost) -> None:

@@ -354,3 +354,18 @@ def test_overlapping_drains_runs_and_rebalances_keep_every_budget(seed: int) -> 
             model.set_availability(host, "active")
     model.until(lambda: not open_runs(model.store), holds)
     assert not model.cordoned()
+
+
+def test_a_new_upgrade_takes_its_hosts_from_an_earlier_one() -> None:
+    model = cluster_with()
+    model.start(package={"name": "old.deb"}, no_drain=True)
+    model.steer("pause")
+    first = model.run.meta.id
+    model.start(package={"name": "new.deb"}, no_drain=True, hosts=["host-2"])
+    left = model.store.get(Maintenance, first)
+    assert (left.state, [host.message for host in left.hosts]) == (PAUSED, ["", "superseded by run-2", ""])
+    model.start(command="patch")
+    assert len(open_runs(model.store)) == 3
+    model.start(package={"name": "new.deb"}, no_drain=True)
+    assert [run.meta.name for run in open_runs(model.store)] == ["run-3", "run-4"]
+    assert model.store.get(Maintenance, first).message == "superseded by run-4"
