@@ -110,7 +110,11 @@ class Kernel:
         found: list[str] = []
         off = self._forwarding.turn_on(ipv6=_forwards_ipv6(desired))
         found += of_kind(FORWARDING, (f"{family} forwarding was off" for family in off))
-        found += self._apply_overlay(desired, compare=True)
+        mtu_bytes, repaired_overlay = self.overlay.mtu_bytes, self._apply_overlay(desired, compare=True)
+        if mtu_bytes in (0, self.overlay.mtu_bytes):
+            found += repaired_overlay
+        else:  # the overlay follows the host's interface; nothing had damaged it
+            log.info("the overlay's MTU has changed from %d to %d bytes", mtu_bytes, self.overlay.mtu_bytes)
         self._overlay_known = True
         if self._nftables.generation() != self._generation:
             repaired = self._repair_ruleset()

@@ -201,6 +201,14 @@ def test_a_host_that_cannot_have_ipv6_has_ipv4_and_says_why(
         process.stop()
 
 
+def test_following_the_mtu_of_the_underlay_is_not_a_repair(host: HostProcess) -> None:
+    """A VPN that comes up after fairwayd changes the MTU in this way."""
+    host.call("apply", DESIRED)
+    host.shell("ip link set under mtu 1280")
+    assert host.call("check") == []
+    assert "mtu 1230" in host.shell("ip link show type vxlan")
+
+
 def test_an_underlay_that_disappears_and_returns_changes_nothing(host: HostProcess) -> None:
     host.call("apply", DESIRED)
     look = "ip -d link show fwx0; ip route show proto 77; ip -6 route show proto 77; bridge fdb show dev fwx0"
