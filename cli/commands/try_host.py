@@ -21,6 +21,7 @@ from cli.connection import Cluster
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.printing.plain_text import harmless
+from cli.pulling import pull
 from cli.shipping.own_wheel import ROOT
 from proto import control_pb2, doctor_pb2
 
@@ -45,10 +46,10 @@ class _Result:
 class _Trial:
     """Runs the commands that a user would type, so that a failure reads as it would for them."""
 
-    def __init__(self, socket: str, folder: Path, image: str) -> None:
+    def __init__(self, daemon: Cluster, folder: Path, image: str) -> None:
         self.host: dict[str, str] = {}
         self.results: list[_Result] = []
-        self._socket, self._folder, self._image = socket, folder, image
+        self._daemon, self._folder, self._image = daemon, folder, image
         self._app, self._word = f"try-{secrets.token_hex(3)}", secrets.token_hex(8)
         self._service: dict[str, object] = {}
         self._undo: list[tuple[str, ...]] = []
@@ -59,7 +60,8 @@ class _Trial:
         before = {number: signal.signal(number, signal.default_int_handler) for number in endings}
         try:
             started = in_cluster or self._step("create a cluster", self._create_cluster)
-            if started and self._step("run a task with a health check", self._deploy):
+            has_image = started and self._step("get the image", self._get_image)
+            if has_image and self._step("run a task with a health check", self._deploy):
                 self._step("exec, and signals between processes", self._exec)
                 self._step("keep a volume over a restart", self._restart)
                 self._step("serve a route on 127.0.0.1", self._request)
@@ -76,7 +78,7 @@ class _Trial:
             print(f"{name} ...", file=sys.stderr, flush=True)
         try:
             action()
-        except (_Failed, OSError, subprocess.SubprocessError, http.client.HTTPException) as error:
+        except (_Failed, CommandFailed, OSError, subprocess.SubprocessError, http.client.HTTPException) as error:
             self.results.append(_Result(name, str(error).strip()[-PROBLEM_CHARACTERS_MAX:] or type(error).__name__))
             return False
         self.results.append(_Result(name))
@@ -84,7 +86,7 @@ class _Trial:
 
     def _fairway(self, *arguments: str) -> str:
         done = subprocess.run(
-            [sys.executable, "-c", _FAIRWAY, "--socket", self._socket, *arguments],
+            [sys.executable, "-c", _FAIRWAY, "--socket", self._daemon.target.socket, *arguments],
             stdin=subprocess.DEVNULL,
             capture_output=True,
             errors="replace",
@@ -105,13 +107,19 @@ class _Trial:
             self._undo.pop()
             raise
 
+    def _get_image(self) -> None:
+        """Pulls before the deploy, which would retry a failing pull until its timeout."""
+        if not (file := Path(self._image).absolute()).is_file():
+            pull(self._daemon, self._image, refresh=False, stream=sys.stderr)
+            return
+        self._image = f"{self._app}:1"
+        self._fairway("image", "load", str(file), "--name", self._image)
+        self._undo.append(("image", "rm", "--force", self._image))
+
     def _deploy(self) -> None:
-        image, status = self._image, json.loads(self._fairway("status", "-o", "json"))
-        if Path(image).is_file():
-            self._fairway("image", "load", str(Path(image).absolute()), "--name", image := f"{self._app}:1")
-            self._undo.append(("image", "rm", "--force", image))
+        status = json.loads(self._fairway("status", "-o", "json"))
         self._service = {
-            "image": image,
+            "image": self._image,
             "entrypoint": ["httpd", "-f", "-p", "8000", "-h", "/data"],
             "init": True,
             "volumes": ["data:/data"],
@@ -165,7 +173,7 @@ def try_host(options: argparse.Namespace, host: Cluster, checked: doctor_pb2.Doc
     if status.phase == "member" and status.raft_role == "none":
         raise CommandFailed(_OPERATION, "a worker cannot deploy; run it on a voter, or before the host joins")
     with tempfile.TemporaryDirectory(prefix="fairway-try-") as folder:
-        trial = _Trial(host.target.socket, Path(folder), options.image or IMAGE)
+        trial = _Trial(host, Path(folder), options.image or IMAGE)
         trial.run(in_cluster=status.phase == "member")
     facts = {"fairway_version": status.fairway_version, "python": sys.version.split()[0]} | trial.host
     findings = [

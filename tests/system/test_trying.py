@@ -25,6 +25,10 @@ def test_it_runs_an_app_reports_and_leaves_the_host_as_it_was(tmp_path: Path) ->
         assert json.loads(lab.run_in("host-1", ["fairway", "status", "-o", "json"]).stdout)["cluster"] is None
         assert not lab.run_in("host-1", ["ctr", "-n", "fairway", "containers", "ls", "-q"]).stdout
 
+        absent = ["fairway", "check", "--try", "--image", "127.0.0.1:1/busybox", "-o", "json"]
+        steps = json.loads(lab.run_in("host-1", absent, check=False).stdout)["steps"]
+        assert [each["step"] for each in steps if each["problem"]] == ["get the image"]
+
         hang_up = "until grep -qs 'run a task' said; do sleep 0.1; done; kill -HUP $!; wait"
         lab.run_in("host-1", ["sh", "-c", f"cd {tmp_path}; {shlex.join(command)} 2>said & {hang_up}"])
         lab.run_in("host-1", ["fairway", "init", "--no-context"])
