@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
+import time
 
 from cli import contexts
 from cli.commands.alerts import firing, print_firing
@@ -13,7 +14,7 @@ from cli.commands.encryption import ENCRYPTIONS
 from cli.commands.long_lists import SUMMARY_ROWS_MAX, wants_summary
 from cli.commands.nodes import all_nodes, print_nodes, summarise_nodes
 from cli.connection import Cluster, connect, connect_local
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_public_addresses
 from cli.printing import output, words
 from cli.printing.output import details_text
@@ -30,7 +31,13 @@ from spec.rehearsal import END_COMMAND
 
 # Making keys, joining and the first snapshot take longer than other calls.
 MEMBERSHIP_SECONDS_MAX = 120.0
+SESSION_SECONDS_MAX, SESSION_POLL_SECONDS = 30.0, 0.25
 TOKEN_CHARACTERS_MAX = 4096
+_NO_SESSION = (
+    "the host was admitted as {0}, but does not reach the leader: {1}.\n"
+    "It keeps trying. Check that it reaches the voters at the addresses in `fairway node ls`, on TCP port 7443. "
+    "To undo the join, run `fairway leave --force` on it, and `fairway node rm {0}` in the cluster"
+)
 
 
 def initialise_request(
@@ -158,15 +165,23 @@ def join(options: argparse.Namespace) -> int:
     daemon = connect_local(options)
     require_public_addresses(daemon, options.public_address)
     warn_about_host(daemon)
-    reply = daemon.ask_local(f"join the cluster at {options.address}").Join(request, timeout=MEMBERSHIP_SECONDS_MAX)
-    if options.output == "json":
-        output.print_json(output.plain(reply))
-    else:
-        for warning in reply.warnings:
-            output.warn(warning)
-        role = "a voter" if reply.voter else "a worker"
-        print(f"This host is now {role} of the cluster {reply.cluster_name}.")
-    return EXIT_OK
+    operation = f"join the cluster at {options.address}"
+    reply = daemon.ask_local(operation).Join(request, timeout=MEMBERSHIP_SECONDS_MAX)
+    for warning in reply.warnings:
+        output.warn(warning)
+    wait_for_leader(daemon, operation)
+    role = "a voter" if reply.voter else "a worker"
+    return output.print_result(options, reply, f"This host is now {role} of the cluster {reply.cluster_name}.")
+
+
+def wait_for_leader(host: Cluster, operation: str) -> None:
+    """Waits until a host that has just joined has a session, since the join port may be all that it reaches."""
+    for _ in range(round(SESSION_SECONDS_MAX / SESSION_POLL_SECONDS)):
+        status = host.ask_local(operation).Status(control_pb2.LocalStatusRequest())
+        if status.PART_LEADER_SESSION not in status.not_working:
+            return
+        time.sleep(SESSION_POLL_SECONDS)
+    raise CommandFailed(operation, _NO_SESSION.format(status.node_name, status.message), EXIT_TIMED_OUT)
 
 
 def leave(options: argparse.Namespace) -> int:

@@ -16,6 +16,7 @@ from cli.commands.cluster import (
     make_cluster,
     say_choices,
     store_context,
+    wait_for_leader,
 )
 from cli.commands.cluster import init as init_here
 from cli.commands.doctor import warn_about_host
@@ -269,6 +270,7 @@ def _join(
             raise CommandFailed(operation, _IN_ANOTHER_CLUSTER.format(status.node_name, status.cluster_id))
         if all(node.meta.id != status.node_id for node in state.nodes):
             raise CommandFailed(operation, "it was removed from this cluster; run 'fairway leave --force' on it first")
+        wait_for_leader(host, operation)
         return status.node_id, ""
     voters = [node for node in state.nodes if node.role == objects_pb2.NODE_ROLE_VOTER]
     role = role or ("voter" if len(voters) < VOTERS_BY_DEFAULT_MAX else "worker")
@@ -299,4 +301,5 @@ def _join(
         raise
     for warning in reply.warnings:
         output.warn(warning)
+    wait_for_leader(host, operation)
     return reply.node_id, ("voter" if reply.voter else "worker") if replaced else role

@@ -351,6 +351,18 @@ def test_a_host_behind_nat_is_refused_with_commands_that_work(make_cluster: Call
     wait_mended(cluster)
 
 
+def test_a_join_fails_if_the_host_reaches_only_the_join_port(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=0)
+    server = placed(cluster, Site("cloud", "203.0.113.1"), "172.31.0.11")
+    token = cluster.json("init", "--no-context", host=server)["worker_token"]
+    home = placed(cluster, Site("home", "203.0.113.2", inbound=False), "192.168.1.11")
+    done = cluster.fairway("join", "203.0.113.1", "--token", token, host=home, ok=False)
+    assert (done.returncode, done.stdout) == (4, "")
+    assert f"admitted as {home.name}, but does not reach the leader" in done.stderr
+    cluster.fairway("leave", "--force", host=home)
+    cluster.fairway("node", "rm", home.name, host=server)
+
+
 def test_servers_at_public_addresses_stay_reachable_for_the_outside(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=0)
     first, second = (placed(cluster, Site(), f"203.0.113.{number}") for number in (1, 2))
