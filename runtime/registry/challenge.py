@@ -1,4 +1,4 @@
-"""What a registry answers to a request without permission: WWW-Authenticate (RFC 9110, 11.6.1). Pure."""
+"""Parses the WWW-Authenticate header of a registry's 401 response (RFC 9110, 11.6.1). Pure."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-_WORD = r"[A-Za-z0-9!#$%&'*+.^_`|~-]+"
-_PART = re.compile(rf'({_WORD})(?:\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^\s,"]+)))?')
+_NAME = r"[A-Za-z0-9!#$%&'*+.^_`|~-]+"  # a "token" in the RFC
+_SCHEME_OR_PARAMETER = re.compile(rf'({_NAME})(?:\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^\s,"]+)))?')
 HEADER_LENGTH_MAX = 8192
 
 
@@ -20,14 +20,15 @@ class Challenge:
 
 
 def parse_challenges(headers: Iterable[str]) -> list[Challenge]:
-    """All challenges of all headers, in order; what is not understood is passed over."""
+    """Returns the challenges in order, skipping malformed parts."""
     found: list[Challenge] = []
     for header in headers:
-        for name, quoted, plain in _PART.findall(header[:HEADER_LENGTH_MAX]):
-            if not quoted and not plain:
+        for match in _SCHEME_OR_PARAMETER.finditer(header[:HEADER_LENGTH_MAX]):
+            name, quoted, unquoted = match.groups()
+            if quoted is None and unquoted is None:
                 found.append(Challenge(name.lower()))
             elif found:
-                found[-1].parameters[name.lower()] = re.sub(r"\\(.)", r"\1", quoted) if quoted else plain
+                found[-1].parameters[name.lower()] = unquoted or re.sub(r"\\(.)", r"\1", quoted)
     return found
 
 

@@ -32,6 +32,7 @@ from spec.registries import parse_mirror, registry_name
             [Challenge("basic", {"realm": "plain"}), Challenge("bearer", {"realm": "x, y", "scope": "z"})],
         ),
         (["Negotiate", "BASIC realm=r"], [Challenge("negotiate"), Challenge("basic", {"realm": "r"})]),
+        (['Bearer service="",realm="r"'], [Challenge("bearer", {"service": "", "realm": "r"})]),
         (["", 'realm="of nothing"'], []),
     ],
 )
