@@ -12,7 +12,7 @@ from cli.failure import CommandFailed
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
 from proto.alerts_pb2 import HEALTH_STATE_STARTING, CurrentProblem, HealthState, ListProblemsReply, ListProblemsRequest
-from spec.words import in_tenant
+from spec.formatting import in_tenant
 
 ASIDE_SECONDS_MAX = 2.0
 MENTIONED_MAX = 10

@@ -69,7 +69,7 @@ class CheckLoop:
             calm_seconds = min(
                 max(self._host_count() // HOSTS_PER_CALM_BEAT, 1) * ticker.IDLE_INTERVAL_S, CHECK_SECONDS_MAX
             )
-            with trio.move_on_at(max(now + wait_seconds, ticker.due(calm_seconds) if calm else now)):
+            with trio.move_on_at(max(now + wait_seconds, ticker.next_tick(calm_seconds) if calm else now)):
                 await self._changed_outside.wait()
                 await trio.sleep_until(now + rest_seconds)
             if self._changed_outside.is_set():  # else others still wait for it

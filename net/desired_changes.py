@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from net import model
-from net.keyed import Follower, Pair, count
+from net.keyed import ChangeTracker, Pair, count
 from net.model import DesiredNetwork, Endpoint, Frontend, Host, LocalTask, NetworkInfo
 
 T = TypeVar("T")
@@ -71,10 +71,10 @@ class DesiredIndex:
         self.endpoint_hosts: Counter[str] = Counter()  # node ids
         self.host_addresses: Counter[str] = Counter()  # on underlay and overlay, of `hosts`
         self._members: Counter[str] = Counter()  # network id -> endpoints in it
-        self._hosts = Follower[Host](model.HOST_KEY)
-        self._frontends = Follower[Frontend](model.FRONTEND_KEY)
-        self._endpoints = Follower[Endpoint](model.ENDPOINT_KEY)
-        self._networks = Follower[NetworkInfo](model.NETWORK_KEY)
+        self._hosts = ChangeTracker[Host](model.HOST_KEY)
+        self._frontends = ChangeTracker[Frontend](model.FRONTEND_KEY)
+        self._endpoints = ChangeTracker[Endpoint](model.ENDPOINT_KEY)
+        self._networks = ChangeTracker[NetworkInfo](model.NETWORK_KEY)
 
     def endpoints_of(self, service_id: str) -> Collection[Endpoint]:
         return self._by_service.get(service_id, {}).values()

@@ -10,7 +10,7 @@ class NetworkError(Exception):
     """Says what was asked of the network, what is wrong and, where it is known, what to do."""
 
 
-class KernelRefused(NetworkError):
+class KernelError(NetworkError):
     """The kernel refused a netlink request or a system call; `code` is its errno."""
 
     def __init__(self, asked: str, code: int, detail: str = "") -> None:

@@ -18,7 +18,7 @@ from net.firewall.chains import FIXED_SETS, fixed_chains
 from net.firewall.service_chains import balance_chain
 from net.model import Host, NetworkConfig
 from net.netlink import links, tunnels
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.netlink.socket import NETLINK_ROUTE, Netlink
 from net.nftables.families import families
 from net.nftables.ruleset import Chain, ObservedRuleset, Ruleset, repair
 from net.nftables.table import Nftables
@@ -80,15 +80,15 @@ def _check_in_namespace(missing: list[str]) -> None:
 
 
 def _vxlan() -> None:
-    with Netlink(PROTOCOL_ROUTE) as netlink:
-        netlink.ask(tunnels.new_vxlan("fwprobe0", 1, 8472, "127.0.0.1", GATEWAY_MAC, 1450))
+    with Netlink(NETLINK_ROUTE) as netlink:
+        netlink.execute(tunnels.new_vxlan("fwprobe0", 1, 8472, "127.0.0.1", GATEWAY_MAC, 1450))
 
 
 def _veth() -> None:
     descriptor = os.open(f"/proc/self/task/{threading.get_native_id()}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
-        with Netlink(PROTOCOL_ROUTE) as netlink:
-            netlink.ask(links.new_veth("fwprobe1", GATEWAY_MAC, "02:66:77:00:00:02", 1450, descriptor))
+        with Netlink(NETLINK_ROUTE) as netlink:
+            netlink.execute(links.new_veth("fwprobe1", GATEWAY_MAC, "02:66:77:00:00:02", 1450, descriptor))
     finally:
         os.close(descriptor)
 

@@ -16,7 +16,7 @@ from net.conntrack.policy import cut_forbidden
 from net.conntrack.untranslated import forget_untranslated, publishes_datagrams
 from net.desired_changes import Change, DesiredIndex
 from net.differences import FORWARDING, NFTABLES, of_kind
-from net.errors import KernelRefused
+from net.errors import KernelError
 from net.firewall.host_ports import HostPorts
 from net.firewall.policy_chains import policy_of_counter
 from net.firewall.rules import RulesetPlan
@@ -92,7 +92,7 @@ class Kernel:
         self._plan, self._generation = self.new_plan(), -1
 
     def check_ruleset(self, ruleset: Ruleset) -> None:
-        """Raises KernelRefused if the kernel would refuse this table."""
+        """Raises KernelError if the kernel would refuse this table."""
         self._nftables.check(ruleset)
 
     def _forget(self, withdrawn: list[str], gone: list[str]) -> list[str]:
@@ -127,7 +127,7 @@ class Kernel:
         """One that cannot be changed is the doctor's to tell of: the rest of the network works all the same."""
         try:
             done = self.firewalls.open()
-        except KernelRefused as error:
+        except KernelError as error:
             log.warning("%s; `fairway doctor` says what to do", error)
             return
         for words in done:
@@ -174,7 +174,7 @@ class Kernel:
             return False
         try:
             self._nftables.apply(steps)
-        except KernelRefused as error:
+        except KernelError as error:
             log.warning("%s; comparing the whole ruleset with the kernel's", error)
             return bool(self._repair_ruleset())
         after = self._nftables.generation()

@@ -69,7 +69,7 @@ def _part(key: str) -> int:
     return zlib.crc32(key.encode()) % _PARTS
 
 
-class Follower(Generic[T]):
+class ChangeTracker(Generic[T]):
     """Tells how each version of a collection differs from the last. Any but a `KeyedCollection` is walked whole."""
 
     def __init__(self, key: Callable[[T], str]) -> None:

@@ -412,7 +412,7 @@ class Network:
         """The kernel does not tell when a program begins to listen."""
         await self._applied.wait()
         while True:
-            counts, due = socket_counts(), ticker.due(ticker.IDLE_INTERVAL_S)
+            counts, due = socket_counts(), ticker.next_tick(ticker.IDLE_INTERVAL_S)
             settled = await self._look_at_listeners()
             await ticker.sleep(_LISTENERS_EVERY_SECONDS)
             while settled and counts and trio.current_time() < due and socket_counts() == counts:

@@ -15,7 +15,7 @@ import trio
 from net.addresses import tunnel_interface, wireguard_interfaces
 from net.netlink.notifications import Notifications
 from net.netlink.pyroute2 import LinkEvents, rtnl
-from net.netlink.socket import PROTOCOL_ROUTE, own_ports
+from net.netlink.socket import NETLINK_ROUTE, own_port_ids
 from net.outside_changes_plan import Ours, concerns, may_concern
 
 SETTLE_SECONDS = 0.1  # one change seldom comes alone
@@ -47,11 +47,11 @@ class _Events(LinkEvents):
 
 
 class OutsideChanges:
-    """Subscribes in the network namespace of the thread that makes it; raises KernelRefused."""
+    """Subscribes in the network namespace of the thread that makes it; raises KernelError."""
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
-        self._told = Notifications(PROTOCOL_ROUTE, _GROUPS, "listen to changes of the network")
+        self._told = Notifications(NETLINK_ROUTE, _GROUPS, "listen to changes of the network")
 
     def close(self) -> None:
         self._told.close()
@@ -67,7 +67,7 @@ class OutsideChanges:
     def _read(self) -> bool:
         """Empties the socket; after the first message that counts the others need no decoding."""
         wireguard = tuple(number for name in wireguard_interfaces(self._prefix) if (number := _number(name)))
-        ours = Ours(self._prefix, _number(tunnel_interface(self._prefix)), own_ports, wireguard)
+        ours = Ours(self._prefix, _number(tunnel_interface(self._prefix)), own_port_ids, wireguard)
         events = _Events(ours)
         changed = False
         for data in self._told.read():

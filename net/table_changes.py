@@ -11,7 +11,7 @@ from collections.abc import Callable
 import trio
 
 from net.netlink.notifications import Notifications
-from net.netlink.socket import PROTOCOL_NETFILTER, own_ports
+from net.netlink.socket import NETLINK_NETFILTER, own_port_ids
 from net.outside_changes_plan import concerns_table
 
 SETTLE_SECONDS = 0.05
@@ -19,11 +19,11 @@ _GROUPS = 1 << 7 - 1  # NFNLGRP_NFTABLES is 7
 
 
 class TableChanges:
-    """Subscribes in the network namespace of the thread that makes it; raises KernelRefused."""
+    """Subscribes in the network namespace of the thread that makes it; raises KernelError."""
 
     def __init__(self, table: str) -> None:
         self._table = table
-        self._told = Notifications(PROTOCOL_NETFILTER, _GROUPS, "listen to changes of nftables")
+        self._told = Notifications(NETLINK_NETFILTER, _GROUPS, "listen to changes of nftables")
 
     def close(self) -> None:
         self._told.close()
@@ -40,5 +40,5 @@ class TableChanges:
         """Empties the socket. Where datagrams were lost it is a change: the generation says cheaply if it was none."""
         changed = False
         for data in self._told.read():
-            changed = changed or data is None or concerns_table(data, self._table, own_ports)
+            changed = changed or data is None or concerns_table(data, self._table, own_port_ids)
         return changed

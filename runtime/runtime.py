@@ -71,14 +71,14 @@ HOME_LABEL = "fairway/home-set"
 
 
 class Runtime:
-    """One per host. `images` is the host's ImageStore, `groups` are the control groups of its containers."""
+    """One per host. `images` is the host's ImageStore, `cgroups` are the control groups of its containers."""
 
     def __init__(self, settings: RuntimeSettings, keeper: FifoKeeper | None = None) -> None:
         self._settings = settings
         self._keeper = keeper
-        self.groups = cgroup.Groups(cgroup.detect(), settings.cgroup_parent)
+        self.cgroups = cgroup.Groups(cgroup.detect(), settings.cgroup_parent)
         self._connection = Connection(settings.socket, settings.namespace)
-        self._containers = Containers(self._connection, settings, self.groups)
+        self._containers = Containers(self._connection, settings, self.cgroups)
         self.cdi = CdiFolders(settings.cdi_folders)
         self.images = ImageStore(self._connection, settings.snapshotter, settings.run_folder / "work")
         self.spaces = ImageSpaces(self._connection, self.images, settings.snapshotter)
@@ -95,7 +95,7 @@ class Runtime:
         init_path = settings.init_path if settings.init_path.is_file() else None
         self._host = oci_spec.HostFacts(
             architecture=host_architecture(),
-            cgroup=self.groups.host,
+            cgroup=self.cgroups.host,
             cgroup_parent=settings.cgroup_parent,
             capabilities=features.bounding_capabilities(),
             seccomp=features.has_seccomp(),
@@ -125,7 +125,7 @@ class Runtime:
         for folder in (self._settings.run_folder, self._settings.log_folder, self._settings.runc_root):
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         await trio.to_thread.run_sync(self._staging.clear)
-        await trio.to_thread.run_sync(self.groups.protect_reserved_memory)
+        await trio.to_thread.run_sync(self.cgroups.protect_reserved_memory)
         if self._host.apparmor:
             profile = await trio.to_thread.run_sync(apparmor.load)
             self._host = dataclasses.replace(self._host, apparmor_default=profile)
@@ -275,8 +275,8 @@ class Runtime:
         """
         async with self._deleting:
             await self._containers.delete(container_id)
-            if self.groups.protects_memory():
-                await trio.to_thread.run_sync(self.groups.protect_reserved_memory)
+            if self.cgroups.protects_memory():
+                await trio.to_thread.run_sync(self.cgroups.protect_reserved_memory)
         await self._task_logs().detach(container_id)
         self._out_of_memory.discard(container_id)
         self._started_ms.pop(container_id, None)
@@ -381,7 +381,7 @@ class Runtime:
             )
             mounted.verify(process_id, request.mounts)
             if request.resources.memory_reserved_bytes:
-                await trio.to_thread.run_sync(self.groups.protect_reserved_memory)
+                await trio.to_thread.run_sync(self.cgroups.protect_reserved_memory)
         except BaseException:
             with trio.move_on_after(KILL_WAIT_MS_MAX / 1000, shield=True):
                 await self._undo(request.id)
@@ -444,7 +444,7 @@ class Runtime:
 
     def _exit(self, container_id: str, exit_code: int, unix_ms: int) -> ContainerExit:
         self._task_logs().expect_end(container_id)
-        out_of_memory = container_id in self._out_of_memory or self.groups.killed_for_memory(container_id)
+        out_of_memory = container_id in self._out_of_memory or self.cgroups.killed_for_memory(container_id)
         return ContainerExit(exit_code, unix_ms, out_of_memory)
 
     def _completed(self, seen: ObservedContainer) -> ObservedContainer:

@@ -7,9 +7,9 @@ from typing import Any
 
 from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, AlertRule, AlertSettings
 from proto.rules.log_pattern import LogPattern
-from spec import values, words
-from spec.kinds import Choice, Duration, Integer, Own, Scaled, Text, Texts, one_of, read_by, text_of
-from spec.problems import At
+from spec import formatting, values
+from spec.kinds import Choice, Duration, Integer, Own, Scaled, Text, TextList, one_of, read_by, text_of
+from spec.problems import KeyPath
 from spec.table import Field, Part, Parts, Table
 
 
@@ -112,7 +112,7 @@ def _percent(text: str) -> int:
     return int(number[:9])
 
 
-def _memory(value: Any, rule: Any, at: At) -> None:
+def _memory(value: Any, rule: Any, at: KeyPath) -> None:
     text = text_of(value).strip()
     if text.endswith("%"):
         rule.memory_percent = _percent(text)
@@ -124,13 +124,15 @@ def _memory(value: Any, rule: Any, at: At) -> None:
 
 def _rule_words(rule: AlertRule) -> str:
     if rule.log_pattern:
-        within = words.duration_text(rule.within_ms or WITHIN_MS_DEFAULT)
+        within = formatting.duration_text(rule.within_ms or WITHIN_MS_DEFAULT)
         what = f"log {rule.log_pattern!r}, {rule.count or 1} within {within}"
     elif rule.cpu_percent:
         what = f"cpu {rule.cpu_percent}%"
     else:
-        what = f"memory {f'{rule.memory_percent}%' if rule.memory_percent else words.bytes_text(rule.memory_bytes)}"
-    lasting = f" for {words.duration_text(int(fire_s * 1000))}" if (fire_s := kind_of_rule(rule).fire_s) else ""
+        what = (
+            f"memory {f'{rule.memory_percent}%' if rule.memory_percent else formatting.bytes_text(rule.memory_bytes)}"
+        )
+    lasting = f" for {formatting.duration_text(int(fire_s * 1000))}" if (fire_s := kind_of_rule(rule).fire_s) else ""
     return f"{rule.name} ({what}{lasting}{', critical' if rule.severity else ''})"
 
 
@@ -162,7 +164,7 @@ _RULE = Table(
 )
 
 
-def _check_rules(whole: Any, at: At) -> None:
+def _check_rules(whole: Any, at: KeyPath) -> None:
     resources, names = whole.spec.resources, {IMAGE_OUTDATED} if whole.spec.alerts.outdated_image else set()
     for index, rule in enumerate(whole.spec.alerts.rules):
         place = at["rules"][index]
@@ -197,7 +199,7 @@ ALERTS = Field(
                 Parts(_RULE, count_max=RULES_MAX, shown=_rule_words, what="rules"),
                 "Thresholds and log patterns",
             ),
-            Field("ignore", "ignored", Texts(), "Default alerts that this service does not get"),
+            Field("ignore", "ignored", TextList(), "Default alerts that this service does not get"),
             Field(
                 "outdated_image",
                 "outdated_image",

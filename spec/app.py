@@ -13,7 +13,7 @@ from spec.files import settle_files
 from spec.http.service import check_routes_together
 from spec.kinds import Choice, Flag, Own, Pairs, Text, entries, ignored, one_of, text_of, word_of
 from spec.network import DEFAULT_NETWORK, clash
-from spec.problems import At, Findings, Path, Problem
+from spec.problems import Diagnostics, KeyPath, Path, Problem
 from spec.service import Whole, check_service, read_service
 from spec.sharing import BRIDGE_MODES, owner_of_tasks, settle_containers
 from spec.table import EXTENSION, Field, Table, why_unknown
@@ -44,11 +44,11 @@ def part_name_problem(name: str) -> str:
     return "" if _PART_NAME.fullmatch(name) else f"{name!r} is not a name (letters, digits, _, . and -, at most 127)"
 
 
-def _external(value: Any, part: Any, at: At) -> None:
+def _external(value: Any, part: Any, at: KeyPath) -> None:
     part.external = bool(value) if isinstance(value, dict) else Flag().parse(value)
 
 
-def _ipv6(value: Any, network: Any, at: At) -> None:
+def _ipv6(value: Any, network: Any, at: KeyPath) -> None:
     network.ipv6_disabled = not Flag().parse(value)
     network.ipv6_wanted_line = 0 if network.ipv6_disabled else 1
 
@@ -59,28 +59,28 @@ _DRIVER_HINTS = {"macvlan": _OF_THE_LAN, "ipvlan": _OF_THE_LAN, "host": "use net
 
 
 def _driver(allowed: tuple[str, ...]) -> Own:
-    def fill(value: Any, part: Any, at: At) -> None:
+    def fill(value: Any, part: Any, at: KeyPath) -> None:
         if (name := text_of(value)) not in ("", "default", *allowed):
             at.refuse(f"{name!r} is not supported by Fairway ({_DRIVER_HINTS.get(name, 'leave it out')})")
 
     return Own(fill, schema=word_of([*allowed]))
 
 
-def _check_volume_options(volume: Any, at: At) -> None:
+def _check_volume_options(volume: Any, at: KeyPath) -> None:
     if problem := volume_options_problem(volume.driver_options):
         at.refuse(problem)
 
 
-def _volume_driver(value: Any, volume: Any, at: At) -> None:
+def _volume_driver(value: Any, volume: Any, at: KeyPath) -> None:
     if (name := text_of(value)) not in ("", "default", *storage.DRIVERS):
         at.refuse(f"{name!r} is not supported by Fairway (use {one_of(storage.DRIVERS)})")
     elif name in storage.DRIVERS and name != storage.LOCAL:
         volume.storage.driver = name
 
 
-def _check_storage(volume: Any, at: At) -> None:
+def _check_storage(volume: Any, at: KeyPath) -> None:
     storage.check_together(volume.storage, at)
-    whole, shared = At(at.findings, at.path[:-1]), volume.storage.driver == storage.SHARED
+    whole, shared = KeyPath(at.findings, at.path[:-1]), volume.storage.driver == storage.SHARED
     if volume.external:
         at.refuse("has no effect together with external; set it where the volume is defined")
     elif shared and volume.driver_options.get("type") not in REMOTE_FILE_SYSTEMS:
@@ -89,12 +89,12 @@ def _check_storage(volume: Any, at: At) -> None:
         at.refuse("does not apply to a volume that driver_opts mount from elsewhere")
 
 
-def _ipv4(value: Any, network: Any, at: At) -> None:
+def _ipv4(value: Any, network: Any, at: KeyPath) -> None:
     if not Flag().parse(value):
         at.refuse("is not supported by Fairway (every task has an IPv4 address)")
 
 
-def _ipam(value: Any, network: Any, at: At) -> None:
+def _ipam(value: Any, network: Any, at: KeyPath) -> None:
     if entries(value, at).get("config"):
         at.warn("has no effect: Fairway assigns addresses, and those that services ask for lead to their tasks too")
 
@@ -166,10 +166,10 @@ APP = Table(
 )
 
 
-def read_app(data: Mapping[str, Any], findings: Findings, values: Mapping[Path, str]) -> control.AppSpec:
+def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Path, str]) -> control.AppSpec:
     """The app of a project in the long form of Compose; what is wrong with it lands in `findings`.
     `values`: what `environment` of secrets and configs stands for, by ("secrets", "password")."""
-    top = At(findings)
+    top = KeyPath(findings)
     for key in data.keys() - _TOP_KEYS:
         if why := why_unknown(key, _TOP_KEYS):
             top[key].refuse(why)
@@ -227,7 +227,7 @@ def _said(value: Any) -> set[str]:
     return {key for key, below in value.items() if below and not key.startswith("x-")} if value else set()
 
 
-def _settle_dependencies(app: control.AppSpec, services: Mapping[str, Any], at: At) -> None:
+def _settle_dependencies(app: control.AppSpec, services: Mapping[str, Any], at: KeyPath) -> None:
     """What others wait for must be able to end: where the file says nothing of restarts it runs once, as in Compose.
     A dependency that is not required is left out where the file has no such service."""
     for name, spec in app.services.items():
@@ -242,7 +242,7 @@ def _settle_dependencies(app: control.AppSpec, services: Mapping[str, Any], at: 
                 _settle_completion(app.services[other], services[other], at[name]["depends_on"][other], other)
 
 
-def _settle_completion(spec: objects.ServiceSpec, said: Mapping[str, Any], at: At, name: str) -> None:
+def _settle_completion(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPath, name: str) -> None:
     if spec.restart.condition != objects.RestartPolicy.CONDITION_ANY:
         return
     if said.get("restart") or (said.get("deploy") or {}).get("restart_policy"):
@@ -255,8 +255,8 @@ def _settle_completion(spec: objects.ServiceSpec, said: Mapping[str, Any], at: A
 
 def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> list[Problem]:
     """Everything that can be said of an app without looking at the cluster. Adds to `warnings`."""
-    findings = Findings(warnings=[] if warnings is None else warnings)
-    top = At(findings)
+    findings = Diagnostics(warnings=[] if warnings is None else warnings)
+    top = KeyPath(findings)
     for what, name in (("name", app.name), ("tenant", app.tenant or DEFAULT_TENANT)):
         if _APP_NAME.fullmatch(name) is None:
             top[what].refuse(f"{name!r} cannot be the name of the {'app' if what == 'name' else what}: {NAME_RULE}")
@@ -290,7 +290,7 @@ def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> li
     return findings.problems
 
 
-def _check_ports(app: control.AppSpec, at: At) -> None:
+def _check_ports(app: control.AppSpec, at: KeyPath) -> None:
     """A published port belongs to one service; ports of host mode may meet, since the scheduler keeps their tasks
     on different hosts."""
     published: dict[tuple[str, int], list[tuple[str, objects.PortSpec]]] = {}
@@ -318,7 +318,7 @@ def _needs(spec: objects.ServiceSpec) -> Iterator[tuple[str, str]]:
         yield key, owner
 
 
-def _check_cycles(app: control.AppSpec, at: At) -> None:
+def _check_cycles(app: control.AppSpec, at: KeyPath) -> None:
     done: set[str] = set()
     for start in sorted(app.services):
         trail: list[str] = []

@@ -6,7 +6,7 @@ import shlex
 from typing import Any
 
 from proto.audit_pb2 import AuditObject, AuditRecord, AuditRetention
-from spec.words import bytes_text, duration_text
+from spec.formatting import bytes_text, duration_text
 
 AGE_MS_DEFAULT = 90 * 86_400_000
 AGE_MS_MIN, AGE_MS_MAX = 60_000, 365 * 86_400_000

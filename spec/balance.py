@@ -11,7 +11,7 @@ from spec.exports import REGION
 from spec.kinds import Choice, Flag, Integer, Own, Pairs, Schema, Text, elements, one_of, text_of
 from spec.network import PROTOCOLS
 from spec.placement import CONSTRAINT
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import NO_VALUE, Field, Part, Parts, Table
 
 POLICIES = {
@@ -34,7 +34,7 @@ _WEIGHT = Table(
 
 
 class _Weights(Parts):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         for index, weight in enumerate(value):
             if not weight.constraint or not weight.weight:
                 at[index].refuse("needs constraint and weight")
@@ -55,7 +55,7 @@ _BALANCE = Table(
 
 
 class _Balance(Part):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         policy = Choice(POLICIES).words(value.policy)
         if policy == "weighted" and not value.weights:
             at.refuse("has policy weighted and no weights")
@@ -73,7 +73,7 @@ class _Balance(Part):
         return Choice(POLICIES).words(value.policy) + (", local first" if value.local_first else "")
 
 
-def _selector(value: Any, selector: Any, at: At) -> None:
+def _selector(value: Any, selector: Any, at: KeyPath) -> None:
     """`service` (also APP/SERVICE), `app`, `tenant` and `labels`."""
     for key in sorted(value):
         if value[key] in (None, "") or (len(value) == 1 and value[key] in ({}, [])):
@@ -92,7 +92,7 @@ def _selector(value: Any, selector: Any, at: At) -> None:
 _PEER_KEYS = ("app", "cidr", "except", "labels", "region", "service", "tenant")
 
 
-def _peer(value: Any, peer: Any, at: At) -> None:
+def _peer(value: Any, peer: Any, at: KeyPath) -> None:
     if not isinstance(value, dict):
         at.refuse(f"must have one of {', '.join(_PEER_KEYS)}")
         return
@@ -123,7 +123,7 @@ def _network(text: str) -> str:
         return text
 
 
-def _check_peer(peer: Any, at: At) -> None:
+def _check_peer(peer: Any, at: KeyPath) -> None:
     excepted = list(getattr(peer, "except"))
     if peer.HasField("remote") or peer.region:
         _check_remote(peer, at)
@@ -153,7 +153,7 @@ def _check_peer(peer: Any, at: At) -> None:
             at["except"].refuse(f"{each} is not within {outer}")
 
 
-def _check_remote(peer: Any, at: At) -> None:
+def _check_remote(peer: Any, at: KeyPath) -> None:
     if peer.HasField("services") or peer.cidr or getattr(peer, "except") or not peer.HasField("remote"):
         at.refuse("combines services of another region with other peers; use two peers")
     if peer.remote.labels:
@@ -164,7 +164,7 @@ def _check_remote(peer: Any, at: At) -> None:
         REGION.check(peer.region, at["region"])
 
 
-def _ports(value: Any, rule: Any, at: At) -> None:
+def _ports(value: Any, rule: Any, at: KeyPath) -> None:
     said = list(elements(value, at, single=True))
     if not said:
         at.refuse("is empty; to allow all ports, remove it")
@@ -183,7 +183,7 @@ def _ports(value: Any, rule: Any, at: At) -> None:
         )
 
 
-def _check_ports(value: Any, at: At) -> None:
+def _check_ports(value: Any, at: KeyPath) -> None:
     if len(value) > PORTS_MAX:
         at.refuse(f"has {len(value)} ports; the limit is {PORTS_MAX}")
     for index, port in enumerate(value):
@@ -198,7 +198,7 @@ def _rules_kind(word: str) -> Own:
     """`from` of ingress, `to` of egress."""
     other = "to" if word == "from" else "from"
 
-    def fill(value: Any, policy: Any, at: At) -> None:
+    def fill(value: Any, policy: Any, at: KeyPath) -> None:
         rules = policy.ingress if word == "from" else policy.egress
         rules.SetInParent()
         for place, each in elements(value, at):
@@ -218,7 +218,7 @@ def _rules_kind(word: str) -> Own:
             if "ports" in said:
                 _ports(said["ports"], rule, place["ports"])
 
-    def check(value: Any, at: At) -> None:
+    def check(value: Any, at: KeyPath) -> None:
         if len(value.rules) > RULES_MAX:
             at.refuse(f"has {len(value.rules)} rules; the limit is {RULES_MAX}")
             return
@@ -254,7 +254,7 @@ RULES = (
 class Rules(Part):
     """Of a policy: it must say something of one direction."""
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         check_directions(value, at)
         super().check(value, at)
 
@@ -262,7 +262,7 @@ class Rules(Part):
         return [f"{label} changed"]
 
 
-def check_directions(policy: Any, at: At) -> None:
+def check_directions(policy: Any, at: KeyPath) -> None:
     if not policy.HasField("ingress") and not policy.HasField("egress"):
         at.refuse("needs ingress or egress")
 

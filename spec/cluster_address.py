@@ -10,9 +10,9 @@ from proto.cluster_address_pb2 import ClusterAddress
 from proto.rules.levels import SITES_LEVEL
 from spec.constraints import constraint_problem
 from spec.forms import Form, SealedLines
-from spec.kinds import Choice, Duration, Flag, Text, Texts, one_of, read_by, text_of
+from spec.kinds import Choice, Duration, Flag, Text, TextList, one_of, read_by, text_of
 from spec.network import FLOATING_ADDRESS
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field
 
 TTL_S_DEFAULT = 30
@@ -61,7 +61,7 @@ def _hook_problem(text: str) -> str:
     return "" if known else f"{text!r} is neither an absolute path nor {one_of(SHIPPED_HOOKS)}"
 
 
-def _check(address: ClusterAddress, at: At) -> None:
+def _check(address: ClusterAddress, at: KeyPath) -> None:
     if bool(address.ip) == bool(address.dns_name):
         at.refuse("needs either --ip or --dns")
         return
@@ -80,7 +80,7 @@ def _check(address: ClusterAddress, at: At) -> None:
             check_hook_env(address.hook, address.sealed_env, at)
 
 
-def check_hook_env(shipped: str, env: bytes, at: At) -> None:
+def check_hook_env(shipped: str, env: bytes, at: KeyPath) -> None:
     """Checks the variables of one of Fairway's hooks."""
     hook = SHIPPED_HOOKS[shipped]
     try:
@@ -125,7 +125,7 @@ ADDRESS = Form(
     Field(
         "constraint",
         "constraints",
-        Texts(Text(rule=constraint_problem), count_max=16),
+        TextList(Text(rule=constraint_problem), count_max=16),
         "use only such hosts, as in 'node.labels.zone == fra'",
     ),
     Field("ttl", "ttl_s", Duration(1000, 86_400_000, unit_ms=1000), f"of the records (default: {TTL_S_DEFAULT}s)"),

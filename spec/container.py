@@ -26,7 +26,7 @@ from proto.rules.container_rules import (
     sysctl_problem,
     ulimit_problem,
 )
-from spec import values, words
+from spec import formatting, values
 from spec.kinds import (
     Choice,
     Duration,
@@ -38,7 +38,7 @@ from spec.kinds import (
     Schema,
     Size,
     Text,
-    Texts,
+    TextList,
     Words,
     elements,
     entries,
@@ -49,7 +49,7 @@ from spec.kinds import (
     word_of,
     yes_or_no,
 )
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.references import reference_problem
 from spec.table import Field
 from spec.template_keys import check_hostname
@@ -101,7 +101,7 @@ class Environment(Pairs):
     def __init__(self) -> None:
         super().__init__(rule=variable_problem, value_rule=variable_value_problem, secret=looks_secret)
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         target = getattr(message, name)
         for _, key, text in pairs(value, at):
             found = at.findings.variables.get(key) if text is None else text
@@ -118,7 +118,7 @@ class Capability(Kind):
     def parse(self, value: Any) -> str:
         return values.capability(text_of(value))
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if value not in values.CAPABILITIES:
             at.refuse(f"{value!r} is not a capability of Linux")
 
@@ -128,7 +128,7 @@ class Signal(Kind):
         text = text_of(value)
         return values.signal_name(text) if text else ""
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         try:
             values.signal_name(value)
         except ValueError as error:
@@ -139,7 +139,7 @@ def absolute_problem(path: str) -> str:
     return "" if path.startswith("/") else f"{path!r} is not an absolute path in the container"
 
 
-def _grace(value: Any, container: Any, at: At) -> None:
+def _grace(value: Any, container: Any, at: KeyPath) -> None:
     # 0 means that nothing is set; a millisecond is as good as none.
     container.stop_grace_ms = max(1, values.duration_ms(text_of(value)))
 
@@ -147,7 +147,7 @@ def _grace(value: Any, container: Any, at: At) -> None:
 _LIMIT = Integer(-1, (1 << 63) - 1)
 
 
-def _ulimits(value: Any, container: Any, at: At) -> None:
+def _ulimits(value: Any, container: Any, at: KeyPath) -> None:
     for name, each in entries(value, at).items():
         limits = each if isinstance(each, dict) else {"soft": each, "hard": each}
         try:
@@ -158,7 +158,7 @@ def _ulimits(value: Any, container: Any, at: At) -> None:
             container.ulimits.add(name=name, soft=soft, hard=hard)
 
 
-def _check_ulimits(value: Any, at: At) -> None:
+def _check_ulimits(value: Any, at: KeyPath) -> None:
     if len(value) > ENTRIES_MAX:
         at.refuse(f"has {len(value)} entries; the limit is {ENTRIES_MAX}")
         return
@@ -179,7 +179,7 @@ class Ulimits(Own):
         return set_changes(label, old, new, lambda one: f"{one.name}={one.soft}:{one.hard}")
 
 
-def _security_opt(value: Any, container: Any, at: At) -> None:
+def _security_opt(value: Any, container: Any, at: KeyPath) -> None:
     for place, each in elements(value, at):
         text = text_of(each)
         separator = min((text.index(sign) for sign in "=:" if sign in text), default=len(text))
@@ -199,7 +199,7 @@ def _security_opt(value: Any, container: Any, at: At) -> None:
             )
 
 
-def _seccomp(name: str, at: At) -> str:
+def _seccomp(name: str, at: KeyPath) -> str:
     """The profile in the file, without its white space: it travels with every task."""
     if name == UNCONFINED:
         return name
@@ -213,7 +213,7 @@ def _seccomp(name: str, at: At) -> str:
     return ""
 
 
-def _devices(value: Any, spec: Any, at: At) -> None:
+def _devices(value: Any, spec: Any, at: KeyPath) -> None:
     from spec.devices import add_named, is_cdi_name  # which has tables of its own
 
     for place, each in elements(value, at):
@@ -226,7 +226,7 @@ def _devices(value: Any, spec: Any, at: At) -> None:
         spec.container.devices.append(_device(each, place))
 
 
-def _device(value: Any, at: At) -> objects.DeviceMapping:
+def _device(value: Any, at: KeyPath) -> objects.DeviceMapping:
     said = value if isinstance(value, dict) else {"source": value}
     for key in said.keys() - {"source", "target", "permissions"}:
         at[key].refuse("is not supported by Fairway")
@@ -236,7 +236,7 @@ def _device(value: Any, at: At) -> objects.DeviceMapping:
     return objects.DeviceMapping(source=source, target=target or source, permissions=permissions or "rwm")
 
 
-def _check_devices(value: Any, at: At) -> None:
+def _check_devices(value: Any, at: KeyPath) -> None:
     if len(value) > ENTRIES_MAX:
         at.refuse(f"has {len(value)} entries; the limit is {ENTRIES_MAX}")
     targets = set()
@@ -268,13 +268,13 @@ def device_rule(text: str) -> dict[str, Any]:
     return {"allow": True, "type": kind, **numbers, "access": access}
 
 
-def _runtime(value: Any, isolation: Any, at: At) -> None:
+def _runtime(value: Any, isolation: Any, at: KeyPath) -> None:
     name = text_of(value)
     if name not in ("", RUNC, _RUNC_SHIM):
         isolation.runtime = name
 
 
-def _user_namespace(value: Any, isolation: Any, at: At) -> None:
+def _user_namespace(value: Any, isolation: Any, at: KeyPath) -> None:
     mode = text_of(value)
     if mode == "private":
         isolation.user_namespace = True
@@ -282,7 +282,7 @@ def _user_namespace(value: Any, isolation: Any, at: At) -> None:
         at.refuse(f"{mode!r} is not private or host")
 
 
-def _check_user_namespace(whole: Any, at: At) -> None:
+def _check_user_namespace(whole: Any, at: KeyPath) -> None:
     container = whole.spec.container
     if container.host_network:
         at.refuse("cannot be private with the host's network")
@@ -294,14 +294,14 @@ def _check_user_namespace(whole: Any, at: At) -> None:
         at.refuse(f"cannot be private with the shim {container.isolation.runtime}")
 
 
-def _cgroup(value: Any, container: Any, at: At) -> None:
+def _cgroup(value: Any, container: Any, at: KeyPath) -> None:
     text = text_of(value)
     if text not in ("", "private", "host"):
         at.refuse(f"{text!r} is neither private nor host")
     container.host_cgroups = text == "host"
 
 
-def _platform(value: Any, spec: Any, at: At) -> None:
+def _platform(value: Any, spec: Any, at: KeyPath) -> None:
     """OS[/ARCHITECTURE[/VARIANT]]: a constraint; hosts do not report their variant."""
     text = text_of(value).lower()
     system, *rest = text.split("/")
@@ -311,12 +311,12 @@ def _platform(value: Any, spec: Any, at: At) -> None:
         spec.constraints.append(f"node.platform.arch == {rest[0]}")
 
 
-def _cpuset(value: Any, shares: Any, at: At) -> None:
+def _cpuset(value: Any, shares: Any, at: KeyPath) -> None:
     if text := text_of(value).replace(" ", ""):
         shares.cpus = text
 
 
-def _cpu_shares(value: Any, shares: Any, at: At) -> None:
+def _cpu_shares(value: Any, shares: Any, at: KeyPath) -> None:
     if number := Integer(0, CPU_SHARES_MAX).parse(value):
         shares.cpu_shares = max(CPU_SHARES_MIN, number)
 
@@ -334,7 +334,7 @@ class _Microseconds(Kind):
             raise ValueError(f"{text!r} is not between {CPU_PERIOD_US_MIN} and {1024 * CPU_PERIOD_US_MAX} microseconds")
         return number
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if not CPU_PERIOD_US_MIN <= value <= CPU_PERIOD_US_MAX:
             at.refuse(f"{value} is not between {CPU_PERIOD_US_MIN} and {CPU_PERIOD_US_MAX} microseconds")
 
@@ -348,10 +348,10 @@ def _annotation_kinds() -> Pairs:
 
 
 def _swap_words(value: int) -> str:
-    return "unlimited" if value < 0 else words.bytes_text(value)
+    return "unlimited" if value < 0 else formatting.bytes_text(value)
 
 
-def _check_swap(value: Any, at: At) -> None:
+def _check_swap(value: Any, at: KeyPath) -> None:
     if value < -1:
         at.refuse("is negative")
 
@@ -403,7 +403,7 @@ RUNNING = (
     Field(
         "stop_grace_period",
         "container.stop_grace_ms",
-        Own(_grace, words=words.duration_text, schema=Duration.schema),
+        Own(_grace, words=formatting.duration_text, schema=Duration.schema),
         "Time from the stop signal to SIGKILL",
         label="stop grace",
     ),
@@ -413,8 +413,8 @@ RUNNING = (
 
 RIGHTS = (
     Field("privileged", "container.privileged", Flag(), "Needs a [permission](permissions.md)"),
-    Field("cap_add", "container.cap_add", Texts(Capability()), "As in Docker", label="capability"),
-    Field("cap_drop", "container.cap_drop", Texts(Capability()), "As in Docker", label="dropped capability"),
+    Field("cap_add", "container.cap_add", TextList(Capability()), "As in Docker", label="capability"),
+    Field("cap_drop", "container.cap_drop", TextList(Capability()), "As in Docker", label="dropped capability"),
     Field(
         "security_opt",
         "container.no_new_privileges",
@@ -443,7 +443,7 @@ RIGHTS = (
     Field(
         "group_add",
         "container.group_add",
-        Texts(Text(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}", what="the name of a group or a number")),
+        TextList(Text(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}", what="the name of a group or a number")),
         "As in Docker",
         label="group",
     ),
@@ -479,7 +479,7 @@ RIGHTS = (
     Field(
         "device_cgroup_rules",
         "container.device_rules",
-        Texts(Text(rule=read_by(device_rule)), count_max=ENTRIES_MAX),
+        TextList(Text(rule=read_by(device_rule)), count_max=ENTRIES_MAX),
         "As in Docker. Needs a [permission](permissions.md) for all devices: `fairway allow device /dev`",
         label="device rule",
     ),
@@ -550,10 +550,10 @@ DEVICES = Field(
 )
 
 
-def _seccomp_check(value: str, at: At) -> None:
+def _seccomp_check(value: str, at: KeyPath) -> None:
     _rule(seccomp_problem, value, at)
 
 
-def _rule(rule: Any, value: Any, at: At) -> None:
+def _rule(rule: Any, value: Any, at: KeyPath) -> None:
     if value and (problem := rule(value)):
         at.refuse(problem)

@@ -10,7 +10,7 @@ from typing import Any
 from proto import objects_pb2 as objects
 from proto.rules.device_rules import DEVICES_MAX, is_kind, parse_property, request_words, requests_problem, split_name
 from spec.kinds import Integer, Own, Schema, elements, entries, set_changes, text_of
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field
 
 KINDS = {"nvidia": "nvidia.com/gpu", "amd": "amd.com/gpu", "intel": "intel.com/gpu"}
@@ -23,7 +23,7 @@ def is_cdi_name(text: str) -> bool:
     return "=" in text and not text.startswith("/")
 
 
-def add_named(text: str, resources: Any, at: At) -> None:
+def add_named(text: str, resources: Any, at: KeyPath) -> None:
     """An entry of `devices` for which `is_cdi_name` holds."""
     found = split_name(text)
     if found is None:
@@ -32,7 +32,7 @@ def add_named(text: str, resources: Any, at: At) -> None:
         _add(objects.DeviceRequest(kind=found[0], names=[found[1]]), resources, at)
 
 
-def _add(request: objects.DeviceRequest, resources: Any, at: At) -> None:
+def _add(request: objects.DeviceRequest, resources: Any, at: KeyPath) -> None:
     """Names of one kind are one request."""
     known = next((each for each in resources.devices if each.names and each.kind == request.kind), None)
     if request.names and known is not None:
@@ -41,7 +41,7 @@ def _add(request: objects.DeviceRequest, resources: Any, at: At) -> None:
         resources.devices.append(request)
 
 
-def _gpus(value: Any, spec: Any, at: At) -> None:
+def _gpus(value: Any, spec: Any, at: KeyPath) -> None:
     """`gpus`: all, a number, or a list as of `reservations.devices`."""
     if isinstance(value, list):
         for place, each in elements(value, at):
@@ -50,12 +50,12 @@ def _gpus(value: Any, spec: Any, at: At) -> None:
     _add(objects.DeviceRequest(kind=KIND_DEFAULT, count=_count(value, at)), spec.resources, at)
 
 
-def _reservations(value: Any, spec: Any, at: At) -> None:
+def _reservations(value: Any, spec: Any, at: KeyPath) -> None:
     for place, each in elements(value, at):
         _reserved(each, spec.resources, place, gpus=False)
 
 
-def _reserved(value: Any, resources: Any, at: At, *, gpus: bool) -> None:
+def _reserved(value: Any, resources: Any, at: KeyPath, *, gpus: bool) -> None:
     said = entries(value, at)
     if said.get("options"):
         at["options"].refuse("is not supported by Fairway (a CDI specification defines how a device is passed on)")
@@ -84,7 +84,7 @@ def _reserved(value: Any, resources: Any, at: At, *, gpus: bool) -> None:
         _add(objects.DeviceRequest(kind=kind, count=count), resources, at)
 
 
-def _kind(driver: str, gpus: bool, at: At) -> str:
+def _kind(driver: str, gpus: bool, at: KeyPath) -> str:
     """Empty where there is none: then it was refused, or each device is named with its kind."""
     if driver == "cdi":
         return ""
@@ -97,7 +97,7 @@ def _kind(driver: str, gpus: bool, at: At) -> str:
     return ""
 
 
-def _count(value: Any, at: At) -> int:
+def _count(value: Any, at: KeyPath) -> int:
     """0: all."""
     if text_of(value).strip() in ALL:
         return 0
@@ -108,7 +108,7 @@ def _count(value: Any, at: At) -> int:
         return 1
 
 
-def _asked(value: Any, spec: Any, at: At) -> None:
+def _asked(value: Any, spec: Any, at: KeyPath) -> None:
     """`x-fairway.devices`."""
     for place, each in elements(value, at):
         said = entries(each, place)
@@ -129,7 +129,7 @@ def _asked(value: Any, spec: Any, at: At) -> None:
         _add(request, spec.resources, place)
 
 
-def _properties(value: Any, at: At) -> list[str]:
+def _properties(value: Any, at: KeyPath) -> list[str]:
     found = []
     texts = [f"{name} == {text_of(each)}" for name, each in value.items()] if isinstance(value, dict) else value
     for place, text in elements(texts, at):
@@ -140,7 +140,7 @@ def _properties(value: Any, at: At) -> list[str]:
     return found
 
 
-def _check(value: Any, at: At) -> None:
+def _check(value: Any, at: KeyPath) -> None:
     if problem := requests_problem(value):
         at.refuse(problem)
 

@@ -6,8 +6,8 @@ from typing import Any
 
 from proto import objects_pb2 as objects
 from spec.http.fields import PORT
-from spec.kinds import Flag, Text, Texts
-from spec.problems import At
+from spec.kinds import Flag, Text, TextList
+from spec.problems import KeyPath
 from spec.table import Field, Part, Table
 
 PORTS_MAX, REGIONS_MAX = 16, 64
@@ -17,14 +17,14 @@ TABLE = Table(
     Field(
         "ports",
         "ports",
-        Texts(PORT, count_max=PORTS_MAX, what="ports"),
+        TextList(PORT, count_max=PORTS_MAX, what="ports"),
         "TCP ports of the tasks; default: `http.port`, or else those in `expose` and `ports`",
         needs_value=True,
     ),
     Field(
         "regions",
         "regions",
-        Texts(REGION, count_max=REGIONS_MAX, what="regions"),
+        TextList(REGION, count_max=REGIONS_MAX, what="regions"),
         "Regions that may call it; default: all",
         needs_value=True,
     ),
@@ -35,7 +35,7 @@ TABLE = Table(
 class _Export(Part):
     """`true`, or its settings."""
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         if not isinstance(value, dict):
             if Flag().parse(value):
                 message.export.SetInParent()
@@ -61,7 +61,7 @@ def uses_regions(spec: objects.ServiceSpec) -> bool:
     return spec.HasField("export") or names_regions(spec.policy)
 
 
-def _check_in_service(whole: Any, at: At) -> None:
+def _check_in_service(whole: Any, at: KeyPath) -> None:
     spec, ports = whole.spec, exported_ports(whole.spec)
     if not spec.networks:
         at.refuse("needs a network; it cannot be combined with network_mode")

@@ -10,7 +10,7 @@ from typing import Any
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from spec.kinds import Flag, entries, pairs, text_of
-from spec.problems import At, Path
+from spec.problems import KeyPath, Path
 from spec.volumes.mounts import FILE_KINDS, FILE_WORDS
 
 FILE_BYTES_MAX = 500 << 10  # of a secret or a config
@@ -37,7 +37,7 @@ def content_problem(content: bytes) -> str:
     return f"is larger than {FILE_BYTES_MAX >> 10} KiB" if len(content) > FILE_BYTES_MAX else ""
 
 
-def settle_files(app: control.AppSpec, data: Mapping[str, Any], top: At, values: Mapping[Path, str]) -> None:
+def settle_files(app: control.AppSpec, data: Mapping[str, Any], top: KeyPath, values: Mapping[Path, str]) -> None:
     """Secrets and configs by their names in the cluster, and the content of what the file defines. `values`: what their
     `environment` stands for, by ("secrets", "password")."""
     defined = {
@@ -51,7 +51,7 @@ def settle_files(app: control.AppSpec, data: Mapping[str, Any], top: At, values:
         if found is None:
             word = FILE_WORDS[mount.kind]
             refused = f"names the {word} {mount.name!r}, which the file does not define under {word}s"
-            At(top.findings, path).refuse(refused)
+            KeyPath(top.findings, path).refuse(refused)
             continue
         mount.name = found.name
         if not found.source:
@@ -76,7 +76,7 @@ def settle_files(app: control.AppSpec, data: Mapping[str, Any], top: At, values:
 class _Definition:
     """An entry below `secrets` or `configs`."""
 
-    at: At
+    at: KeyPath
     name: str  # in the cluster
     labels: dict[str, str]
     source: str = ""  # the key that has the content; empty: it is external
@@ -84,7 +84,7 @@ class _Definition:
     content: bytes | None = None  # once it was read
 
 
-def _definition(value: Any, kind: int, name: str, key: str, at: At) -> _Definition:
+def _definition(value: Any, kind: int, name: str, key: str, at: KeyPath) -> _Definition:
     said = {each: below for each, below in entries(value, at).items() if below is not None}
     own = [source for source in _SOURCES if source != "content" or kind == objects.FILE_KIND_CONFIG]
     for each in said.keys() - {*own, "name", "external", "labels"}:
@@ -112,7 +112,7 @@ def _definition(value: Any, kind: int, name: str, key: str, at: At) -> _Definiti
     return found
 
 
-def _generates(value: Any, kind: int, at: At) -> bool:
+def _generates(value: Any, kind: int, at: KeyPath) -> bool:
     """Raises ValueError."""
     said = entries(value, at)
     for key in said.keys() - ({"generate"} if kind == objects.FILE_KIND_SECRET else set()):

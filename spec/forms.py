@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from spec.kinds import Text, text_of
-from spec.problems import At, Findings, Problem
+from spec.problems import Diagnostics, KeyPath, Problem
 from spec.table import Field, Table, value_of
 
 NAME = Text(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", what="a name; use at most 63 lower-case letters, digits and -")
@@ -22,7 +22,7 @@ class Sealed(Text):
     def parse(self, value: Any) -> bytes:
         return text_of(value).removeprefix("\ufeff").strip().encode()
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         super().check(value.decode(errors="replace"), at)
 
 
@@ -50,7 +50,7 @@ class Form(Table):
         self,
         *fields: Field,
         needs: tuple[str, ...] = (),
-        rule: Callable[[Any, At], None] | None = None,
+        rule: Callable[[Any, KeyPath], None] | None = None,
         settle: Callable[[Any], None] | None = None,
         warning: Callable[[Any], str] = lambda _: "",
         level: Callable[[Any], int] = lambda _: 0,
@@ -61,8 +61,8 @@ class Form(Table):
 
     def problems(self, message: Any) -> list[Problem]:
         """Everything that is wrong with one, as client and daemon see it."""
-        findings = Findings()
-        at = At(findings)
+        findings = Diagnostics()
+        at = KeyPath(findings)
         for field in self.fields:
             holder, name = (message.meta, "name") if field.key == "name" else (message, field.target)
             if field.key in self.needs and value_of(holder, name) is None:

@@ -20,7 +20,7 @@ from spec.kinds import (
     pairs,
     text_of,
 )
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field, Part, Table
 
 FORMS = ("CMD", "CMD-SHELL", "NONE")
@@ -36,14 +36,14 @@ _EXPECTED = re.compile(r"\s*([1-5]\d\d)\s*(?:-\s*([1-5]\d\d)\s*)?")
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
 
-def _test(value: Any, check: Any, at: At) -> None:
+def _test(value: Any, check: Any, at: KeyPath) -> None:
     if isinstance(value, list):
         check.test.extend(text_of(each) for each in value)
     elif text := text_of(value):
         check.test.extend(["CMD-SHELL", text])
 
 
-def _check_test(value: Any, at: At) -> None:
+def _check_test(value: Any, at: KeyPath) -> None:
     said = list(value)
     if said[0] not in FORMS:
         at.refuse(f"must begin with {one_of(FORMS)}")
@@ -55,7 +55,7 @@ def _check_test(value: Any, at: At) -> None:
         at.refuse("takes one command line after CMD-SHELL")
 
 
-def _disable(value: Any, check: Any, at: At) -> None:
+def _disable(value: Any, check: Any, at: KeyPath) -> None:
     if Flag().parse(value):
         del check.test[:]
         check.test.extend(DISABLED)
@@ -80,7 +80,7 @@ HEALTHCHECK = Table(
 class Healthcheck(Part):
     """With the defaults filled in; a check without `test` is the image's own, with other times."""
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         said = {key: each for key, each in entries(value, at).items() if each is not None}
         if not said or said == {"disable": False}:
             return
@@ -104,16 +104,16 @@ def status_range(text: str) -> tuple[int, int]:
     return low, high
 
 
-def _expect(value: Any, probe: Any, at: At) -> None:
+def _expect(value: Any, probe: Any, at: KeyPath) -> None:
     probe.status_min, probe.status_max = status_range(text_of(value))
 
 
-def _headers(value: Any, probe: Any, at: At) -> None:
+def _headers(value: Any, probe: Any, at: KeyPath) -> None:
     for _, name, text in pairs(value, at):
         probe.headers.add(name=name, value=text or "")
 
 
-def _check_headers(value: Any, at: At) -> None:
+def _check_headers(value: Any, at: KeyPath) -> None:
     if len(value) > HEADERS_MAX:
         at.refuse(f"has {len(value)} headers; the limit is {HEADERS_MAX}")
     for header in value:
@@ -127,7 +127,7 @@ def path_problem(path: str) -> str:
     return f"{path!r} is not a path; it begins with / and has no spaces, like /healthz?deep=1"
 
 
-def _exec(value: Any, probe: Any, at: At) -> None:
+def _exec(value: Any, probe: Any, at: KeyPath) -> None:
     said = command(value, at) if isinstance(value, list) else [*_SHELL, text_of(value)]
     if not any(said):
         at.refuse("has no command")
@@ -176,7 +176,7 @@ _PROBE = Table(
 
 
 class _Probe(Part):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         ways = [name for name in WAYS[:3] if value.HasField(name)] + ["exec"] * bool(value.exec)
         if len(ways) != 1:
             at.refuse(f"needs exactly one of {', '.join(WAYS)}")
@@ -187,7 +187,7 @@ class _Probe(Part):
         super().check(value, at)
 
 
-def _live_passes(whole: Any, at: At) -> None:
+def _live_passes(whole: Any, at: KeyPath) -> None:
     if whole.live.successes > 1:
         at["successes"].refuse("must be 1 for live probes")
 
@@ -213,7 +213,7 @@ class _Probes(Part):
         found = [f"{kind} probe changed" for kind in PROBE_KINDS if getattr(was, kind) != getattr(now, kind)]
         return found + (["on_unhealthy changed"] if was.keep_unhealthy != now.keep_unhealthy else [])
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if not value.ListFields():
             at.refuse(f"needs one of {', '.join(PROBE_KINDS)}, or on_unhealthy: keep")
         super().check(value, at)

@@ -7,7 +7,7 @@ from typing import Any
 from proto import objects_pb2 as objects
 from proto.rules.cron import CronError, UnknownZone, parse
 from spec.kinds import Choice, Duration, Flag, Integer, Own, Text, entries
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.table import Field, Part, Table
 
@@ -28,7 +28,7 @@ OVERLAPS = {
 _UNORDERED = Choice({"ordered": False, "unordered": True})
 
 
-def _stateful(value: Any, spec: Any, at: At) -> None:
+def _stateful(value: Any, spec: Any, at: KeyPath) -> None:
     """true, or a mapping with `order` and `restart`."""
     if isinstance(value, dict):
         for key in value.keys() - {"order", "restart"}:
@@ -58,12 +58,12 @@ def _stateful_words(stateful: objects.Stateful | None) -> str:
     return "stateful, unordered restarts" if stateful.unordered_restarts else "stateful"
 
 
-def _check_stateful(whole: Any, at: At) -> None:
+def _check_stateful(whole: Any, at: KeyPath) -> None:
     if whole.spec.kind != objects.SERVICE_KIND_REPLICATED:
         at.refuse("is for replicated services")
 
 
-def _for_jobs(whole: Any, at: At) -> None:
+def _for_jobs(whole: Any, at: KeyPath) -> None:
     if whole.spec.kind not in JOBS:
         at.refuse("is for jobs: set deploy.mode to replicated-job or global-job")
 
@@ -88,7 +88,7 @@ _SCHEDULE = Table(
 
 
 class _Schedule(Part):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if not value.cron:
             at.refuse("needs cron, like '0 3 * * *' for every day at 3:00")
             return
@@ -143,7 +143,7 @@ KIND = (
 )
 
 
-def settle_job(spec: Any, said: Any, at: At) -> None:
+def settle_job(spec: Any, said: Any, at: KeyPath) -> None:
     """A job's tasks are tried again when they fail, a few times unless the file says otherwise."""
     if spec.kind not in JOBS:
         return

@@ -10,8 +10,8 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from spec import values, words
-from spec.problems import At
+from spec import formatting, values
+from spec.problems import KeyPath
 
 Schema = dict[str, Any]
 # What is wrong with a value, in words; empty where nothing is.
@@ -44,7 +44,7 @@ class Kind:
     def __init__(self, rule: Rule | None = None) -> None:
         self.rule = rule
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         """Reads `value` of the file into the field `name` of `message`."""
         try:
             setattr(message, name, self.parse(value))
@@ -55,7 +55,7 @@ class Kind:
         """Raises ValueError with a sentence."""
         return text_of(value)
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         """`value` as the message has it."""
         if self.rule is not None and (problem := self.rule(value)):
             at.refuse(problem)
@@ -87,7 +87,7 @@ class Text(Kind):
         self._form = re.compile(form) if form else None
         self._like, self._what, self._characters_max = like, what, characters_max
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if len(value) > self._characters_max:
             at.refuse(f"has {len(value)} characters; the limit is {self._characters_max}")
         elif self._form is not None and value and not self._form.fullmatch(value):
@@ -137,7 +137,7 @@ class Amount(Kind):
         """Raises ValueError with a sentence."""
         raise NotImplementedError
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if problem := self._outside(value):
             at.refuse(problem)
         else:
@@ -181,7 +181,7 @@ class Duration(Amount):
         return values.duration_ms(text) // self.unit_ms
 
     def words(self, value: Any) -> str:
-        return words.duration_text(value * self.unit_ms)
+        return formatting.duration_text(value * self.unit_ms)
 
 
 _SIZE_SCHEMA: Schema = {"type": ["integer", "string"], "description": 'A size in bytes, or such as "64m"'}
@@ -203,7 +203,7 @@ class Size(Amount):
         return values.size_bytes(text)
 
     def words(self, value: Any) -> str:
-        return words.bytes_text(value)
+        return formatting.bytes_text(value)
 
 
 _NUMBER_SCHEMA: Schema = {"type": ["number", "string"]}
@@ -241,7 +241,7 @@ class Choice(Kind):
         hint = self._hints.get(text, "")
         raise ValueError(f"{text!r} is not {one_of(self.choices)}" + (f" ({hint})" if hint else ""))
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if value not in self._shown:
             at.refuse(f"must be {one_of(self.choices)}")
 
@@ -252,7 +252,7 @@ class Choice(Kind):
         return self.words(0 if value is None else value)
 
 
-class Texts(Kind):
+class TextList(Kind):
     """A list of texts, each of the kind `each`."""
 
     def __init__(self, each: Kind | None = None, *, count_max: int = 256, what: str = "entries") -> None:
@@ -260,7 +260,7 @@ class Texts(Kind):
         self._each, self._count_max, self._what = each or Text(), count_max, what
         self.schema = {"anyOf": [self._each.schema, {"type": "array", "items": self._each.schema}]}
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         target = getattr(message, name)
         for place, each in elements(value, at, single=True):
             try:
@@ -271,7 +271,7 @@ class Texts(Kind):
                 if found not in target:
                     target.append(found)
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if len(value) > self._count_max:
             at.refuse(f"has {len(value)} {self._what}; the limit is {self._count_max}")
             return
@@ -293,14 +293,14 @@ class Words(Kind):
 
     schema = _WORDS_SCHEMA
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         if value is None:
             return
         target = getattr(message, name)
         target.SetInParent()
         target.values.extend(command(value, at))
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if any("\0" in word for word in value.values):
             at.refuse("contains a NUL character")
 
@@ -341,7 +341,7 @@ class Pairs(Kind):
             value_required,
         )
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         target = getattr(message, name)
         for place, key, text in pairs(value, at):
             if text is None and self._value_required:
@@ -349,7 +349,7 @@ class Pairs(Kind):
             else:
                 target[key] = text or ""
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if len(value) > self._count_max:
             at.refuse(f"has {len(value)} entries; the limit is {self._count_max}")
             return
@@ -388,8 +388,8 @@ class Own(Kind):
 
     def __init__(
         self,
-        fill: Callable[[Any, Any, At], None],
-        check: Callable[[Any, At], None] | None = None,
+        fill: Callable[[Any, Any, KeyPath], None],
+        check: Callable[[Any, KeyPath], None] | None = None,
         words: Callable[[Any], str] | None = None,
         schema: Schema | None = None,
         none: str = "none",
@@ -400,10 +400,10 @@ class Own(Kind):
         self._fill, self._check, self._words, self._none = fill, check, words, none
         self.schema = schema if schema is not None else Kind.schema
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         self._fill(value, message, at)
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if self._check is not None:
             self._check(value, at)
 
@@ -420,7 +420,7 @@ class Own(Kind):
 def ignored(why: str) -> Own:
     """A key that Compose files have and that changes nothing here: the person who wrote it is told."""
 
-    def fill(value: Any, message: Any, at: At) -> None:
+    def fill(value: Any, message: Any, at: KeyPath) -> None:
         if value:
             at.warn(f"has no effect: {why}")
 
@@ -447,7 +447,7 @@ def text_of(value: Any) -> str:
     return "" if value is None else str(value)
 
 
-def elements(value: Any, at: At, *, single: bool = False) -> Iterable[tuple[At, Any]]:
+def elements(value: Any, at: KeyPath, *, single: bool = False) -> Iterable[tuple[KeyPath, Any]]:
     """The elements of a list with their places; with `single`, one value is a list of one."""
     if value is None:
         return []
@@ -459,7 +459,7 @@ def elements(value: Any, at: At, *, single: bool = False) -> Iterable[tuple[At, 
     return []
 
 
-def entries(value: Any, at: At) -> Mapping[str, Any]:
+def entries(value: Any, at: KeyPath) -> Mapping[str, Any]:
     """The entries of a mapping; none for null."""
     if isinstance(value, dict):
         return value
@@ -468,7 +468,7 @@ def entries(value: Any, at: At) -> Mapping[str, Any]:
     return {}
 
 
-def pairs(value: Any, at: At) -> list[tuple[At, str, str | None]]:
+def pairs(value: Any, at: KeyPath) -> list[tuple[KeyPath, str, str | None]]:
     """(place, name, value) of a mapping or a list of "name=value"; None where there is no value."""
     listed = isinstance(value, list)
     found = []
@@ -483,7 +483,7 @@ def pairs(value: Any, at: At) -> list[tuple[At, str, str | None]]:
     return found
 
 
-def command(value: Any, at: At) -> list[str]:
+def command(value: Any, at: KeyPath) -> list[str]:
     """The words of a command line or of a list."""
     try:
         if isinstance(value, list):

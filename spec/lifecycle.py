@@ -7,16 +7,16 @@ from typing import Any
 from proto.rules.container_rules import HOOKS_MAX, INIT_TASKS_MAX
 from spec.container import Environment, absolute_problem
 from spec.kinds import Flag, Own, Text, Words, command, text_of
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.references import reference_problem
 from spec.table import Field, Parts, Table
 
 
-def _command(value: Any, hook: Any, at: At) -> None:
+def _command(value: Any, hook: Any, at: KeyPath) -> None:
     hook.command.extend(command(value, at))
 
 
-def _privileged(value: Any, hook: Any, at: At) -> None:
+def _privileged(value: Any, hook: Any, at: KeyPath) -> None:
     if Flag().parse(value or False):
         at.refuse("is not supported by Fairway (a hook has the rights of its container)")
 
@@ -42,7 +42,7 @@ INIT_TASK = Table(
 
 
 class _Hooks(Parts):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         for index, hook in enumerate(value):
             if not any(hook.command):
                 at[index].refuse("has no command")
@@ -50,7 +50,7 @@ class _Hooks(Parts):
 
 
 class _InitTasks(Parts):
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         for index, each in enumerate(value if isinstance(value, list) else ()):
             if isinstance(each, dict) and not any(
                 text_of(each.get(key) and "set") for key in ("image", "command", "entrypoint")

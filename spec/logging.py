@@ -17,7 +17,7 @@ from proto.rules.container_rules import (
     LOG_SIZE_BYTES_MIN,
 )
 from spec.kinds import Duration, Flag, Integer, Own, Size, entries, ignored, text_of, word_of
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field, Part, Table
 
 _FILES = objects.Logging.DRIVER_FILES
@@ -36,7 +36,7 @@ _WITHOUT_EFFECT = {
 }
 
 
-def _driver(value: Any, logging: Any, at: At) -> None:
+def _driver(value: Any, logging: Any, at: KeyPath) -> None:
     name = text_of(value) or "json-file"
     if name in DRIVERS:
         logging.driver = DRIVERS[name]
@@ -47,12 +47,12 @@ def _driver(value: Any, logging: Any, at: At) -> None:
         )
 
 
-def _sent(value: Any, logging: Any, at: At) -> None:
+def _sent(value: Any, logging: Any, at: KeyPath) -> None:
     """An option of a receiver, by its own name."""
     logging.options[str(at.path[-1])] = text_of(value)
 
 
-def _check_sent(value: Any, at: At) -> None:
+def _check_sent(value: Any, at: KeyPath) -> None:
     if len(value) > len(log_receivers.ALL_OPTIONS):
         at.refuse("has unknown options")
 
@@ -101,7 +101,7 @@ LOGGING = Table(
 
 
 class _Logging(Part):
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         said = entries(value, at)
         driver = text_of(said.get("driver"))
         options = entries(said.get("options"), at["options"])
@@ -114,7 +114,7 @@ class _Logging(Part):
             at["options"][key].warn(f"has no effect with the driver {driver or 'json-file'}")
         super().fill({**said, "options": kept}, message, name, at)
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         super().check(value, at)
         driver = log_receivers.driver_name(value.driver)
         for name, text in sorted(value.options.items()):

@@ -6,13 +6,13 @@ from typing import Any
 
 from proto.rules.scraping import query_parameters
 from spec.kinds import Flag
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.rollout import METRIC
 from spec.table import Field, Part, Table
 
 
 class _Metrics(Part):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if not value.port:
             at.refuse("needs port")
         if dropped := query_parameters(value.path)[1]:
@@ -23,7 +23,7 @@ class _Metrics(Part):
         super().check(value, at)
 
 
-def _can_be_reached(whole: Any, at: At) -> None:
+def _can_be_reached(whole: Any, at: KeyPath) -> None:
     if not whole.spec.networks and not whole.spec.container.host_network:
         at.refuse("needs a network, over which Prometheus reaches the tasks")
 

@@ -14,7 +14,7 @@ from spec.kinds import (
     Own,
     Schema,
     Text,
-    Texts,
+    TextList,
     elements,
     entries,
     ignored,
@@ -23,7 +23,7 @@ from spec.kinds import (
     text_of,
     word_of,
 )
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field
 
 PROTOCOLS = ("tcp", "udp", "sctp")
@@ -72,7 +72,7 @@ def address_problem(text: str) -> str:
     return "" if address_of(text) else f"{text!r} is not an IP address"
 
 
-def _ports(value: Any, spec: Any, at: At) -> None:
+def _ports(value: Any, spec: Any, at: KeyPath) -> None:
     known = {port.SerializeToString() for port in spec.ports}
     for place, each in elements(value, at):
         try:
@@ -87,7 +87,7 @@ def _ports(value: Any, spec: Any, at: At) -> None:
                 spec.ports.append(port)
 
 
-def _port(value: dict[str, Any], at: At) -> list[objects.PortSpec]:
+def _port(value: dict[str, Any], at: KeyPath) -> list[objects.PortSpec]:
     for key in value.keys() - _PORT_KEYS:
         if not key.startswith("x-"):
             at[key].refuse("is not supported by Fairway")
@@ -125,7 +125,7 @@ def _port(value: dict[str, Any], at: At) -> list[objects.PortSpec]:
     return found
 
 
-def _expose(value: Any, spec: Any, at: At) -> None:
+def _expose(value: Any, spec: Any, at: KeyPath) -> None:
     """Ports that are balanced on the service's virtual address and not published."""
     for place, each in elements(value, at):
         text, slash, protocol = text_of(each).partition("/")
@@ -153,7 +153,7 @@ def port_range(text: str) -> list[int]:
     return list(range(numbers[0], numbers[1] + 1))
 
 
-def _check_ports(value: Any, at: At) -> None:
+def _check_ports(value: Any, at: KeyPath) -> None:
     if len(value) > PORTS_MAX:
         at.refuse(f"has {len(value)} ports; the limit is {PORTS_MAX}")
         return
@@ -181,7 +181,7 @@ def _check_ports(value: Any, at: At) -> None:
             place.refuse("hosts publish to themselves over IPv4 only; use 127.0.0.1")
 
 
-def _check_published(whole: Any, at: At) -> None:
+def _check_published(whole: Any, at: KeyPath) -> None:
     spec = whole.spec
     for index, port in enumerate(spec.ports):
         if not port.published:
@@ -211,7 +211,7 @@ _WITHOUT_EFFECT = {
 }
 
 
-def _networks(value: Any, spec: Any, at: At) -> None:
+def _networks(value: Any, spec: Any, at: KeyPath) -> None:
     if isinstance(value, list):
         value = {text_of(each): None for each in value}
     for name, each in entries(value, at).items():
@@ -229,7 +229,7 @@ def _networks(value: Any, spec: Any, at: At) -> None:
                 at[name][key].refuse("is not supported by Fairway")
 
 
-def _check_networks(whole: Any, at: At) -> None:
+def _check_networks(whole: Any, at: KeyPath) -> None:
     if len(whole.spec.networks) > NETWORKS_MAX:
         at.refuse(f"has {len(whole.spec.networks)} networks; the limit is {NETWORKS_MAX}")
         return
@@ -238,7 +238,7 @@ def _check_networks(whole: Any, at: At) -> None:
             at.refuse(f"names the network {name!r}, which the file does not define under networks")
 
 
-def _aliases_check(value: Any, at: At) -> None:
+def _aliases_check(value: Any, at: KeyPath) -> None:
     for network in sorted(value):
         for alias in value[network].values:
             if re.fullmatch(DNS_NAME, alias.rstrip(".")) is None:
@@ -257,7 +257,7 @@ class _Hosts(Own):
         schema: Schema = {"type": ["array", "object"]}
         super().__init__(self._read, self._check_hosts, schema=schema)
 
-    def _read(self, value: Any, container: Any, at: At) -> None:
+    def _read(self, value: Any, container: Any, at: KeyPath) -> None:
         if isinstance(value, dict):
             for name, addresses in value.items():
                 for _, address in elements(addresses, at[name], single=True):
@@ -271,7 +271,7 @@ class _Hosts(Own):
     def _add(self, name: str, address: str, container: Any) -> None:
         container.extra_hosts.add(name=name, address=address.removeprefix("[").removesuffix("]"))
 
-    def _check_hosts(self, value: Any, at: At) -> None:
+    def _check_hosts(self, value: Any, at: KeyPath) -> None:
         for index, host in enumerate(value):
             known = host.address == HOST_GATEWAY or address_of(host.address) is not None
             if re.fullmatch(DNS_NAME, host.name) is None or not known:
@@ -293,7 +293,7 @@ class _Domain(Kind):
         text = text_of(value)
         return text if text == "." else text.rstrip(".")
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if value != "." and not re.fullmatch(DNS_NAME, value):
             at.refuse(f"{value!r} is not a domain")
 
@@ -386,21 +386,21 @@ NETWORK = (
     Field(
         "dns",
         "container.dns_servers",
-        Texts(Text(rule=address_problem), count_max=NAME_SERVERS_MAX, what="name servers"),
+        TextList(Text(rule=address_problem), count_max=NAME_SERVERS_MAX, what="name servers"),
         "DNS servers for [external names](names.md#external-names)",
         label="DNS server",
     ),
     Field(
         "dns_search",
         "container.dns_search",
-        Texts(_Domain(), count_max=SEARCH_DOMAINS_MAX, what="search domains"),
+        TextList(_Domain(), count_max=SEARCH_DOMAINS_MAX, what="search domains"),
         "Replaces the host's search domains, after those of the app; `.` for none",
         label="search domain",
     ),
     Field(
         "dns_opt",
         "container.dns_options",
-        Texts(Text(r"[a-z0-9-]{1,40}(:[0-9]{1,5})?", '"ndots:2" or "rotate"', what="an option of resolv.conf")),
+        TextList(Text(r"[a-z0-9-]{1,40}(:[0-9]{1,5})?", '"ndots:2" or "rotate"', what="an option of resolv.conf")),
         "As in Docker. Default: `ndots:1 timeout:2 attempts:2`",
         label="DNS option",
     ),
@@ -422,7 +422,7 @@ NETWORK = (
     Field(
         "x-fairway.floating_addresses",
         "floating_addresses",
-        Texts(FLOATING_ADDRESS, count_max=FLOATING_MAX, what="addresses"),
+        TextList(FLOATING_ADDRESS, count_max=FLOATING_MAX, what="addresses"),
         "[External addresses](publishing.md#floating-addresses) that move to a healthy host",
         label="floating address",
         restarts=False,

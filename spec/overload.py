@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from proto.nodes_pb2 import Overload
-from spec.words import duration_text
+from spec.formatting import duration_text
 
 
 def overload_texts(overload: Overload) -> Iterator[tuple[str, str]]:

@@ -15,14 +15,14 @@ from spec.kinds import (
     Own,
     Schema,
     Text,
-    Texts,
+    TextList,
     elements,
     entries,
     text_of,
     word_of,
     yes_or_no,
 )
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field, Part, Table
 
 REPLICAS_MAX = 10_000
@@ -64,7 +64,7 @@ class _Replicas(Integer):
         return []  # plans say it in a place of its own
 
 
-def _restart(value: Any, spec: Any, at: At) -> None:
+def _restart(value: Any, spec: Any, at: KeyPath) -> None:
     """no, always, unless-stopped, on-failure or on-failure:ATTEMPTS"""
     text = text_of(value)
     name, colon, attempts = text.partition(":")
@@ -76,7 +76,7 @@ def _restart(value: Any, spec: Any, at: At) -> None:
         spec.restart.max_attempts = Integer(1, 1_000_000).parse(attempts)
 
 
-def _preferences(value: Any, placement: Any, at: At) -> None:
+def _preferences(value: Any, placement: Any, at: KeyPath) -> None:
     for place, each in elements(value, at):
         said = entries(each, place)
         if set(said) != {"spread"}:
@@ -85,7 +85,7 @@ def _preferences(value: Any, placement: Any, at: At) -> None:
             placement.spread_over.append(text_of(said["spread"]).strip())
 
 
-def _check_spread(value: Any, at: At) -> None:
+def _check_spread(value: Any, at: KeyPath) -> None:
     if len(value) > SPREAD_MAX:
         at.refuse(f"has {len(value)} preferences; the limit is {SPREAD_MAX}")
     for index, key in enumerate(value):
@@ -108,7 +108,7 @@ _AFFINITY = Table(
 
 
 def _affinities(anti: bool) -> Any:
-    def fill(value: Any, spec: Any, at: At) -> None:
+    def fill(value: Any, spec: Any, at: KeyPath) -> None:
         for place, each in elements(value, at):
             affinity = spec.placement.affinities.add(anti=anti)
             _AFFINITY.read(each, affinity, place)
@@ -118,7 +118,7 @@ def _affinities(anti: bool) -> Any:
     return Own(fill, schema={"type": "array", "items": _AFFINITY.schema()})
 
 
-def _check_affinities(whole: Any, at: At) -> None:
+def _check_affinities(whole: Any, at: KeyPath) -> None:
     affinities = whole.spec.placement.affinities
     if len(affinities) > AFFINITIES_MAX:
         at.refuse(f"has {len(affinities)} affinities; the limit is {AFFINITIES_MAX}")
@@ -137,14 +137,14 @@ def _check_affinities(whole: Any, at: At) -> None:
         _AFFINITY.check(affinity, at)
 
 
-def _check_per_host(whole: Any, at: At) -> None:
+def _check_per_host(whole: Any, at: KeyPath) -> None:
     """A service with one task on each host has nothing to spread."""
     placement = whole.spec.placement
     if whole.spec.kind in FOLLOWING and (placement.spread_over or placement.per_node_max or placement.pack):
         at.refuse("has no effect with a global mode, which runs one task on each host")
 
 
-def _depends_on(value: Any, spec: Any, at: At) -> None:
+def _depends_on(value: Any, spec: Any, at: KeyPath) -> None:
     if isinstance(value, list):
         value = {text_of(each): {} for each in value}
     for name, each in entries(value, at).items():
@@ -160,7 +160,7 @@ def _depends_on(value: Any, spec: Any, at: At) -> None:
         spec.depends_on.add(service=name, condition=condition, restart=restart)
 
 
-def _check_dependencies(whole: Any, at: At) -> None:
+def _check_dependencies(whole: Any, at: KeyPath) -> None:
     for dependency in whole.spec.depends_on:
         place = at[dependency.service]
         if dependency.service == whole.name:
@@ -178,17 +178,17 @@ class _Dependencies(Own):
         ]
 
 
-def _preempts(value: Any, precedence: Any, at: At) -> None:
+def _preempts(value: Any, precedence: Any, at: KeyPath) -> None:
     if not Flag().parse(value):
         precedence.never_preempts = True
 
 
-def _priority(value: Any, precedence: Any, at: At) -> None:
+def _priority(value: Any, precedence: Any, at: KeyPath) -> None:
     if number := Integer(-PRIORITY_MAX, PRIORITY_MAX).parse(value):
         precedence.priority = number
 
 
-def _check_group(whole: Any, at: At) -> None:
+def _check_group(whole: Any, at: KeyPath) -> None:
     """In a group nothing may wait for another member: neither would ever start."""
     spec, services = whole.spec, whole.app.services
     group = spec.precedence.group
@@ -239,7 +239,7 @@ PLACEMENT = (
     Field(
         "deploy.placement.constraints",
         "constraints",
-        Texts(CONSTRAINT),
+        TextList(CONSTRAINT),
         "`node.labels.NAME`, `node.hostname`, `node.id`, `node.role`, `node.platform.os` or `node.platform.arch`, "
         "with `==` or `!=`",
         label="constraint",

@@ -6,11 +6,11 @@ from typing import Any
 
 from spec.balance import LABELS_MAX, NAME, RULES, SELECTOR, check_directions
 from spec.kinds import Own, Pairs, Text, entries
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field, Table
 
 
-def _selects(value: Any, policy: Any, at: At) -> None:
+def _selects(value: Any, policy: Any, at: KeyPath) -> None:
     said = entries(value, at)
     for key in said.keys() - {"service", "app", "labels"}:
         hint = " (a policy selects services of its own tenant; set tenant of the policy)" if key == "tenant" else ""
@@ -19,7 +19,7 @@ def _selects(value: Any, policy: Any, at: At) -> None:
     SELECTOR.fill(said, policy.selects, "", at)
 
 
-def _check_selects(value: Any, at: At) -> None:
+def _check_selects(value: Any, at: KeyPath) -> None:
     if len(value.labels) > LABELS_MAX:
         at["labels"].refuse(f"has {len(value.labels)} labels; the limit is {LABELS_MAX}")
 
@@ -39,7 +39,7 @@ POLICY = Table(
 )
 
 
-def check_policy(policy: Any, at: At) -> None:
+def check_policy(policy: Any, at: KeyPath) -> None:
     """Everything that can be said of a policy alone."""
     if not policy.meta.name:
         at.refuse("needs name")

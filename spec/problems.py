@@ -35,7 +35,7 @@ def no_file(path: str, bytes_max: int) -> bytes:
 
 
 @dataclass(slots=True)
-class Findings:
+class Diagnostics:
     """What was found while something was read or checked."""
 
     problems: list[Problem] = field(default_factory=list)
@@ -55,24 +55,24 @@ class Findings:
         return problem
 
 
-class At:
+class KeyPath:
     """A place in the file; what is refused there lands in `findings`. There is one for each field that is checked, so
     the path is put together only where something is said."""
 
     __slots__ = ("_above", "_steps", "findings")
 
-    def __init__(self, findings: Findings, path: Path = (), above: At | None = None) -> None:
+    def __init__(self, findings: Diagnostics, path: Path = (), above: KeyPath | None = None) -> None:
         self.findings, self._steps, self._above = findings, path, above
 
     @property
     def path(self) -> Path:
         return (*self._above.path, *self._steps) if self._above is not None else self._steps
 
-    def __getitem__(self, key: str | int) -> At:
-        return At(self.findings, (key,), self)
+    def __getitem__(self, key: str | int) -> KeyPath:
+        return KeyPath(self.findings, (key,), self)
 
-    def below(self, path: Iterable[str | int]) -> At:
-        return At(self.findings, tuple(path), self)
+    def below(self, path: Iterable[str | int]) -> KeyPath:
+        return KeyPath(self.findings, tuple(path), self)
 
     def became(self, section: str, index: int) -> None:
         """Notes that this entry of a service's list is the element `index` of the list `section` of the message."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from spec import values, words
+from spec import formatting, values
 from spec.kinds import Amount, Integer, Schema, Size
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field
 
 MEMORY_BYTES_MIN = 6 << 20  # as Docker: less does not start a container
@@ -28,7 +28,7 @@ class Cores(Amount):
         return values.cpu_millis(text)
 
     def words(self, value: Any) -> str:
-        return words.cpu_text(value)
+        return formatting.cpu_text(value)
 
 
 class Pids(Integer):
@@ -39,7 +39,7 @@ class Pids(Integer):
 
 
 def _below(reserved: str, limit: str, what: str) -> Any:
-    def rule(whole: Any, at: At) -> None:
+    def rule(whole: Any, at: KeyPath) -> None:
         resources = whole.spec.resources
         if 0 < getattr(resources, limit) < getattr(resources, reserved):
             at.refuse(f"reserves more {what} than the limit")

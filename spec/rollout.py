@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from proto import objects_pb2 as objects
-from spec import words
+from spec import formatting
 from spec.kinds import Choice, Duration, Flag, Integer, Own, Pairs, Scaled, Schema, Text, text_of
 from spec.placement import FOLLOWING
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field, Part, Parts, Table
 from spec.values import decimal
 
@@ -53,7 +53,7 @@ def share_millionths(text: str) -> int:
 class _Unset(Choice):
     """An enumeration whose first value says nothing."""
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if value:
             super().check(value, at)
 
@@ -96,7 +96,7 @@ def _one_at_a_time(config: Any) -> None:
     config.parallelism = 1
 
 
-def _not_for_jobs(whole: Any, at: At) -> None:
+def _not_for_jobs(whole: Any, at: KeyPath) -> None:
     if whole.spec.kind in JOBS:
         at.refuse("has no effect on a job, which runs again when it is changed")
 
@@ -137,7 +137,7 @@ def _number(text: str) -> int:
     return int(found * MILLION)
 
 
-def _check(value: Any, rollout: Any, at: At) -> None:
+def _check(value: Any, rollout: Any, at: KeyPath) -> None:
     """With `of` it is a share and `max` a percentage, else a number."""
     check = rollout.check
     check.SetInParent()
@@ -162,7 +162,7 @@ def _check(value: Any, rollout: Any, at: At) -> None:
         _METRIC.read({**shared, **said}, check.of, at["of"])
 
 
-def _check_check(value: Any, at: At) -> None:
+def _check_check(value: Any, at: KeyPath) -> None:
     for metric, place in ((value.metric, at), (value.of if value.HasField("of") else None, at["of"])):
         if metric is None:
             continue
@@ -171,7 +171,7 @@ def _check_check(value: Any, at: At) -> None:
         _METRIC.check(metric, place)
 
 
-def _by_hand(value: Any, step: Any, at: At) -> None:
+def _by_hand(value: Any, step: Any, at: KeyPath) -> None:
     if text_of(value) != "by hand":
         step.wait_ms = Duration(1, YEAR_MS).parse(value)
 
@@ -180,7 +180,7 @@ _STEP = Table(
     Field(
         "share",
         "share_millionths",
-        Scaled(share_millionths, words.share_text, MILLION),
+        Scaled(share_millionths, formatting.share_text, MILLION),
         'Share of new tasks, such as "10%"',
     ),
     Field("tasks", "tasks", Integer(1, PARALLELISM_MAX), "Number of new tasks"),
@@ -194,7 +194,7 @@ _STEP = Table(
 
 
 class _Steps(Parts):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         super().check(value, at)
         for index, step in enumerate(value):
             if bool(step.tasks) == bool(step.share_millionths):
@@ -226,13 +226,13 @@ _ROLLOUT = Table(
 
 
 class _Rollout(Part):
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         super().fill(value, message, name, at)
         rollout = getattr(message, name)
         if rollout.strategy == objects.RolloutSpec.STRATEGY_BLUE_GREEN and "keep" not in (value or {}):
             rollout.keep_ms = KEEP_MS
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         super().check(value, at)
         canary = value.strategy == objects.RolloutSpec.STRATEGY_CANARY
         if canary and not value.steps:
@@ -244,7 +244,7 @@ class _Rollout(Part):
             at["keep"].refuse("only works with strategy: blue-green")
 
 
-def _check_rollout(whole: Any, at: At) -> None:
+def _check_rollout(whole: Any, at: KeyPath) -> None:
     _not_for_jobs(whole, at)
     spec = whole.spec
     if spec.rollout.HasField("check") and not spec.networks:

@@ -6,10 +6,10 @@ import math
 from typing import Any
 
 from proto import objects_pb2 as objects
-from spec import words
+from spec import formatting
 from spec.kinds import Duration, Integer, Own, Scaled, text_of
 from spec.placement import REPLICAS_MAX
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.rollout import JOBS, METRIC, MILLION, share_millionths
 from spec.table import Field, Part, Table
 from spec.values import decimal
@@ -48,7 +48,7 @@ _METRIC = Table(
 
 
 class _Metric(Part):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         absent = [
             key
             for key, said in (("port", value.port), ("name", value.name), ("target", value.target_thousandths))
@@ -99,7 +99,7 @@ def _at_least_one(scale: Any) -> None:
 
 
 class _Autoscale(Part):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if not value.replicas_max:
             at.refuse("needs max, the maximum number of tasks")
         elif value.replicas_max < value.replicas_min:
@@ -127,9 +127,9 @@ def _scale_words(scale: Any) -> str:
         labels = ",".join(f"{name}={value}" for name, value in sorted(metric.labels.items()))
         named = metric.name + (f"{{{labels}}}" if labels else "") + (" a second" if metric.per_second else "")
         parts.append(f"{named} {_number(metric.target_thousandths / 1000)} (:{metric.port}{metric.path or '/metrics'})")
-    windows = f"down after {words.duration_text(scale.stabilisation_ms or STABILISATION_MS_DEFAULT)}"
+    windows = f"down after {formatting.duration_text(scale.stabilisation_ms or STABILISATION_MS_DEFAULT)}"
     if scale.up_stabilisation_ms:
-        windows += f", up after {words.duration_text(scale.up_stabilisation_ms)}"
+        windows += f", up after {formatting.duration_text(scale.up_stabilisation_ms)}"
     return f"{scale.replicas_min} to {scale.replicas_max} by {', '.join(filter(None, parts))} ({windows})"
 
 
@@ -137,7 +137,7 @@ def _number(value: float) -> str:
     return str(int(value)) if math.isclose(value, int(value)) else f"{value:g}"
 
 
-def _check_autoscale(whole: Any, at: At) -> None:
+def _check_autoscale(whole: Any, at: KeyPath) -> None:
     spec, resources = whole.spec, whole.spec.resources
     scale = spec.autoscale
     if spec.kind != objects.SERVICE_KIND_REPLICATED:
@@ -150,7 +150,7 @@ def _check_autoscale(whole: Any, at: At) -> None:
         at["memory"].refuse("is a share of what deploy.resources reserves or limits: set memory there")
 
 
-def settle_replicas(spec: Any, said: bool, at: At) -> None:
+def settle_replicas(spec: Any, said: bool, at: KeyPath) -> None:
     """Where the file gives no number of tasks for a service that is scaled by its load, the cluster keeps it."""
     if not spec.HasField("autoscale") or spec.kind != objects.SERVICE_KIND_REPLICATED:
         return
@@ -168,7 +168,7 @@ _BOUNDS = {
 }
 
 
-def _budget(value: Any, spec: Any, at: At) -> None:
+def _budget(value: Any, spec: Any, at: KeyPath) -> None:
     """One of two keys, a number of tasks or a share of them."""
     if not isinstance(value, dict) or len(value) != 1 or not value.keys() <= _BOUNDS.keys():
         at.refuse("needs either max_unavailable or min_available")
@@ -184,7 +184,7 @@ def _budget(value: Any, spec: Any, at: At) -> None:
             at[key].refuse(str(error))
 
 
-def _check_budget(value: Any, at: At) -> None:
+def _check_budget(value: Any, at: KeyPath) -> None:
     if value.WhichOneof("bound") is None:
         at.refuse("needs either max_unavailable or min_available")
     elif max(value.unavailable_max_millionths, value.available_min_millionths) > MILLION:
@@ -197,11 +197,11 @@ def budget_words(budget: Any) -> str:
         if budget.WhichOneof("bound") == count:
             return f"{key} {getattr(budget, count)}"
         if budget.WhichOneof("bound") == share:
-            return f"{key} {words.share_text(getattr(budget, share))}"
+            return f"{key} {formatting.share_text(getattr(budget, share))}"
     return "none"
 
 
-def _budget_not_for_jobs(whole: Any, at: At) -> None:
+def _budget_not_for_jobs(whole: Any, at: KeyPath) -> None:
     if whole.spec.kind in JOBS:
         at.refuse("cannot be used for jobs")
 

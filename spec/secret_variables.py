@@ -9,7 +9,7 @@ from urllib.parse import quote
 from proto import objects_pb2 as objects
 from spec.container import variable_problem, variable_value_problem
 from spec.kinds import Own, Pairs, pairs
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field
 
 PLACEHOLDER = re.compile(r"\{([A-Za-z0-9][\w.-]*)\}")  # the name of a secret within a longer value
@@ -31,7 +31,7 @@ def variable_from(mount: objects.FileMount, content: bytes) -> str:
     return text
 
 
-def _fill(value: Any, spec: objects.ServiceSpec, at: At) -> None:
+def _fill(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
     for place, variable, text in pairs(value, at):
         if not variable or not text:
             place.refuse("needs the name of a variable and that of a secret")
@@ -45,7 +45,7 @@ def _fill(value: Any, spec: objects.ServiceSpec, at: At) -> None:
         at.findings.files.append((place.path, file))
 
 
-def check_secret_variables(container: objects.ContainerSpec, service: At) -> None:
+def check_secret_variables(container: objects.ContainerSpec, service: KeyPath) -> None:
     at, seen = service.below(SECRET_VARIABLES.path), set()
     for file in container.files:
         if not (variable := file.variable):

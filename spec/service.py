@@ -24,7 +24,7 @@ from spec.logging import LOGS
 from spec.metrics import METRICS
 from spec.network import NETWORK
 from spec.placement import FOLLOWING, PLACEMENT, RESTART_DELAY_MS
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.resources import RESOURCES
 from spec.rollout import ROLLOUT
 from spec.scaling import SCALING, settle_replicas
@@ -48,7 +48,7 @@ HINTS = {
 }
 
 
-def _nothing(value: Any, message: Any, at: At) -> None:
+def _nothing(value: Any, message: Any, at: KeyPath) -> None:
     """Of keys that are read before, or beside the service."""
 
 
@@ -110,7 +110,7 @@ class Whole:
 _ONLY_WHERE_SET: tuple[Literal["placement", "precedence"], ...] = ("placement", "precedence")
 
 
-def read_service(value: Any, spec: objects.ServiceSpec, at: At) -> None:
+def read_service(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
     """Fills `spec` with one service as the file has it, in the long forms of Compose."""
     spec.replicas = 1
     spec.container.stop_grace_ms = container.STOP_GRACE_MS
@@ -136,7 +136,7 @@ def read_service(value: Any, spec: objects.ServiceSpec, at: At) -> None:
             spec.ClearField(name)
 
 
-def check_service(whole: Whole, at: At) -> None:
+def check_service(whole: Whole, at: KeyPath) -> None:
     """Everything that can be said without looking at the cluster."""
     SERVICE.check(whole.spec, at, whole)
     check_secret_variables(whole.spec.container, at)
@@ -144,7 +144,7 @@ def check_service(whole: Whole, at: At) -> None:
         at.refuse("has no image")
 
 
-def _settle_kind(spec: objects.ServiceSpec, said: Mapping[str, Any], deploy: Mapping[str, Any], at: At) -> None:
+def _settle_kind(spec: objects.ServiceSpec, said: Mapping[str, Any], deploy: Mapping[str, Any], at: KeyPath) -> None:
     """A service with one task on each host has no number of its own. In a message it is passed over."""
     if spec.kind not in FOLLOWING:
         return
@@ -154,7 +154,7 @@ def _settle_kind(spec: objects.ServiceSpec, said: Mapping[str, Any], deploy: Map
             place.refuse("has no effect with a global mode, which runs one task on each host")
 
 
-def _settle_ports(spec: objects.ServiceSpec, at: At) -> None:
+def _settle_ports(spec: objects.ServiceSpec, at: KeyPath) -> None:
     """As in Docker: with the host's network there is nothing to publish."""
     published = [port for port in spec.ports if port.published]
     if spec.container.host_network and published:
@@ -163,7 +163,7 @@ def _settle_ports(spec: objects.ServiceSpec, at: At) -> None:
             spec.ports.remove(port)
 
 
-def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: At) -> None:
+def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPath) -> None:
     """CPU time within each period is another word for a limit."""
     if str(said.get("cpu_quota")) == "-1":  # no limit
         return
@@ -183,7 +183,7 @@ def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: At) ->
     spec.resources.cpu_limit_millis = max(1, quota_us * 1000 // period_us)
 
 
-def _settle_swap(spec: objects.ServiceSpec, said: Mapping[str, Any], at: At) -> None:
+def _settle_swap(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPath) -> None:
     """Docker's number is memory and swap together; 0 says nothing."""
     at, limit_bytes = at["memswap_limit"], spec.resources.memory_limit_bytes
     try:

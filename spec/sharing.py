@@ -8,7 +8,7 @@ from typing import Any
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import SHIM_PREFIX, ipc_sysctl
 from spec.kinds import Own, Schema, Text, text_of, yes_or_no
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.table import Field
 
@@ -23,7 +23,7 @@ def owner_of(text: str) -> str:
     return text.removeprefix(OF_SERVICE) if text.startswith(OF_SERVICE) else ""
 
 
-def settle_containers(app: Any, at: At) -> None:
+def settle_containers(app: Any, at: KeyPath) -> None:
     """Puts services in place of containers that are named by their `container_name`, or as APP-SERVICE-1."""
     for name, spec in app.services.items():
         for holder, field, key in (
@@ -45,7 +45,7 @@ def settle_containers(app: Any, at: At) -> None:
 
 
 def _reader(shared: str, of_host: str, own: tuple[str, ...]) -> Own:
-    def fill(value: Any, spec: Any, at: At) -> None:
+    def fill(value: Any, spec: Any, at: KeyPath) -> None:
         text = text_of(value)
         if owner := owner_of(text):
             setattr(spec.container.sharing, shared, owner)
@@ -57,7 +57,7 @@ def _reader(shared: str, of_host: str, own: tuple[str, ...]) -> Own:
     return Own(fill, schema={"type": "string"})
 
 
-def _network_mode(value: Any, spec: Any, at: At) -> None:
+def _network_mode(value: Any, spec: Any, at: KeyPath) -> None:
     mode = text_of(value)
     if mode in BRIDGE_MODES:
         return  # spec/app.py gives it a network
@@ -83,15 +83,15 @@ def owner_of_tasks(spec: Any) -> tuple[str, str]:
     return next(iter(_owners(spec).items()), ("", ""))
 
 
-def _rule(key: str) -> Callable[[Any, At], None]:
-    def rule(whole: Any, at: At) -> None:
+def _rule(key: str) -> Callable[[Any, KeyPath], None]:
+    def rule(whole: Any, at: KeyPath) -> None:
         if owner_of_tasks(whole.spec)[0] == key:  # else it was checked, or will be, at another key
             _check(whole, at)
 
     return rule
 
 
-def _check(whole: Any, at: At) -> None:
+def _check(whole: Any, at: KeyPath) -> None:
     spec, app = whole.spec, whole.app
     owners = _owners(spec)
     owner = next(iter(owners.values()))
@@ -117,14 +117,14 @@ def _check(whole: Any, at: At) -> None:
             at.refuse(f"shares what {each} sets with {owner}: set it there")
 
 
-def _check_network(spec: Any, owner: str, at: At) -> None:
+def _check_network(spec: Any, owner: str, at: KeyPath) -> None:
     if spec.networks or spec.container.host_network:
         at.refuse(f"shares the network of {owner}, so the service cannot have networks")
     if any(port.published for port in spec.ports):
         at.refuse(f"shares the network of {owner}: publish the ports there")
 
 
-def _check_beside(spec: Any, other: objects.ServiceSpec, name: str, at: At) -> None:
+def _check_beside(spec: Any, other: objects.ServiceSpec, name: str, at: KeyPath) -> None:
     if further := owner_of_tasks(other)[1]:
         at.refuse(f"names {name!r}, which shares with {further!r}: name that one")
     if spec.kind in JOBS or other.kind in JOBS:
@@ -139,7 +139,7 @@ def _check_beside(spec: Any, other: objects.ServiceSpec, name: str, at: At) -> N
         at.refuse(f"names {name!r}, which starts first, and the group {spec.precedence.group} starts at once")
 
 
-def _check_host_network(whole: Any, at: At) -> None:
+def _check_host_network(whole: Any, at: KeyPath) -> None:
     container = whole.spec.container
     if whole.spec.networks:
         at.refuse("is host, so the service cannot have networks")

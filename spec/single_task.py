@@ -9,7 +9,7 @@ from typing import Any
 from spec.kinds import Own, Text, elements, set_changes, text_of
 from spec.network import DNS_NAME, address_of
 from spec.placement import FOLLOWING
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field
 
 ADDRESSES_MAX = 16  # of one service
@@ -28,7 +28,7 @@ def _others(whole: Any) -> Iterator[tuple[str, Any]]:
     return ((name, whole.app.services[name]) for name in sorted(whole.app.services) if name < whole.name)
 
 
-def _check_name(whole: Any, at: At) -> None:
+def _check_name(whole: Any, at: KeyPath) -> None:
     if (count := tasks_max(whole.spec)) > 1:
         at.refuse(f"can only name a single task, but the service has {count}; leave it out")
     for name, other in _others(whole):
@@ -36,7 +36,7 @@ def _check_name(whole: Any, at: At) -> None:
             at.refuse(f"is already used by services.{name} too")
 
 
-def _check_addresses(value: Any, at: At) -> None:
+def _check_addresses(value: Any, at: KeyPath) -> None:
     if sum(len(value[network].values) for network in value) > ADDRESSES_MAX:
         at.refuse(f"has more than {ADDRESSES_MAX} addresses")
     for network in sorted(value):
@@ -49,7 +49,7 @@ def _check_addresses(value: Any, at: At) -> None:
                 place.refuse(f"{text} cannot be the address of a container")
 
 
-def _check_taken(whole: Any, at: At) -> None:
+def _check_taken(whole: Any, at: KeyPath) -> None:
     fixed = whole.spec.fixed_addresses
     if (count := tasks_max(whole.spec)) > 1:
         at.refuse(f"needs a service with one task, but this one has {count}; leave the address out")
@@ -62,21 +62,21 @@ def _check_taken(whole: Any, at: At) -> None:
                 at[network].refuse(f"has the address {address}, as services.{name} does")
 
 
-def _links(value: Any, spec: Any, at: At) -> None:
+def _links(value: Any, spec: Any, at: KeyPath) -> None:
     """SERVICE, or SERVICE:NAME."""
     for _, each in elements(value, at):
         service, _, name = text_of(each).partition(":")
         spec.links.add(service=service, name=name or service)
 
 
-def _external_links(value: Any, spec: Any, at: At) -> None:
+def _external_links(value: Any, spec: Any, at: KeyPath) -> None:
     """CONTAINER, or CONTAINER:NAME."""
     for _, each in elements(value, at):
         container, _, name = text_of(each).partition(":")
         spec.links.add(service=container, name=name or container, external=True)
 
 
-def _check_links(value: Any, at: At) -> None:
+def _check_links(value: Any, at: KeyPath) -> None:
     if len(value) > LINKS_MAX:
         at.refuse(f"has {len(value)} links; the limit is {LINKS_MAX}")
         return
@@ -85,7 +85,7 @@ def _check_links(value: Any, at: At) -> None:
             at[index].refuse(f"{link.name!r} is not a name for DNS")
 
 
-def _check_linked(whole: Any, at: At) -> None:
+def _check_linked(whole: Any, at: KeyPath) -> None:
     for index, link in enumerate(whole.spec.links):
         if link.external:
             continue

@@ -14,7 +14,7 @@ from functools import cached_property
 from typing import Any
 
 from spec.kinds import Kind, Schema, elements, entries, set_changes
-from spec.problems import At
+from spec.problems import KeyPath
 
 EXTENSION = "x-fairway"  # the key for what Compose has no keys for
 NO_VALUE = "has no value; give it one, or remove the key"
@@ -37,7 +37,7 @@ class Field:
     label: str = ""
     also: tuple[str, ...] = ()
     restarts: bool = True
-    rule: Callable[[Any, At], None] | None = None
+    rule: Callable[[Any, KeyPath], None] | None = None
     needs_value: bool = False
 
     @cached_property
@@ -68,7 +68,7 @@ class Table:
             if field.target:
                 _place(self._targets, field.target.split("."), field)
 
-    def read(self, value: Any, message: Any, at: At) -> None:
+    def read(self, value: Any, message: Any, at: KeyPath) -> None:
         """The file's `value` into `message`, in the order of the table; what is not in it is refused."""
         self._refuse_unknown(self._keys, value, at, "")
         for field in self._readers:
@@ -77,7 +77,7 @@ class Table:
             if said:
                 self._fill(field, said, message, at)
 
-    def _fill(self, field: Field, said: Sequence[tuple[str, Any]], message: Any, at: At) -> None:
+    def _fill(self, field: Field, said: Sequence[tuple[str, Any]], message: Any, at: KeyPath) -> None:
         """Reads one field; several keys that mean it must agree."""
         *path, name = field.target.split(".")
         for part in path:
@@ -94,7 +94,7 @@ class Table:
                 place.refuse(f"differs from {first}; remove one of them")
             first, known = first or key, found
 
-    def _refuse_unknown(self, known: Mapping[str, Any], value: Any, at: At, before: str) -> None:
+    def _refuse_unknown(self, known: Mapping[str, Any], value: Any, at: KeyPath, before: str) -> None:
         for key, below in entries(value, at).items():
             found = known.get(key)
             if isinstance(found, dict):
@@ -111,11 +111,11 @@ class Table:
             return f"is not supported by Fairway ({self.hints[path]})"
         return why_unknown(key, known)
 
-    def check(self, message: Any, at: At, whole: Any = None) -> None:
+    def check(self, message: Any, at: KeyPath, whole: Any = None) -> None:
         """Everything that can be said of the message alone, and of it beside `whole`, which the rules get."""
         self._check(self._targets, message, at, message if whole is None else whole)
 
-    def _check(self, known: Mapping[str, Any], message: Any, at: At, whole: Any) -> None:
+    def _check(self, known: Mapping[str, Any], message: Any, at: KeyPath, whole: Any) -> None:
         for descriptor, value in message.ListFields():  # only what is set: most of a table is not
             found = known.get(descriptor.name)
             if isinstance(found, dict):
@@ -167,21 +167,21 @@ class Part(Kind):
         if short:
             self.schema = {"anyOf": [Kind.schema, self.schema]}
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         if value is None:
             return
         target = getattr(message, name)
         target.SetInParent()
         self.read(value, target, at)
 
-    def read(self, value: Any, message: Any, at: At) -> None:
+    def read(self, value: Any, message: Any, at: KeyPath) -> None:
         if self._prepare is not None:
             self._prepare(message)
         if self._short and not isinstance(value, dict):
             value = {self._short: value}
         self.table.read(value, message, at)
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         self.table.check(value, at)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
@@ -209,11 +209,11 @@ class Parts(Part):
         self._count_max, self._shown, self._what = count_max, shown, what
         self.schema = {"type": "array", "items": self.schema}
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         for place, each in elements(value, at):
             self.read(each, getattr(message, name).add(), place)
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if len(value) > self._count_max:
             at.refuse(f"has {len(value)} {self._what}; the limit is {self._count_max}")
             return

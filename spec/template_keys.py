@@ -15,7 +15,7 @@ from typing import Any
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from spec.placement import FOLLOWING
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.templates import LABELS, Subject, TemplateError, fill, placeholders_in
 
 _HOSTNAME = re.compile(
@@ -68,7 +68,7 @@ def _sample(app: control.AppSpec, name: str) -> Subject:
     return Subject(app.name, name, labels, spec.container.image, slot=slot)
 
 
-def check_hostname(whole: Any, at: At) -> None:
+def check_hostname(whole: Any, at: KeyPath) -> None:
     text = whole.spec.container.hostname
     try:
         _hostname(text, _sample(whole.app, whole.name))
@@ -76,7 +76,7 @@ def check_hostname(whole: Any, at: At) -> None:
         at.refuse(f"the template {text!r} gives no host name: {error}" if "{{" in text else str(error))
 
 
-def settle_templates(app: control.AppSpec, at: At) -> None:
+def settle_templates(app: control.AppSpec, at: KeyPath) -> None:
     """Settles the names of volumes in place, and warns of placeholders that stay as written. `at`: the whole file."""
     for name, spec in app.services.items():
         place = at["services"][name]
@@ -111,7 +111,7 @@ def _volumes_of(app: control.AppSpec, service: str) -> set[str]:
     return {key for key in named if key in app.volumes and not app.volumes[key].driver_options}
 
 
-def _settle_volume(app: control.AppSpec, key: str, at: At) -> list[str]:
+def _settle_volume(app: control.AppSpec, key: str, at: KeyPath) -> list[str]:
     """Returns the keys of the volumes of which each task is to have its own. Raises TemplateError."""
     volume = app.volumes[key]
     text, used = volume.shared_name, placeholders_in(volume.shared_name)
@@ -150,7 +150,7 @@ def _own_copy(app: control.AppSpec, key: str, service: str) -> str:
     return own
 
 
-def _separate_volumes(app: control.AppSpec, name: str, separate: set[str], at: At) -> None:
+def _separate_volumes(app: control.AppSpec, name: str, separate: set[str], at: KeyPath) -> None:
     spec = app.services[name]
     if spec.kind in FOLLOWING or spec.HasField("stateful"):
         return  # all of its volumes are separate anyway

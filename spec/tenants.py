@@ -10,15 +10,15 @@ from typing import Any
 from proto.objects_pb2 import Quota, Tenant
 from proto.rules.addresses import parse_network
 from spec.app import app_name_problem
+from spec.formatting import cpu_text
 from spec.forms import NAME
-from spec.kinds import Duration, Flag, Integer, Scaled, Size, Text, Texts, read_by, text_of
+from spec.kinds import Duration, Flag, Integer, Scaled, Size, Text, TextList, read_by, text_of
 from spec.placement import CONSTRAINT, PRIORITY_MAX
 from spec.registries import registry_name
 from spec.resources import MEMORY_BYTES_MIN, Cores
 from spec.table import Field, Table
 from spec.values import cpu_millis
 from spec.volumes.storage import POOL_NAME
-from spec.words import cpu_text
 
 PROCESSES_DEFAULT = 4096
 LOCKED_MEMORY_BYTES_DEFAULT = 64 << 20
@@ -100,29 +100,31 @@ class _Normalized(Text):
 
 _COUNT = Integer(0, (1 << 32) - 1)
 _CORES = Scaled(cpu_millis, cpu_text, (1 << 63) - 1)
-_STORAGE_NAMES = Texts(Text(POOL_NAME, what="a name (letters, digits, _, ., = and -)"))
+_STORAGE_NAMES = TextList(Text(POOL_NAME, what="a name (letters, digits, _, ., = and -)"))
 
 TENANT = Table(
     Field("description", "description", Text(r"[^\x00-\x1f\x7f]*", what="one line", characters_max=256), "free text"),
-    Field("domain", "domains", Texts(_Normalized(parse_domain)), "domain for routes, with its subdomains"),
-    Field("app-domain", "app_domains", Texts(_Normalized(_app_domain)), "reserve a domain for one app", "APP=DOMAIN"),
-    Field("port-range", "port_ranges", Texts(_Normalized(_ports)), "ports to publish, such as 9000-9099", "PORTS"),
-    Field("address", "addresses", Texts(_Normalized(_cidr)), "range of floating addresses", "CIDR"),
-    Field("issuer", "issuers", Texts(NAME), "ACME issuer that routes may use", "NAME"),
+    Field("domain", "domains", TextList(_Normalized(parse_domain)), "domain for routes, with its subdomains"),
+    Field(
+        "app-domain", "app_domains", TextList(_Normalized(_app_domain)), "reserve a domain for one app", "APP=DOMAIN"
+    ),
+    Field("port-range", "port_ranges", TextList(_Normalized(_ports)), "ports to publish, such as 9000-9099", "PORTS"),
+    Field("address", "addresses", TextList(_Normalized(_cidr)), "range of floating addresses", "CIDR"),
+    Field("issuer", "issuers", TextList(NAME), "ACME issuer that routes may use", "NAME"),
     Field(
         "registry",
         "registries",
-        Texts(_Normalized(_registry)),
+        TextList(_Normalized(_registry)),
         "registry to pull from, such as ghcr.io/acme; local allows loading and building (default: all)",
     ),
     Field("pool", "pools", _STORAGE_NAMES, "disk pool or block device, besides the default pool", "NAME"),
     Field("csi-plugin", "csi_plugins", _STORAGE_NAMES, "CSI driver for volumes", "NAME"),
-    Field("csi-parameter", "csi_parameters", Texts(), "parameter that CSI volumes may set", "KEY[=VALUE]"),
-    Field("backup-target", "backup_targets", Texts(NAME), "backup target that volumes may use", "NAME"),
+    Field("csi-parameter", "csi_parameters", TextList(), "parameter that CSI volumes may set", "KEY[=VALUE]"),
+    Field("backup-target", "backup_targets", TextList(NAME), "backup target that volumes may use", "NAME"),
     Field(
         "hosts",
         "host_constraints",
-        Texts(CONSTRAINT, count_max=16),
+        TextList(CONSTRAINT, count_max=16),
         "run tasks only on matching hosts, such as node.labels.pool==shop (default: all)",
         "CONSTRAINT",
     ),
@@ -196,11 +198,11 @@ _KEYS_OF_ISOLATED = (
     "domain app-domain port-range address issuer registry hosts exclusive-hosts "
     "max-processes max-rtprio max-memlock max-drain-wait"
 )
-OF_ISOLATED = tuple(field for field in TENANT.fields if field.key in _KEYS_OF_ISOLATED.split())
+ISOLATED_ONLY_FIELDS = tuple(field for field in TENANT.fields if field.key in _KEYS_OF_ISOLATED.split())
 # Of a new tenant: the cluster has only so many of these, and one tenant could take them all.
-FIRST_QUOTA = {"tasks": 2000, "networks": 256, "services": 1024, "routes": 1000, "files": 1000}
-FIRST_STORE_BYTES = 64 << 20  # from feature level 9
-FIRST_WRITTEN_BYTES = 50 << 30
+INITIAL_QUOTA = {"tasks": 2000, "networks": 256, "services": 1024, "routes": 1000, "files": 1000}
+INITIAL_STORE_BYTES = 64 << 20  # from feature level 9
+INITIAL_WRITTEN_BYTES = 50 << 30
 # Of a new tenant in a strict cluster, whose tasks may have half of the hosts' memory, or this minimum.
 STRICT_TASK_MEMORY_BYTES = 512 << 20
 STRICT_MEMORY_BYTES_MIN = 1 << 30
@@ -211,7 +213,7 @@ def needs_isolation_level(quota: Quota) -> bool:
     return quota.HasField("store_bytes") or quota.HasField("written_bytes")
 
 
-def holder_of(tenant: Tenant, field: Field) -> tuple[Any, str]:
+def message_and_field(tenant: Tenant, field: Field) -> tuple[Any, str]:
     """The message that has a field of SETTINGS, and its name there."""
     within, _, name = field.target.rpartition(".")
     return tenant.quota if within else tenant, name

@@ -14,8 +14,8 @@ from proto.webhooks_pb2 import Webhook
 from spec.alerts import DEFAULT_ALERTS
 from spec.app import app_name_problem
 from spec.forms import CA_PEM, Form, Sealed, SealedLines
-from spec.kinds import Choice, Duration, Text, Texts, read_by
-from spec.problems import At
+from spec.kinds import Choice, Duration, Text, TextList, read_by
+from spec.problems import KeyPath
 from spec.stored import WORDS
 from spec.table import Field
 from spec.webhook_bodies import headers_in, template_problem
@@ -93,7 +93,7 @@ def _url_problem(text: str) -> str:
     return address_problem(host)
 
 
-def _check(webhook: Webhook, at: At) -> None:
+def _check(webhook: Webhook, at: KeyPath) -> None:
     url = webhook.sealed_url.decode(errors="replace")
     if url and not _url_problem(url):
         for key, problem in (*_misplaced(webhook), *_route_problems(webhook, url), *_content_problems(webhook, url)):
@@ -199,7 +199,7 @@ WEBHOOK = Form(
     Field(
         "event",
         "events",
-        Texts(Text(rule=_event_problem), count_max=32),
+        TextList(Text(rule=_event_problem), count_max=32),
         f"{ALERT}, {CRITICAL_ALERTS} or one like alert.host-down; for events {ALL}, {WARNING}, a kind such as node or "
         f"an action such as task.failed; or {AUDIT} (default: {WARNING} with json, otherwise {ALERT})",
     ),
@@ -212,7 +212,7 @@ WEBHOOK = Form(
         "HTTP header as 'Name: value'; stored encrypted; - for standard input",
     ),
     Field("template", "sealed_template", Sealed(characters_max=16_384), "body of requests; stored encrypted"),
-    Field("to", "recipients", Texts(Text(characters_max=254), count_max=50), "e-mail address, or Telegram chat"),
+    Field("to", "recipients", TextList(Text(characters_max=254), count_max=50), "e-mail address, or Telegram chat"),
     Field("from", "sender", Text(characters_max=254), "address that e-mail is sent from"),
     Field("user", "user", Text(r"[^\x00-\x1f]+", what="a name", characters_max=254), "user to log in with"),
     Field("password", "sealed_password", Sealed(), "password of the user; stored encrypted and sent only over TLS"),

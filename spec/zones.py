@@ -9,7 +9,7 @@ from proto import objects_pb2 as objects
 from proto.zones_pb2 import ON_DISCONNECT_KEEP, ON_DISCONNECT_REPLACE
 from spec.kinds import Choice, Integer, Own, entries
 from spec.placement import FOLLOWING, REPLICAS_MAX
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.table import Field
 
@@ -28,7 +28,7 @@ def _owner(spec: objects.ServiceSpec) -> str:
     return container.sharing.processes or container.sharing.ipc or container.network_of
 
 
-def _check_kept(whole: Any, at: At) -> None:
+def _check_kept(whole: Any, at: KeyPath) -> None:
     """Volumes with leases are refused by the leader, which knows those of other apps too."""
     spec = whole.spec
     if not is_kept(spec):
@@ -41,7 +41,7 @@ def _check_kept(whole: Any, at: At) -> None:
         at.refuse("cannot be keep for services that share a network, processes or IPC: the leader restarts those")
 
 
-def _fill_counts(value: Any, zones: Any, at: At) -> None:
+def _fill_counts(value: Any, zones: Any, at: KeyPath) -> None:
     said = entries(value, at)
     if not said:
         at.refuse("names no zone; write it like {home: 1, cloud: 2}")
@@ -52,7 +52,7 @@ def _fill_counts(value: Any, zones: Any, at: At) -> None:
             at[zone].refuse(str(error))
 
 
-def _check_counts(whole: Any, at: At) -> None:
+def _check_counts(whole: Any, at: KeyPath) -> None:
     spec, counts = whole.spec, whole.spec.zones.counts
     if len(counts) > ZONES_MAX:
         at.refuse(f"has {len(counts)} zones; the limit is {ZONES_MAX}")

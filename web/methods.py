@@ -25,7 +25,7 @@ class Method:
 
     @property
     def changes(self) -> bool:
-        return rule_of(self.path).changes
+        return rule_of(self.path).mutates
 
     def request_from_json(self, text: bytes) -> bytes:
         """An unknown field is an error: a misspelt filter or `dryRun` must not be ignored. Raises Failure."""

@@ -41,7 +41,7 @@ _PHASE_S = contextvars.ContextVar("phase_s", default=0.0)
 
 def spread_ticks() -> None:
     """Gives each host's ticker a phase of its own, as the clocks of real hosts have."""
-    due = ticker.due
+    due = ticker.next_tick
 
     def shifted(period_s: float) -> float:
         if period_s <= 0:
@@ -49,7 +49,7 @@ def spread_ticks() -> None:
         at_s = due(period_s) + _PHASE_S.get() % period_s
         return at_s - period_s if at_s - period_s * 1.1 > trio.current_time() else at_s
 
-    ticker.due = shifted
+    ticker.next_tick = shifted
 
 
 @dataclass

@@ -14,7 +14,7 @@ def options_of(command: Command) -> tuple[Option, ...]:
 
 def _form_options(place: str) -> Iterator[Option]:
     from spec.forms import Form, Sealed, SealedLines, table_of
-    from spec.kinds import Flag, Texts
+    from spec.kinds import Flag, TextList
 
     table = table_of(place)
     needs = table.needs if isinstance(table, Form) else ()
@@ -24,7 +24,7 @@ def _form_options(place: str) -> Iterator[Option]:
         name, metavar, about = f"--{field.key}", field.label or field.key.upper(), field.about
         if isinstance(field.kind, Flag):
             yield flag(name, help=about)
-        elif isinstance(field.kind, Texts | SealedLines):
+        elif isinstance(field.kind, TextList | SealedLines):
             yield repeated(name, metavar=metavar, help=f"{about}; may be repeated")
         else:
             more = "; - for standard input" if isinstance(field.kind, Sealed) else ""

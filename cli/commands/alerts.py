@@ -20,7 +20,7 @@ from proto.alerts_pb2 import (
     Silence,
 )
 from proto.process import clock
-from spec.words import in_tenant
+from spec.formatting import in_tenant
 
 ID_CHARACTERS = 8
 STATUS_ALERTS_MAX = 10

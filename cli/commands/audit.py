@@ -14,8 +14,8 @@ from cli.printing import output, words
 from cli.progress.streams import follow
 from proto import audit_pb2
 from spec.audit import BYTES_MAX, record_fields, record_line, retention_problem
+from spec.formatting import bytes_text, duration_text
 from spec.values import size_bytes
-from spec.words import bytes_text, duration_text
 
 
 def audit(options: argparse.Namespace) -> int:

@@ -20,7 +20,7 @@ from proto.control_pb2 import RestoreRequest
 from proto.objects_pb2 import Meta
 from proto.rules.levels import RECOVERY_LEVEL
 from proto.tenants_api_pb2 import ListTenantsRequest
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import ACCESS_BYTES_MAX, POLICY, access_problems, check_policy, location_of, retention_words
 
 CREATE_SECONDS_MAX = 900.0
@@ -163,7 +163,7 @@ def remove(options: argparse.Namespace) -> int:
 
 
 def back_up_cluster(options: argparse.Namespace) -> int:
-    operation, policy, at = f"back up the cluster to {options.to}", BackupPolicy(), At(Findings())
+    operation, policy, at = f"back up the cluster to {options.to}", BackupPolicy(), KeyPath(Diagnostics())
     keep = dict(each.strip().partition("=")[::2] for each in options.keep.split(",")) if options.keep else None
     given = {"to": options.to, "schedule": options.schedule, "time_zone": options.time_zone, "keep": keep}
     POLICY.read({key: value for key, value in given.items() if value}, policy, at)

@@ -22,7 +22,7 @@ from proto.maintenance_pb2 import Maintenance, MaintenanceHost, SteerMaintenance
 from spec.encodings import NotText, read_text
 from spec.maintenance import runs as rules
 from spec.maintenance.windows import Calendar
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.table import Table
 
 
@@ -212,8 +212,8 @@ def _next(schedule: maintenance.MaintenanceSchedule) -> str:
 
 def read_options(table: Table, options: argparse.Namespace, message: Message) -> None:
     given = {field.key: getattr(options, field.key.replace("-", "_")) for field in table.fields}
-    findings = Findings()
-    table.read({key: value for key, value in given.items() if value}, message, At(findings))
+    findings = Diagnostics()
+    table.read({key: value for key, value in given.items() if value}, message, KeyPath(findings))
     _refuse([f"--{each}" for each in findings.problems])
 
 

@@ -16,7 +16,7 @@ from cli.printing import output
 from proto import control_pb2
 from spec.forms import Sealed, form_of
 from spec.kinds import Amount, Choice
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.stored import WORDS
 from spec.table import Field
 
@@ -35,9 +35,9 @@ def create(options: argparse.Namespace) -> int:
         )
     for key in piped:
         given[key] = sys.stdin.read(STDIN_BYTES_MAX)
-    request, findings = control_pb2.CreateObjectRequest(), Findings()
+    request, findings = control_pb2.CreateObjectRequest(), Diagnostics()
     made = getattr(request.object, row.plural).add()
-    form.read({key: value for key, value in given.items() if value}, made, At(findings))
+    form.read({key: value for key, value in given.items() if value}, made, KeyPath(findings))
     if problems := findings.problems or form.problems(made):
         raise CommandFailed(operation, "; ".join(map(str, problems)), EXIT_USAGE)
     cluster = connect(options)

@@ -8,7 +8,7 @@ from cli.connection import connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
 from cli.printing import output, words
 from proto.image_updates_pb2 import CheckImagesRequest, ImageUpdate
-from spec.words import in_tenant, names_text
+from spec.formatting import in_tenant, names_text
 
 CALL_SECONDS_MAX = 1800.0
 HEADINGS = ("IMAGE", "TAG", "NEWER", "NEWER MAJOR", "SERVICES")

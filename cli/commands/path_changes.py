@@ -18,7 +18,7 @@ from proto.rules.paths import (
     read_public_place,
     zone_of,
 )
-from spec.words import names_text
+from spec.formatting import names_text
 
 NAMES_SHOWN_MAX = 20
 

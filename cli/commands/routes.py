@@ -15,11 +15,11 @@ from cli.printing import output
 from proto import http_pb2 as http
 from proto.route_ca_pb2 import GetRouteCaRequest, RotateRouteCaRequest, RouteCa, RouteCaReply
 from proto.rules.levels import ACCESS_LEVEL
+from spec.formatting import duration_text
 from spec.http.matching import Request, mismatch, names_covering
 from spec.http.paths import decided_as
 from spec.http.patterns import redirect_of
 from spec.http.routes import match_text
-from spec.words import duration_text
 
 
 def ls(options: argparse.Namespace) -> int:

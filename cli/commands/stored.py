@@ -13,8 +13,8 @@ from cli.printing import output, words
 from cli.targets import list_services
 from proto import control_pb2, objects_pb2
 from proto.storage_pb2 import VolumeProblem
+from spec.formatting import advice_in, bytes_text
 from spec.volumes.storage import full_name, kind_words, state_words
-from spec.words import advice_in, bytes_text
 
 Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
 

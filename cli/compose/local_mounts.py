@@ -16,16 +16,16 @@ from cli.shipping.names import volume_name
 from proto import control_pb2, objects_pb2
 from spec.kinds import Choice as Word
 from spec.kinds import entries
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 
 _CHOICES = Word({choice.value: choice for choice in Choice})
 
 
-def collect(app: control_pb2.AppSpec, read: Model, findings: Findings) -> Iterator[LocalMount]:
+def collect(app: control_pb2.AppSpec, read: Model, findings: Diagnostics) -> Iterator[LocalMount]:
     """Those of all services; what is wrong with the choices lands in `findings`."""
     binds = {(str(path[1]), mount.target): path for path, mount in findings.binds}
     for name, service in read.data["services"].items():
-        choices = _choices(service, At(findings, ("services", name, "x-fairway", "mounts")))
+        choices = _choices(service, KeyPath(findings, ("services", name, "x-fairway", "mounts")))
         for index, mount in enumerate(app.services[name].container.mounts):
             choice = choices.pop(mount.target, None)
             path = binds.get((name, mount.target))
@@ -45,12 +45,14 @@ def collect(app: control_pb2.AppSpec, read: Model, findings: Findings) -> Iterat
             at.refuse("names a path at which the service mounts nothing")
 
 
-def settle_schedules(app: control_pb2.AppSpec, mounts: Sequence[LocalMount], read: Model, findings: Findings) -> None:
+def settle_schedules(
+    app: control_pb2.AppSpec, mounts: Sequence[LocalMount], read: Model, findings: Diagnostics
+) -> None:
     """Of the volumes that no service names, leaves only the schedules of those that may stand for one of `mounts`."""
     folder = Path(read.folder)
     names = {volume_name(each.path, each.written, folder, file=file) for each in mounts for file in (False, True)}
     for name in unmounted_volumes(app):
-        at, volume = At(findings, ("volumes", name)), app.volumes[name]
+        at, volume = KeyPath(findings, ("volumes", name)), app.volumes[name]
         if name not in names:
             at["x-fairway"]["backup"].warn(f"{UNMOUNTED}; `fairway plan` shows the volumes that stand for paths")
             del app.volumes[name]
@@ -59,7 +61,7 @@ def settle_schedules(app: control_pb2.AppSpec, mounts: Sequence[LocalMount], rea
             volume.CopyFrom(only_schedule)
 
 
-def _choices(service: Any, at: At) -> dict[str, tuple[Choice, At]]:
+def _choices(service: Any, at: KeyPath) -> dict[str, tuple[Choice, KeyPath]]:
     """By target."""
     found = {}
     for target, word in entries(entries(service.get("x-fairway"), at).get("mounts"), at).items():

@@ -10,7 +10,7 @@ from proto import objects_pb2
 from spec import encodings
 from spec.kinds import elements, entries
 from spec.policies import POLICY, check_policy
-from spec.problems import At, Findings, Path
+from spec.problems import Diagnostics, KeyPath, Path
 
 FILE_BYTES_MAX = 1 << 20
 
@@ -30,8 +30,8 @@ def parse(data: bytes, file: str) -> list[objects_pb2.Policy]:
     if root is None or root.value is None:
         found.refuse(Place(file, 1), (), "the file is empty; it needs policies")
         found.raise_any()
-    read = Findings()
-    policies = _policies(plain(root), At(read))
+    read = Diagnostics()
+    policies = _policies(plain(root), KeyPath(read))
     for problem in read.problems:
         found.refuse(nearest(root, problem.path).place, problem.path, problem.message)
     found.raise_any()
@@ -44,7 +44,7 @@ def place_of(data: bytes, file: str, path: Path) -> Place:
     return nearest(root, path).place
 
 
-def _policies(data: Any, top: At) -> list[objects_pb2.Policy]:
+def _policies(data: Any, top: KeyPath) -> list[objects_pb2.Policy]:
     said = entries(data, top)
     for key in said.keys() - {"policies"}:
         top[key].refuse("is not supported by Fairway")

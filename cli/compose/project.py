@@ -19,7 +19,7 @@ from cli.compose.tree import spelled
 from cli.shipping.mounts import LocalMount
 from proto import control_pb2
 from spec.app import check_app, read_app
-from spec.problems import Findings, Problem
+from spec.problems import Diagnostics, Problem
 
 __all__ = ["Choices", "Project", "load", "parse", "validate"]
 PLACES_SHOWN = 3
@@ -66,11 +66,11 @@ def validate(read: Model) -> tuple[list[str], bool]:
     return [], False
 
 
-def _findings(read: Model) -> Findings:
-    return Findings(read_file=partial(_read_file, read), variables=read.environment)
+def _findings(read: Model) -> Diagnostics:
+    return Diagnostics(read_file=partial(_read_file, read), variables=read.environment)
 
 
-def _project(read: Model, findings: Findings | None = None) -> Project:
+def _project(read: Model, findings: Diagnostics | None = None) -> Project:
     read = with_routes(read)
     findings = findings or _findings(read)
     app = read_app(read.data, findings, read.values)

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from proto import objects_pb2
 from proto.rules.device_rules import request_words
-from spec.words import in_tenant
+from spec.formatting import in_tenant
 
 HEADINGS = ("DEVICE", "SHARED", "PROPERTIES", "HELD BY")
 

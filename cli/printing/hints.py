@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextvars import ContextVar
 
-from spec.words import for_tenant
+from spec.formatting import for_tenant
 
 TENANT: ContextVar[str] = ContextVar("tenant", default="")  # as given with --tenant
 

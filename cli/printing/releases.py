@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from proto import control_pb2
 from proto.releases_pb2 import ListReleasesReply, Release
-from spec.words import names_text
+from spec.formatting import names_text
 
 COMMIT_CHARACTERS = 7
 _STATES = {

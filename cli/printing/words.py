@@ -7,7 +7,7 @@ import time
 
 from google.protobuf.descriptor import EnumDescriptor
 
-from spec.words import plural as plural
+from spec.formatting import plural as plural
 
 _UNITS_S = (("y", 31_536_000), ("d", 86_400), ("h", 3600), ("m", 60), ("s", 1))
 

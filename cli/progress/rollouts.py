@@ -30,7 +30,7 @@ from cli.progress.stages import Line, Progress, deploy_progress, ended, reason
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from proto import control_pb2, host_pb2, objects_pb2
 from proto.faults_pb2 import CheckServingReply
-from spec.words import names_text
+from spec.formatting import names_text
 
 LINES_MAX = 10
 LINE_BYTES_MAX = 1_000  # shown of one

@@ -11,7 +11,7 @@ from cli.printing import words
 from cli.printing.output import paint
 from proto import control_pb2, objects_pb2
 from proto.rules.deploy_outcome import TRIES_WITH_OTHERS_MAX, tries_max
-from spec.words import in_tenant
+from spec.formatting import in_tenant
 
 REASONS_SHOWN_MAX = 3  # of one service
 _ENDED_FROM = objects_pb2.TASK_STATE_EXITED

@@ -25,7 +25,7 @@ from cli.shipping.packing import (
 )
 from proto import control_pb2, objects_pb2
 from proto.formats.shipped_files import APP_BYTES_MAX, APP_FILES_MAX
-from spec.words import names_text
+from spec.formatting import names_text
 
 MOUNTS_SHOWN = 3
 SERVICES_SHOWN = 4

@@ -17,8 +17,8 @@ from proto import control_pb2, objects_pb2
 from proto.formats.packages import DEB_MAGIC, WHEEL_MAGIC
 from proto.maintenance_pb2 import StartMaintenanceRequest
 from proto.rules.levels import COMPOSE_LEVEL
+from spec.formatting import names_text
 from spec.maintenance.runs import may_reboot
-from spec.words import names_text
 
 OPERATION = "upgrade Fairway"
 BESIDE_BYTES_MAX = 4096  # of a digest's or signature's file

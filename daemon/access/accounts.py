@@ -29,7 +29,7 @@ from proto.rules.levels import RELEASES_LEVEL
 from proto.rules.roles import ROLES, is_pattern, role_name, scope_text
 from raft.store import Store
 from spec.app import DEFAULT_TENANT, app_name_problem
-from spec.words import names_text
+from spec.formatting import names_text
 
 HOUR_MS = 3_600_000
 INVITATION_VALID_MS_DEFAULT = 72 * HOUR_MS
@@ -39,7 +39,7 @@ GRANTS_MAX = 64  # of an account
 USES_MAX = 64  # of a grant
 LISTED_AFTER_END_MS = 30 * 24 * HOUR_MS
 PIPELINE_LISTED_AFTER_END_MS = HOUR_MS
-PRUNED_AT_ONCE_MAX = 200
+PRUNE_BATCH_MAX = 200
 NAMES_SHOWN_MAX = 10
 
 _USE = re.compile(r"(secret|config|volume|network)/[A-Za-z0-9][A-Za-z0-9_.-]{0,252}")
@@ -47,7 +47,7 @@ _HOST = re.compile(r"[A-Za-z0-9_.:-]{1,253}")
 _BY_OIDC = (Account.KIND_LOGIN, Account.KIND_PIPELINE)
 
 
-def public(account: Account) -> Account:
+def redacted(account: Account) -> Account:
     shown = deepcopy(account)
     shown.ClearField("secret_sha256")
     return shown
@@ -58,7 +58,7 @@ def listed(store: Store) -> list[Account]:
     accounts = [*store.table(Account)]
     if store.table(Account).unique("name", FIRST_OPERATOR) is None:
         accounts.append(_unrecorded_operator(store, FIRST_OPERATOR))
-    return sorted(map(public, accounts), key=lambda account: account.meta.name)
+    return sorted(map(redacted, accounts), key=lambda account: account.meta.name)
 
 
 def find_account(store: Store, text: str, *, any_operator: bool = False) -> Account:
@@ -174,7 +174,7 @@ def plan_create(
             request.invitation_valid_ms or INVITATION_VALID_MS_DEFAULT
         )
     text = issue_secret(store, account, actor, request.addresses)
-    reply = api.CreateAccountReply(account=public(account), text=text, warnings=grant_warnings(store, grant))
+    reply = api.CreateAccountReply(account=redacted(account), text=text, warnings=grant_warnings(store, grant))
     draft.create(account)
     return reply
 
@@ -258,7 +258,7 @@ def plan_change_grant(draft: Draft, request: api.ChangeGrantRequest) -> api.Acco
     for old in map(draft.edit, old_secrets_of(draft.store, account)):
         del old.grants[:]
         old.grants.extend(account.grants)
-    return api.AccountReply(account=public(account), warnings=warnings)
+    return api.AccountReply(account=redacted(account), warnings=warnings)
 
 
 def _add_grant(store: Store, account: Account, same: Grant | None, grant: Grant) -> list[str]:
@@ -313,7 +313,7 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
     for old in (old_secrets := old_secrets_of(store, before)):
         add_revocation(draft, old, revocation_key)
         draft.delete(old)
-    reply = api.AccountReply(account=public(account))
+    reply = api.AccountReply(account=redacted(account))
     successor = store.get(Account, before.old_secret.successor_id)
     if successor is not None:
         reply.warnings.append(f"this is only an old secret; `fairway auth revoke {successor.meta.name}` ends the token")
@@ -342,7 +342,7 @@ def plan_prune(draft: Draft) -> None:
         for each in draft.store.table(Revocation)
         if 0 < each.expires_unix_ms < draft.now_unix_ms - LISTED_AFTER_END_MS
     ]
-    for each in old[:PRUNED_AT_ONCE_MAX]:
+    for each in old[:PRUNE_BATCH_MAX]:
         draft.delete(each)
 
 

@@ -57,7 +57,7 @@ def admit(store: Store, rights: Rights, rule: Rule, asked: str, named: str = "",
         if not rights.has(verb):
             raise rights.refusal(verb)
         return Access(rights, verb)
-    if asked == ALL_TENANTS and rule.scope is Scope.TENANT and (rule.changes or verb not in (Verb.VIEW, Verb.ADMIN)):
+    if asked == ALL_TENANTS and rule.scope is Scope.TENANT and (rule.mutates or verb not in (Verb.VIEW, Verb.ADMIN)):
         raise Refused("this works in one tenant at a time; name it with --tenant")
     if asked == ALL_TENANTS or (rule.scope is Scope.OWN and not asked):
         if rule.scope is Scope.TENANT and not rights.with_verb(verb):

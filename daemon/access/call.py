@@ -23,7 +23,7 @@ from daemon.node.rpc.service import Method
 from daemon.state.draft import Draft, Plan
 from proto import objects_pb2 as objects
 from proto.process import clock
-from proto.rules.callers import Runs
+from proto.rules.callers import ServedBy
 from proto.rules.roles import Verb
 from raft.store import Store
 from raft.transaction import TransactionBuilder
@@ -84,7 +84,7 @@ class Call(VoterContext):
         return reading_view(self.member.store, self.access)
 
     async def current_store(self) -> Store:
-        if self.method.rule.runs is Runs.CURRENT_VOTER and self.leadership.current is None:
+        if self.method.rule.served_by is ServedBy.CURRENT_VOTER and self.leadership.current is None:
             return self.store  # a follower has caught up before it took the call
         return await super().current_store()
 

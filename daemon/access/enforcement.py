@@ -19,7 +19,7 @@ from daemon.node.errors import Kind, NotLeading, Refused
 from daemon.node.identity.certificates import PeerIdentity
 from proto.accounts_pb2 import Account
 from proto.process import clock
-from proto.rules.callers import Runs
+from proto.rules.callers import ServedBy
 
 STALE_S_MAX = 4.5  # of the store, while streams of accounts stay open; outlasts an election
 ADMITTING_STALE_S_MAX = 1.0  # of the store, when a limited caller's call begins
@@ -58,7 +58,7 @@ class Enforcement:
             with trio.move_on_after(2 * CONFIRM_S_MAX):
                 await self._confirm(0 if _may_lack_grant(call) else ADMITTING_STALE_S_MAX)
             if trio.current_time() > self._confirmed_s + ADMITTING_STALE_S_MAX + CONFIRM_S_MAX:
-                may_pass_on = call.method.rule.runs is not Runs.ANY_VOTER
+                may_pass_on = call.method.rule.served_by is not ServedBy.ANY_VOTER
                 raise NotLeading(LEADER_UNREACHABLE) if may_pass_on else Refused(LEADER_UNREACHABLE, Kind.UNAVAILABLE)
         if not call.method.is_stream:
             yield  # the writer checks the rights again for each change

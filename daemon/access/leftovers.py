@@ -15,7 +15,7 @@ from proto.oidc_pb2 import OidcRule
 from proto.packages_pb2 import Signer
 from proto.webhooks_pb2 import Webhook
 from raft.store import Store
-from spec.words import plural
+from spec.formatting import plural
 
 LINES_MAX = 50
 # Kinds with `created_by`: what each is called, and the command that ends one.

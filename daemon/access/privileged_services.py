@@ -21,22 +21,22 @@ from daemon.state.permissions import (
     LIMITED,
     HostAccess,
     Requester,
+    denied_on_node,
+    permission_service_name,
     permissions_of,
-    permitted_as,
-    reachable_access,
-    refused_on,
     required_access,
+    required_and_optional_access,
 )
 from daemon.state.task_spec import spec_of
 from daemon.state.tenants import Strictness, deployed_to, isolated_tenant, name_in_cluster
 from daemon.state.volume_group import users_of
-from daemon.workloads.deploy.implied_permissions import Specs, deployed_specs, implied_asks
+from daemon.workloads.deploy.implied_permissions import Specs, deployed_specs, implied_access
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Grant
 from raft.store import Change, Store
 from raft.view import unfiltered
+from spec.formatting import names_text
 from spec.volumes.backup_recipes import has_dump
-from spec.words import names_text
 
 NAMES_SHOWN_MAX = 10
 Requirement = tuple[HostAccess, Requester]
@@ -89,7 +89,7 @@ def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -
     ):
         powers.append((HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), asker))
     node, permissions = store.get(objects.Node, task.node_id) or objects.Node(), permissions_of(store)
-    lacking = [(ask, who) for ask, who in powers if refused_on(node, [ask], who, permissions)]
+    lacking = [(ask, who) for ask, who in powers if denied_on_node(node, [ask], who, permissions)]
     _refuse(rights, f"enter {task.app}/{task.meta.name}", lacking)
 
 
@@ -125,11 +125,13 @@ def _names(services: Sequence[objects.Service]) -> str:
 def _needs_permission(store: Store, service: objects.Service) -> bool:
     asker = Requester(service.meta.tenant, service.app, service.meta.name, strict=True)
     asked = [ask for ask in required_access(service.spec.container) if ask.kind in LIMITED]
-    return all(refused_on(node, asked, asker, permissions_of(store)) for node in store.table(objects.Node))
+    return all(denied_on_node(node, asked, asker, permissions_of(store)) for node in store.table(objects.Node))
 
 
 def _asker(service: objects.Service) -> Requester:
-    return Requester(service.meta.tenant, service.app, permitted_as(service.meta.name, service.spec), DELEGATED_SCOPE)
+    return Requester(
+        service.meta.tenant, service.app, permission_service_name(service.meta.name, service.spec), DELEGATED_SCOPE
+    )
 
 
 def _what_runs(service: objects.Service) -> tuple[str, objects.ServiceSpec]:
@@ -142,15 +144,18 @@ def _what_runs(service: objects.Service) -> tuple[str, objects.ServiceSpec]:
 def _requirements(store: Store, asker: Requester, spec: objects.ServiceSpec, specs: Specs) -> Iterator[Requirement]:
     """Yields the permissions that a service needs, and those of services that share its processes (/proc/PID/root)."""
     for ask in (
-        *reachable_access(spec.container),
-        *implied_asks(store, isolated_tenant(store, asker.tenant), spec, specs),
+        *required_and_optional_access(spec.container),
+        *implied_access(store, isolated_tenant(store, asker.tenant), spec, specs),
     ):
         yield ask, asker
     owners = {asker.service, spec.container.sharing.processes} - {""}
     for name, other in sorted(specs.items()):
         if name != asker.service and (name in owners or other.container.sharing.processes in owners):
-            for ask in reachable_access(other.container):
-                yield replace(ask, why=f"by way of {name}"), replace(asker, service=permitted_as(name, other))
+            for ask in required_and_optional_access(other.container):
+                yield (
+                    replace(ask, why=f"by way of {name}"),
+                    replace(asker, service=permission_service_name(name, other)),
+                )
 
 
 def _missing_permissions(store: Store, service: objects.Service, specs: Specs) -> list[Requirement]:
@@ -165,9 +170,9 @@ def _missing_permissions(store: Store, service: objects.Service, specs: Specs) -
         node
         for node in store.table(objects.Node)
         if constraints.misfit(needed, asker.tenant, node) is None
-        and not refused_on(node, required_access(spec.container), placed_as, permissions)
+        and not denied_on_node(node, required_access(spec.container), placed_as, permissions)
     ] or [objects.Node()]
-    return [(ask, who) for ask, who in powers if any(refused_on(node, [ask], who, permissions) for node in nodes)]
+    return [(ask, who) for ask, who in powers if any(denied_on_node(node, [ask], who, permissions) for node in nodes)]
 
 
 def _addresses(store: Store, before: objects.Service | None, after: objects.Service) -> list[Requirement]:
@@ -176,7 +181,7 @@ def _addresses(store: Store, before: objects.Service | None, after: objects.Serv
         return []
     had, asker = before.spec.floating_addresses if before is not None else (), _asker(after)
     asked = [HostAccess(ADDRESS, each) for each in after.spec.floating_addresses if each not in had]
-    return [(ask, asker) for ask in refused_on(objects.Node(), asked, asker, permissions_of(store))]
+    return [(ask, asker) for ask in denied_on_node(objects.Node(), asked, asker, permissions_of(store))]
 
 
 def _refuse(rights: Rights, what: str, lacking: Sequence[Requirement]) -> None:

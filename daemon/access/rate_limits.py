@@ -21,7 +21,7 @@ from daemon.node.rpc.service import Method
 from daemon.state.quota import quota_of
 from proto.process import clock
 from proto.process.leaky_bucket import LeakyBucket
-from proto.rules.callers import Runs
+from proto.rules.callers import ServedBy
 from proto.rules.metadata import TOO_FAST
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
@@ -157,7 +157,7 @@ class Limits:
                 raise
             if method.descriptor.name in _IMAGE_METHODS:
                 await meter.pay(IMAGE_COST)
-            elif method.rule.changes and method.rule.runs is Runs.LEADER:
+            elif method.rule.mutates and method.rule.served_by is ServedBy.LEADER:
                 for budget in budgets:
                     await budget.pay_for_change()
             else:

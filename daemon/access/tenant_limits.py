@@ -19,10 +19,10 @@ from proto.rules.roles import least_role
 from proto.storage_pb2 import Storage
 from raft.schema import Owner, owner_of
 from raft.store import Change, Store
+from spec.formatting import duration_text
 from spec.http.files import all_files
 from spec.tenants import drain_wait_ms
 from spec.volumes.storage import BLOCK, DEFAULT_POOL, full_name
-from spec.words import duration_text
 
 
 def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change]) -> None:

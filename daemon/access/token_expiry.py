@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proto.accounts_pb2 import Account
-from spec.words import utc_text
+from spec.formatting import utc_text
 
 NOTICE_MS_MAX = 14 * 86_400_000
 NOTICE_SHARE_MAX = 1 / 3  # of its lifetime

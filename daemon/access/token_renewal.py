@@ -1,8 +1,9 @@
-"""Plans the renewal of a token, and the end of its old secrets. Pure.
+"""Plans the renewal of a token, and the revocation of its old secrets. Pure.
 
-A new secret gets a new account, which takes over the token's name and grants. The old account stays as NAME:old-N
-and expires when the overlap ends. Certificates and streams belong to an account, so they end with the secret that
-opened them, on every build. In the end the old account is revoked, so that no restored backup brings it back.
+A token is stored as an `Account` with one secret. A new secret gets a new account, which takes over the token's name
+and grants. The old account stays as NAME:old-N for the overlap, the grace period in which both secrets work.
+Certificates and streams belong to an account, so they become invalid with the secret that authenticated them, on older
+versions too. Finally the old account is revoked, so that no restored backup brings it back.
 """
 
 from __future__ import annotations
@@ -10,13 +11,13 @@ from __future__ import annotations
 import math
 
 from daemon.access.accounts import (
-    PRUNED_AT_ONCE_MAX,
+    PRUNE_BATCH_MAX,
     VALID_MS_MAX,
     find_account,
     issue_secret,
     new_account,
     old_secrets_of,
-    public,
+    redacted,
     require_newest_secret,
 )
 from daemon.access.revocations import add_revocation
@@ -29,9 +30,9 @@ from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import RenewTokenReply, RenewTokenRequest
 from proto.accounts_pb2 import Account
 from proto.rules.account_states import State, state_of
-from spec.words import utc_text
+from spec.formatting import utc_text
 
-OLD_SECRETS_MAX = 4  # of one token that work at the same time
+OLD_SECRETS_MAX = 4  # per token: how many old secrets may be valid at once
 
 
 def plan_renew(draft: Draft, request: RenewTokenRequest, actor: str, revocation_key: bytes) -> RenewTokenReply:
@@ -48,27 +49,27 @@ def plan_renew(draft: Draft, request: RenewTokenRequest, actor: str, revocation_
         if request.overlap_ms and state_of(old, now_unix_ms) is State.ACTIVE:
             kept.append(_keep_until(draft, old, renewed, end_unix_ms))
         else:
-            _end(draft, old, revocation_key)
+            _revoke_and_delete(draft, old, revocation_key)
     if kept:
         _check_overlap(draft, kept)
         reply.overlap_ends_unix_ms = max(each.expires_unix_ms for each in kept)
     if kept and reply.overlap_ends_unix_ms < now_unix_ms + request.overlap_ms:
         until = utc_text(reply.overlap_ends_unix_ms)
-        reply.warnings.append(f"the overlap ends early, at {until}: no secret outlasts its own or the new one's expiry")
-    reply.account.CopyFrom(public(draft.create(renewed)))
+        reply.warnings.append(f"the overlap ends early, at {until}: the old or the new secret expires then")
+    reply.account.CopyFrom(redacted(draft.create(renewed)))
     return reply
 
 
-def plan_end_overlaps(draft: Draft, revocation_key: bytes) -> None:
-    """Revokes and deletes the accounts of old secrets that no longer work, or whose token an older leader revoked."""
+def plan_revoke_old_secrets(draft: Draft, revocation_key: bytes) -> None:
+    """Revokes and deletes old secrets that have expired, or whose token a leader of an older version revoked."""
 
     def has_ended(old: Account) -> bool:
         token = draft.store.get(Account, old.old_secret.successor_id)
         return token is None or bool(token.revoked_unix_ms) or state_of(old, draft.now_unix_ms) is not State.ACTIVE
 
     ended = [each for each in draft.store.table(Account) if each.HasField("old_secret") and has_ended(each)]
-    for each in ended[:PRUNED_AT_ONCE_MAX]:
-        _end(draft, each, revocation_key)
+    for each in ended[:PRUNE_BATCH_MAX]:
+        _revoke_and_delete(draft, each, revocation_key)
 
 
 def _check(token: Account, request: RenewTokenRequest) -> None:
@@ -91,13 +92,14 @@ def _check_overlap(draft: Draft, kept: list[Account]) -> None:
             f"{kept[0].meta.name}`, or all with --overlap 0",
             Kind.EXHAUSTED,
         )
-    # An older leader would leave the old secrets alone when it revokes the token.
+    # A leader of an older version would leave the old secrets alone when it revokes the token.
     voters = draft.store.table(objects.Node).where(has_voter_role)
     require_build_feature(voters, objects.BUILD_FEATURE_TOKEN_OVERLAP, "an --overlap other than 0")
 
 
 def _lifetime_ms(token: Account) -> int:
-    """Returns the lifetime that the token was given, in whole seconds since it was stored a moment later; 0: no end."""
+    """Returns the token's original lifetime, or 0 if it never expires."""
+    # Round up, because the creation time is set just after the expiry is computed.
     seconds = math.ceil((token.expires_unix_ms - token.meta.created_unix_ms) / 1000)
     return max(seconds, 1) * 1000 if token.expires_unix_ms else 0
 
@@ -114,6 +116,6 @@ def _keep_until(draft: Draft, old: Account, successor: Account, end_unix_ms: int
     return after
 
 
-def _end(draft: Draft, old: Account, revocation_key: bytes) -> None:
+def _revoke_and_delete(draft: Draft, old: Account, revocation_key: bytes) -> None:
     add_revocation(draft, old, revocation_key)
     draft.delete(old)

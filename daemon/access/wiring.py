@@ -13,7 +13,7 @@ from daemon.access.enforcement import Enforcement
 from daemon.access.exchange import AccountExchange
 from daemon.access.oidc.exchange import OidcExchange
 from daemon.access.revocations import revocation_key
-from daemon.access.token_renewal import plan_end_overlaps
+from daemon.access.token_renewal import plan_revoke_old_secrets
 from daemon.leader.loops import Loop
 from daemon.monitoring.webhooks.events import AuditSender
 from daemon.server.api.admin_contexts import record_new_admins
@@ -37,7 +37,7 @@ def audit(parts: Parts) -> Iterator[Feature]:
             background_loops={"audit records": own.audit.run, "audit index": index.run},
             leader_loops=lambda _: [retention.loop(), AuditSender(voter, index).loop()],
             control_handlers=[ControlAudit(index)],
-            around_calls=[partial(audited, own.audit)],
+            interceptors=[partial(audited, own.audit)],
         )
 
 
@@ -62,7 +62,7 @@ def accounts(parts: Parts) -> Iterator[Feature]:
     async def prune() -> None:
         await voter.leading().writer.commit(plan_prune)
         await voter.leading().writer.commit(
-            lambda draft: plan_end_overlaps(draft, revocation_key(draft.store, voter.identity))
+            lambda draft: plan_revoke_old_secrets(draft, revocation_key(draft.store, voter.identity))
         )
 
     enforcement = Enforcement(voter, memory)
@@ -70,7 +70,7 @@ def accounts(parts: Parts) -> Iterator[Feature]:
         background_loops={"open streams": enforcement.run},
         leader_loops=lambda _: [Loop("old accounts", 600, prune)],
         control_handlers=[ControlAccounts()],
-        around_calls=[enforcement.around],
+        interceptors=[enforcement.around],
         exchanges={"account": recorded(AccountExchange(voter, memory), own.audit)},
     )
 

@@ -35,7 +35,7 @@ class DescriptionAgent:
             await self._runtime.wait_healthy()
         while True:
             missing = await self._poll()
-            with trio.move_on_at(ticker.due(LACKING_INTERVAL_S if missing else INTERVAL_S)):
+            with trio.move_on_at(ticker.next_tick(LACKING_INTERVAL_S if missing else INTERVAL_S)):
                 await self._wait_changed()
 
     async def _wait_changed(self) -> None:

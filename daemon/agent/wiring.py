@@ -97,7 +97,7 @@ def disk_guard(parts: Parts) -> Iterator[Feature]:
     machine, view = parts.machine, parts.view
     places, meter = (
         WriteLocations(parts.config, view, parts.runtime, parts.volumes),
-        machine.disk_meter(parts.runtime.groups),
+        machine.disk_meter(parts.runtime.cgroups),
     )
     guard = DiskGuard(meter, places, view, parts.identity.node_id, parts.agent.unfinished_runners, parts.reports)
     view.status_watchers.append(guard.status_changes)
@@ -105,5 +105,5 @@ def disk_guard(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is not None:
         yield Feature(
             leader_loops=lambda _: [accounting_loop(voter)],
-            around_calls=[partial(guard_disk_reserve, machine.system.statvfs)],
+            interceptors=[partial(guard_disk_reserve, machine.system.statvfs)],
         )

@@ -117,7 +117,7 @@ class VoterContext:
         channel = self.peers.channel(node.meta.id, node.address, node.api_port)
         # A change cannot be repeated, so a read finds a dead connection first. Between two tries to connect, as after
         # the host's restart, any call would fail at once.
-        if rule_of(host_method(method).path).changes or channel.get_state() != grpc.ChannelConnectivity.READY:
+        if rule_of(host_method(method).path).mutates or channel.get_state() != grpc.ChannelConnectivity.READY:
             with contextlib.suppress(grpc.aio.AioRpcError):
                 wait_s = self.peers.reconnect_s_max(node.meta.id, node.address)
                 read = self.host(node).ReadRaft(ReadRaftRequest(), timeout=wait_s, wait_for_ready=True)

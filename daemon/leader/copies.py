@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
-from spec.words import names_text
+from spec.formatting import names_text
 
 COPIES_MAX = 32  # of one host; further ones are refused only while it is in session
 TEXT_CHARACTERS_MAX = 64

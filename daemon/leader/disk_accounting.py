@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
 from daemon.state.draft import Draft
-from daemon.state.usage import Holdings, sized_bytes
+from daemon.state.usage import TenantObjects, sized_bytes
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import TenantDiskUse
 from proto.process import ticker
@@ -27,7 +27,7 @@ def accounting_loop(voter: VoterContext) -> Loop:
 
 def plan_disk_use(draft: Draft, reported: Mapping[str, Mapping[str, int]]) -> None:
     """Stores `reported`, each tenant's bytes by node id. Hosts that are not in it keep their stored figures."""
-    nodes, held = draft.store.table(objects.Node), Holdings(draft.store, "")
+    nodes, held = draft.store.table(objects.Node), TenantObjects(draft.store, "")
     by_tenant: dict[str, dict[str, int]] = {}
     for node_id, amounts in reported.items():
         for name, amount in amounts.items():

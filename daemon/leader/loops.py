@@ -147,7 +147,9 @@ class Loops:
                     await self._until_needed(loop)
                     continue
                 rest_s = (trio.current_time() - began_s) / loop.share_max
-                with trio.move_on_at(ticker.due(loop.every_s) if wait_s is None else trio.current_time() + wait_s):
+                with trio.move_on_at(
+                    ticker.next_tick(loop.every_s) if wait_s is None else trio.current_time() + wait_s
+                ):
                     await changed.wait()
                     await trio.sleep(loop.settle_s)
                 rested_s = began_s + min(max(rest_s, PAUSE_S_MIN), PAUSE_S_MAX)

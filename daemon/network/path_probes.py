@@ -18,7 +18,7 @@ from proto.paths_pb2 import AwaitProbesRequest, SendProbeRequest
 from proto.process.grpc_trio import call
 from proto.process.sockets import PROBE_BYTES
 from proto.rules.paths import SITE_PORT, Path, path_between, public_place, zone_of
-from spec.words import names_text
+from spec.formatting import names_text
 
 PATHS_MAX = 32
 PROBING_S = 2.0  # for which a host sends a probe again and again, or waits for probes

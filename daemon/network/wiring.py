@@ -33,7 +33,7 @@ def regions(parts: Parts) -> Iterator[Feature]:
             background_loops={"connections to regions": exchange.links.run},
             leader_loops=lambda term: [exchange.loop(), GatewayProber(term.writer, parts.machine.sockets).loop()],
             control_handlers=[ControlRegions(exchange)],
-            around_calls=[partial(crossing_regions, exchange.links)],
+            interceptors=[partial(crossing_regions, exchange.links)],
         )
 
 
@@ -79,7 +79,7 @@ def paths(parts: Parts) -> Iterator[Feature]:
         if session.leader is not None and session.leader.node_id in node_ids:
             session.moved()
 
-    parts.tunnel.rerouted = rerouted
+    parts.tunnel.on_rerouted = rerouted
     yield Feature(
         background_loops={"paths to the voters": parts.roster_client.run},
         followers=[parts.peer_addresses.sync_from_view],

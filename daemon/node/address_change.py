@@ -35,7 +35,7 @@ async def follow_own_address(
     """Calls `moved` with each new address until cancelled. `wait_for_event` returns when it may have changed."""
     known, period_s = address(), POLL_INTERVAL_S
     while True:
-        with trio.move_on_at(ticker.due(period_s)) as timeout:
+        with trio.move_on_at(ticker.next_tick(period_s)) as timeout:
             await wait_for_event()
         current = address()
         period_s = ticker.IDLE_INTERVAL_S if timeout.cancelled_caught and current == known else POLL_INTERVAL_S

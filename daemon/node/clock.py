@@ -58,6 +58,6 @@ class ProcessClock:
     async def run(self) -> None:
         """Ticks until cancelled."""
         while True:
-            due_s = ticker.due(self._tick_s)
+            due_s = ticker.next_tick(self._tick_s)
             await trio.sleep_until(due_s)
             self.tick(trio.current_time() - due_s)

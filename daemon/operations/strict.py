@@ -23,8 +23,8 @@ from proto.rules.addresses import is_loopback
 from proto.rules.roles import role_name, scope_text
 from proto.webhooks_pb2 import Webhook
 from raft.store import Store
+from spec.formatting import in_tenant, names_text
 from spec.http.service import INGRESS_LABEL
-from spec.words import in_tenant, names_text
 
 NAMES_SHOWN_MAX = 20
 FROM_THEN_ON = (

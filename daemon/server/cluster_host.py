@@ -135,7 +135,7 @@ class ClusterHost:
 
 def _control_methods(voter: VoterContext, features: Sequence[Feature]) -> Mapping[str, Callable[..., Any]]:
     handlers = methods_of(CONTROL, [handler for each in features for handler in each.control_handlers])
-    return dispatched(voter, handlers, [around for each in features for around in each.around_calls])
+    return dispatched(voter, handlers, [around for each in features for around in each.interceptors])
 
 
 async def _start(nursery: trio.Nursery, parts: Parts, features: Sequence[Feature]) -> None:

@@ -35,7 +35,7 @@ from proto import objects_pb2 as objects
 from proto.process import clock, durable
 from proto.process.background_loops import keep_running
 from proto.process.grpc_trio import Portal
-from proto.rules.callers import Runs
+from proto.rules.callers import ServedBy
 from proto.store_pb2 import Transaction
 
 logger = logging.getLogger(__name__)
@@ -288,11 +288,11 @@ class Fairwayd:
         self, method: Method, caller: Caller, context: Context, receive: Receive, send: Send, request: Any
     ) -> bool:
         parts = self._require_parts()
-        runs, voter = method.rule.runs, parts.voter
+        runs, voter = method.rule.served_by, parts.voter
         # Without a vote, the store may be too old to know an account's rights.
-        if voter is not None and runs is Runs.ANY_VOTER and (not caller.has_account or voter.has_vote):
+        if voter is not None and runs is ServedBy.ANY_VOTER and (not caller.has_account or voter.has_vote):
             return False
-        if voter is not None and runs is Runs.CURRENT_VOTER and await voter.is_up_to_date():
+        if voter is not None and runs is ServedBy.CURRENT_VOTER and await voter.is_up_to_date():
             return False
         forwarder = parts.link.forwarder
         return await forwarder.redirect(method, caller, context, receive, send, request)

@@ -10,9 +10,9 @@ from proto.data_backups_pb2 import BackupSnapshot
 from proto.objects_pb2 import Cluster, Volume
 from raft.store import Store
 from raft.view import unfiltered
+from spec.formatting import utc_text
 from spec.volumes.backups import ORIGINAL
 from spec.volumes.storage import full_name
-from spec.words import utc_text
 
 SHOWN_MAX = 10
 

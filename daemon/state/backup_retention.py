@@ -8,8 +8,8 @@ from datetime import datetime
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.data_backups_pb2 import BackupSnapshot, BackupStatus
 from proto.rules.cron import parse, parse_zone
+from spec.formatting import bytes_text, plural, utc_text
 from spec.volumes.backups import DUMP, ID_CHARACTERS, STOPPED
-from spec.words import bytes_text, plural, utc_text
 
 RECENT_MS = 48 * 3_600_000
 KNOWN_MAX = 128  # backups of one volume or target

@@ -16,9 +16,9 @@ from proto.storage_pb2 import VolumeProblem
 from raft.store import Store
 from raft.view import unfiltered
 from spec.alerts import BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_SHRUNK, BACKUP_UNVERIFIED
+from spec.formatting import duration_text, utc_text
 from spec.volumes.backups import ID_CHARACTERS, KIND_WORDS
 from spec.volumes.storage import MEMORY, full_name
-from spec.words import duration_text, utc_text
 
 HOUR_MS = 3_600_000
 OVERDUE_MS, OVERDUE_RUNNING_MS = HOUR_MS, 24 * HOUR_MS  # after the scheduled time

@@ -19,8 +19,8 @@ from proto.objects_pb2 import App, Mount, Node, Origin, Service, ServiceSpec, Ta
 from raft.store import Store
 from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
+from spec.formatting import names_text
 from spec.volumes.storage import full_name
-from spec.words import names_text
 
 Specs = Mapping[str, ServiceSpec]  # by service name
 NAMES_SHOWN_MAX = 10

@@ -9,7 +9,7 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
-from spec.words import bytes_text, plural
+from spec.formatting import bytes_text, plural
 
 NAME_CHARACTERS_MAX = 80  # of a mount point in a message
 _PLACES = {

@@ -28,7 +28,7 @@ from raft.settings import RaftSettings
 from raft.store import OPERATIONS_MAX, Store
 from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
 from raft.view import unfiltered
-from spec.words import bytes_text
+from spec.formatting import bytes_text
 
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
@@ -80,7 +80,7 @@ class Draft:
         self._changed.clear()
         self._checked.clear()
 
-    def needs(self, feature_level: int) -> None:
+    def require_feature_level(self, feature_level: int) -> None:
         """Makes the commit fail in a cluster below this feature level."""
         self._level = max(self._level, feature_level)
 

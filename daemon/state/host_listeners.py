@@ -12,8 +12,8 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import caller_view, unfiltered
+from spec.formatting import names_text
 from spec.http.service import PROXY_PROGRAM
-from spec.words import names_text
 
 NAMES_SHOWN_MAX = 3
 

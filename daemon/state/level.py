@@ -8,7 +8,7 @@ from daemon.node.errors import Kind, Refused
 from proto.objects_pb2 import BuildFeature, Node
 from raft.cluster_level import feature_level_of
 from raft.store import Store
-from spec.words import names_text
+from spec.formatting import names_text
 
 
 def require_level(store: Store, needed: int, what: str) -> None:

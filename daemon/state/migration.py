@@ -13,7 +13,7 @@ from daemon.state.draft import Draft
 from daemon.state.task_steps import create_task, stop_task
 from daemon.state.tasks import assigned, end_reason, ended, serving
 from proto import objects_pb2 as objects
-from spec.words import duration_text
+from spec.formatting import duration_text
 
 READY_MS_MAX = 300_000  # after which a move is given up
 GIVEN_UP_MAX = 100

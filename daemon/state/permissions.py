@@ -66,7 +66,9 @@ class Requester:
 
     @classmethod
     def of(cls, task: objects.Task) -> Requester:
-        return cls(task.meta.tenant, task.app, permitted_as(task.service, spec_of(task)), task.permission_scope)
+        return cls(
+            task.meta.tenant, task.app, permission_service_name(task.service, spec_of(task)), task.permission_scope
+        )
 
     @classmethod
     def deploying(cls, store: Store, tenant: str, app: str, service: str) -> Requester:
@@ -82,7 +84,7 @@ class Requester:
         return self.strict or self.scope != ANY_SCOPE
 
 
-def permitted_as(name: str, spec: objects.ServiceSpec) -> str:
+def permission_service_name(name: str, spec: objects.ServiceSpec) -> str:
     """Returns the service name that permissions are checked under: a `fairway run` job uses its service's."""
     return name.rpartition(ONCE_SUFFIX)[0] if spec.job.once else name
 
@@ -216,7 +218,7 @@ def refused(
     return [ask for ask in asked if not _allowed(ask, own, here, asker.is_strict)]
 
 
-def refused_on(
+def denied_on_node(
     node: objects.Node, asked: Iterable[HostAccess], asker: Requester, permissions: Iterable[Permission]
 ) -> list[HostAccess]:
     """Calls `refused` with the permissions that the host has reported."""
@@ -243,13 +245,16 @@ def scope_on(
     tenant = task.meta.tenant
     if tenant not in strictness and not any(each.delegated for each in permissions):
         return ANY_SCOPE
-    asked, delegated = reachable_access(spec_of(task).container), replace(Requester.of(task), scope=DELEGATED_SCOPE)
+    asked, delegated = (
+        required_and_optional_access(spec_of(task).container),
+        replace(Requester.of(task), scope=DELEGATED_SCOPE),
+    )
     if (asked or tenant in strictness) and not refused(asked, delegated, node_id, None, permissions):
         return DELEGATED_SCOPE
     return TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE
 
 
-def reachable_access(spec: objects.ContainerSpec) -> tuple[HostAccess, ...]:
+def required_and_optional_access(spec: objects.ContainerSpec) -> tuple[HostAccess, ...]:
     """Returns `required_access` plus mounts of Docker's socket, which a task gets only if they are allowed."""
     binds = (mount for mount in spec.mounts if mount.kind == objects.Mount.KIND_BIND)
     sockets = (

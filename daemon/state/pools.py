@@ -10,9 +10,9 @@ from daemon.state.pending_reasons import Refusal, pool_refusal
 from daemon.state.tenants import host_refusal
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Pool, Storage
+from spec.formatting import bytes_text
 from spec.rehearsal import END_COMMAND
 from spec.volumes.storage import BLOCK, CSI, DEFAULT_POOL, IMAGE, MEMORY, XFS, reservations
-from spec.words import bytes_text
 
 Place = tuple[str, str]  # node id, and pool or CSI driver
 

@@ -22,9 +22,9 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import assigned, ended, named_volumes
 from proto import objects_pb2 as objects
 from raft.store import Store
+from spec.formatting import plural
 from spec.tenants import QUOTA
 from spec.volumes.storage import CSI
-from spec.words import plural
 
 MIB = 1 << 20
 _FIELDS = {field.target: field for field in QUOTA.fields}

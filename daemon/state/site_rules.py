@@ -31,7 +31,7 @@ from proto.rules.paths import (
     zone_of,
 )
 from raft.store import Store
-from spec.words import names_text
+from spec.formatting import names_text
 
 _ZONE_ADVICE = f"--label {ZONE_LABEL}=NAME, the same on all hosts that reach each other at their private addresses"
 

@@ -10,6 +10,7 @@ from daemon.state.draft import Draft
 from daemon.state.pools import needs_reflinks
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Pool, Storage
+from spec.formatting import bytes_text
 from spec.volumes.storage import (
     IMAGE,
     LOCAL,
@@ -22,7 +23,6 @@ from spec.volumes.storage import (
     reservations,
     settled,
 )
-from spec.words import bytes_text
 
 _REIMPORT_ADVICE = "export its data and import them into a new volume"
 

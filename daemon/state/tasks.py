@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from daemon.state.task_spec import named_mounts, spec_of
 from proto import objects_pb2 as objects
 from proto.process.backoff import delay_after
-from spec.words import duration_text
+from spec.formatting import duration_text
 
 ENDED_STATES = frozenset(
     {objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED, objects.TASK_STATE_LOST},

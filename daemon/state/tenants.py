@@ -15,8 +15,8 @@ from proto.webhooks_pb2 import Webhook
 from raft.store import Store
 from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
+from spec.formatting import advice_in, in_tenant
 from spec.volumes.storage import full_name
-from spec.words import advice_in, in_tenant
 
 
 def tenant_of(stored: Any) -> str:

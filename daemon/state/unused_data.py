@@ -14,8 +14,8 @@ from proto.storage_pb2 import UnusedData, VolumeProblem
 from raft.store import Store
 from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
+from spec.formatting import names_text
 from spec.volumes.storage import full_name
-from spec.words import names_text
 
 UNUSED_DATA = "unused-data"  # a kind of VolumeProblem
 

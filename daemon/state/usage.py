@@ -27,14 +27,14 @@ M = TypeVar("M", bound=Message)
 PENDING_TASKS_MAX = 1_000  # beyond the quota of an isolated tenant: each is stored, and looked at in every plan
 
 
-class Holdings:
+class TenantObjects:
     """Lists the objects of one tenant, as they will be after `changes`."""
 
     def __init__(self, store: Store, tenant: str, changes: Sequence[Change] = ()) -> None:
         self.store, self.tenant, self._changes = unfiltered(store), tenant, changes
         self._grouped: dict[type[Message], dict[str, list[Any]]] = {}
 
-    def of(self, tenant: str) -> Holdings:
+    def of(self, tenant: str) -> TenantObjects:
         """Returns the holdings of another tenant, without scanning the store again."""
         other = copy(self)
         other.tenant = tenant
@@ -50,34 +50,34 @@ class Holdings:
         return self._grouped[kind].get(self.tenant, [])
 
 
-def _routes(held: Holdings) -> int:
+def _routes(held: TenantObjects) -> int:
     services = (each for each in held.all(objects.Service) if not each.removing)
     return sum(len(hosts_of(route)) for service in services for route in service.spec.http.routes)
 
 
-def _image_bytes(held: Holdings) -> int:
+def _image_bytes(held: TenantObjects) -> int:
     return sum({image.manifest_digest: image.size_bytes for image in held.all(objects.Image)}.values())
 
 
-def sized_bytes(held: Holdings) -> int:
+def sized_bytes(held: TenantObjects) -> int:
     return disk_bytes(held.all(objects.Volume), held.all(objects.Service))
 
 
-def _written_bytes(held: Holdings) -> int:
+def _written_bytes(held: TenantObjects) -> int:
     return written_bytes(isolated_tenant(held.store, held.tenant))
 
 
-def _disk_bytes(held: Holdings) -> int:
+def _disk_bytes(held: TenantObjects) -> int:
     return sized_bytes(held) + _written_bytes(held)
 
 
-def _tasks_asked_for(held: Holdings) -> int:
+def _tasks_asked_for(held: TenantObjects) -> int:
     specs = (each.spec for each in held.all(objects.Service) if not each.removing)
     return sum(min(tasks_max(spec), spec.job.parallelism or REPLICAS_MAX) for spec in specs)
 
 
 # Field of Quota -> the kinds whose changes can raise it, and how it is counted.
-_COUNTED: dict[str, tuple[Any, Callable[[Holdings], int]]] = {
+_COUNTED: dict[str, tuple[Any, Callable[[TenantObjects], int]]] = {
     "disk_bytes": ((objects.Volume, objects.Service), _disk_bytes),
     "networks": (objects.Network, lambda held: len(held.all(objects.Network))),
     "services": (objects.Service, lambda held: sum(not each.removing for each in held.all(objects.Service))),
@@ -87,7 +87,7 @@ _COUNTED: dict[str, tuple[Any, Callable[[Holdings], int]]] = {
 }
 
 
-def usage_of(held: Holdings) -> objects.Quota:
+def usage_of(held: TenantObjects) -> objects.Quota:
     return objects.Quota(
         **used_by_tasks(held.all(objects.Task))._asdict(),
         **{name: count(held) for name, (_, count) in _COUNTED.items()},
@@ -108,7 +108,7 @@ def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change])
         used = stored_bytes(store, name)
         if problem := excess(name, quota, "store_bytes", used, used + added):
             raise Refused(problem, Kind.EXHAUSTED)
-    before, after = Holdings(store, name), Holdings(store, name, changes)
+    before, after = TenantObjects(store, name), TenantObjects(store, name, changes)
     for field, _ in quota.ListFields():
         kind, count = _COUNTED.get(field.name, (None, None))
         if kind is None or count is None or not any(isinstance(change.after, kind) for change in changes):

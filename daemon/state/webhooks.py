@@ -28,9 +28,9 @@ def plan_webhook(draft: Draft, webhook: Webhook) -> None:
             raise Refused(f"webhook {webhook.meta.name}: {problem}", Kind.DENIED)
     webhook.audit_revision = draft.store.revision if AUDIT in webhook.events else 0
     draft.create(webhook)
-    draft.needs(level_for(webhook))
+    draft.require_feature_level(level_for(webhook))
     if webhook.confined or AUDIT in webhook.events:
-        draft.needs(ACCESS_LEVEL)
+        draft.require_feature_level(ACCESS_LEVEL)
 
 
 def tenant_host_problem(store: Store, host: str) -> str:

@@ -12,7 +12,7 @@ import socket
 
 from net.conntrack.entries import DELETE, HEADER, PROTOCOL_NUMBER, REPLY, TUPLE_IP, TUPLE_PROTOCOL, forget_listed
 from net.netlink.routes import pack_address
-from net.netlink.socket import PROTOCOL_NETFILTER, Netlink, Request, attribute, nest, u8, u32
+from net.netlink.socket import NETLINK_NETFILTER, Netlink, Request, attribute, nest, u8, u32
 from net.probes.observer import connection_count
 
 UDP = socket.IPPROTO_UDP
@@ -42,7 +42,7 @@ class Connections:
     """Not safe for several threads at once."""
 
     def __init__(self) -> None:
-        self._netlink = Netlink(PROTOCOL_NETFILTER)
+        self._netlink = Netlink(NETLINK_NETFILTER)
 
     def close(self) -> None:
         self._netlink.close()
@@ -59,7 +59,7 @@ class Connections:
         saved_entries = len(by_filter) * FILTER_ENTRIES - (0 if listed_anyway else LISTING_ENTRIES)
         if connection_count()[0] < min(saved_entries, LISTED_ENTRIES_MAX):
             by_filter = []
-        if self._netlink.ask_all([forget_request(address, protocols[address]) for address in by_filter]):
+        if self._netlink.execute_all([forget_request(address, protocols[address]) for address in by_filter]):
             by_filter = []
         for address in by_filter:
             del protocols[address]

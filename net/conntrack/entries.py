@@ -12,8 +12,8 @@ import struct
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 
-from net.errors import KernelRefused
-from net.netlink.socket import PROTOCOL_NETFILTER, Answer, Netlink, Request, attribute, attribute_map, nest, u32_network
+from net.errors import KernelError
+from net.netlink.socket import NETLINK_NETFILTER, Netlink, Reply, Request, attribute, attribute_map, be32, nest
 
 _GET, DELETE = (1 << 8) | 1, (1 << 8) | 2
 HEADER = struct.Struct(">BBH")
@@ -50,21 +50,19 @@ def listing(family: int = socket.AF_UNSPEC) -> Request:
 
 
 def list_unanswered(netlink: Netlink, entries_max: int) -> list[Entry]:
-    """The connections whose destination was translated and has not answered. Raises KernelRefused."""
+    """The connections whose destination was translated and has not answered. Raises KernelError."""
     mask = _DESTINATION_NAT | _SEEN_REPLY
-    body = (
-        HEADER.pack(socket.AF_UNSPEC, 0, 0) + u32_network(_STATUS, _DESTINATION_NAT) + u32_network(_STATUS_MASK, mask)
-    )
+    body = HEADER.pack(socket.AF_UNSPEC, 0, 0) + be32(_STATUS, _DESTINATION_NAT) + be32(_STATUS_MASK, mask)
     listed = netlink.dump(Request(_GET, 0, body, "list unanswered connections"), entries_max)
 
-    def status(answer: Answer) -> int:
+    def status(answer: Reply) -> int:
         return int.from_bytes(attribute_map(answer.body, HEADER.size).get(_STATUS, b""), "big")
 
     # Older kernels ignore the filter.
     return list(read_entries(each for each in listed if status(each) & mask == _DESTINATION_NAT))
 
 
-def read_entries(answers: Iterable[Answer]) -> Iterator[Entry]:
+def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
     for answer in answers:
         family = answer.body[0]
         whole = attribute_map(answer.body, HEADER.size)
@@ -91,14 +89,14 @@ def read_entries(answers: Iterable[Answer]) -> Iterator[Entry]:
         )
 
 
-def _sources(answer: Answer) -> list[bytes]:
+def _sources(answer: Reply) -> list[bytes]:
     """The addresses that ask and answer; by chance also other bytes."""
     return (_IPV4_SOURCES if answer.body[0] == socket.AF_INET else _IPV6_SOURCES).findall(answer.body)
 
 
 def forget_where(unwanted: Callable[[Entry], bool], *, ipv6: bool) -> list[str]:
     """Forgets these connections, some 20 µs for each of the host's; what the kernel refused, in words."""
-    with Netlink(PROTOCOL_NETFILTER) as netlink:
+    with Netlink(NETLINK_NETFILTER) as netlink:
         return forget_listed(netlink, socket.AF_UNSPEC if ipv6 else socket.AF_INET, unwanted)
 
 
@@ -107,15 +105,15 @@ def forget_listed(
 ) -> list[str]:
     """As `forget_where`. With `addresses`, connections that none of them asks or answers are not parsed."""
     try:
-        listed: Iterable[Answer] = netlink.dump(listing(family))
+        listed: Iterable[Reply] = netlink.dump(listing(family))
         if wanted := set(addresses):
             listed = (each for each in listed if not wanted.isdisjoint(_sources(each)))
         return forget_entries(netlink, filter(unwanted, read_entries(listed)))
-    except KernelRefused as error:
+    except KernelError as error:
         return [str(error)]
 
 
 def forget_entries(netlink: Netlink, entries: Iterable[Entry]) -> list[str]:
     """Deletes the entries, and returns the kernel's refusals as text."""
-    refused = netlink.ask_all([each.delete for each in entries])
+    refused = netlink.execute_all([each.delete for each in entries])
     return [str(error) for _, error in refused if error.code != errno.ENOENT]  # some have just ended by themselves

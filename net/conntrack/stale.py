@@ -14,10 +14,10 @@ from net.addresses import ipv4_of, ipv6_of
 from net.conntrack.connections import Connections
 from net.conntrack.entries import Entry, listing, read_entries
 from net.differences import CONNTRACK, Difference
-from net.errors import KernelRefused
+from net.errors import KernelError
 from net.model import DesiredNetwork
 from net.netlink.routes import unpack_address
-from net.netlink.socket import PROTOCOL_NETFILTER, Answer, Netlink, attribute_map
+from net.netlink.socket import NETLINK_NETFILTER, Netlink, Reply, attribute_map
 
 SWEEP_EVERY_SECONDS = 30.0
 ENTRIES_MAX = 50_000  # where the table holds more, a sweep would take too long: it is left alone
@@ -39,10 +39,10 @@ class ConnectionsSweep:
         if entry_count > ENTRIES_MAX:
             return []
         try:
-            with Netlink(PROTOCOL_NETFILTER) as netlink:
+            with Netlink(NETLINK_NETFILTER) as netlink:
                 listed = netlink.dump(listing())
                 answerers = accountable(read_entries(listed), desired) if desired.local.partial else answering(listed)
-        except KernelRefused:
+        except KernelError:
             return []
         orphans = nobodys(answerers, desired)
         certain = orphans & self._suspects
@@ -58,7 +58,7 @@ class ConnectionsSweep:
         return [Difference(CONNTRACK, f"connections to {address}, which no task has") for address in sorted(certain)]
 
 
-def answering(answers: Iterable[Answer]) -> set[str]:
+def answering(answers: Iterable[Reply]) -> set[str]:
     """The addresses that answer the connections of a dump."""
     found = set()
     for answer in answers:

@@ -19,9 +19,9 @@ import trio
 
 from net.addresses import ipv4_of
 from net.conntrack.entries import Entry, forget_entries, list_unanswered
-from net.errors import KernelRefused
+from net.errors import KernelError
 from net.model import DesiredNetwork
-from net.netlink.socket import PROTOCOL_NETFILTER, Netlink
+from net.netlink.socket import NETLINK_NETFILTER, Netlink
 
 log = logging.getLogger(__name__)
 
@@ -49,19 +49,19 @@ class UnansweredConnections:
                 suspects = await trio.to_thread.run_sync(self._list)
                 await trio.sleep(ANSWER_SECONDS)
                 refused = await trio.to_thread.run_sync(self._forget, suspects) if suspects else []
-            except KernelRefused as error:
+            except KernelError as error:
                 refused = [str(error)]
             if refused:
                 log.warning("%s; unanswered connections to withdrawn tasks expire by themselves", refused[0])
 
     def _list(self) -> set[Entry]:
-        with Netlink(PROTOCOL_NETFILTER) as netlink:
+        with Netlink(NETLINK_NETFILTER) as netlink:
             entries = list_unanswered(netlink, ENTRIES_MAX)
         desired = self._desired()
         return to_former_backends(entries, desired) if entries and desired is not None else set()
 
     def _forget(self, suspects: set[Entry]) -> list[str]:
-        with Netlink(PROTOCOL_NETFILTER) as netlink:
+        with Netlink(NETLINK_NETFILTER) as netlink:
             return forget_entries(netlink, suspects & self._list())
 
 

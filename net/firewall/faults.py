@@ -21,7 +21,7 @@ from typing import TypeVar
 
 from net import model
 from net.desired_changes import DesiredIndex
-from net.errors import KernelRefused
+from net.errors import KernelError
 from net.firewall.policy import matches
 from net.firewall.rules import RulesetPlan
 from net.keyed import KeyedCollection
@@ -74,7 +74,7 @@ class FirewallFaults:
     def search(
         self, desired: DesiredNetwork, new_plan: Callable[[], RulesetPlan], check: Callable[[Ruleset], None]
     ) -> bool:
-        """Finds the parts that fail, and returns whether `usable` now has another result. `check` raises KernelRefused
+        """Finds the parts that fail, and returns whether `usable` now has another result. `check` raises KernelError
         for a table that the kernel would refuse."""
         desired = _with_keys(desired)
         owners: list[Owner] = [
@@ -88,7 +88,7 @@ class FirewallFaults:
             plan.advance(tried, index, index.advance(tried))
             try:
                 check(plan.ruleset)
-            except KernelRefused as error:
+            except KernelError as error:
                 if error.code not in _ABOUT_CONTENT:
                     raise Inconclusive(str(error)) from error
                 # What was asked may name the chains of other tenants.

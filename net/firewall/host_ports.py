@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
-from net.errors import KernelRefused
+from net.errors import KernelError
 from net.firewall.balancing import packed, port_key_bytes
 from net.nftables.ruleset import Data
 from net.tasks.listeners import Listener, listening
@@ -36,7 +36,7 @@ class HostPorts:
         """Whether it is another set of listeners than before. Where the kernel does not tell, the last one stays."""
         try:
             seen = frozenset(listening("tcp") | listening("udp"))
-        except KernelRefused:
+        except KernelError:
             return False
         chosen_by_kernel = _ephemeral()
         lasting = frozenset(

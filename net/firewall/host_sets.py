@@ -11,8 +11,8 @@ from dataclasses import replace
 from net.firewall.balancing import packed
 from net.firewall.chains import DNS_PEERS_MAX
 from net.firewall.own_ports import floating_port_keys, host_port_keys
-from net.host_marks import earlier_mark, host_mark
-from net.keyed import Follower, count
+from net.host_marks import host_mark, legacy_mark
+from net.keyed import ChangeTracker, count
 from net.model import HOST_KEY, DesiredNetwork, Host
 from net.netlink.routes import pack_mac
 from net.nftables.ruleset import Data
@@ -30,7 +30,7 @@ class HostSets:
         self._start()
 
     def _start(self) -> None:
-        self._hosts = Follower[Host](HOST_KEY)
+        self._hosts = ChangeTracker[Host](HOST_KEY)
         self._uses: Counter[_Element] = Counter()
         self._daemon_ports: Counter[int] = Counter()
         self._peers: list[Host] = []
@@ -71,7 +71,7 @@ def _elements(desired: DesiredNetwork, host: Host) -> Iterator[_Element]:
     if host.node_id != desired.local.node_id:
         mark = struct.pack("=I", host_mark(host.ordinal))
         yield ("host_marks", pack_mac(host.tunnel_mac)), mark
-        yield ("earlier_marks", struct.pack("=I", earlier_mark(host.ordinal))), mark
+        yield ("earlier_marks", struct.pack("=I", legacy_mark(host.ordinal))), mark
     yield ("tunnels", packed(host.tunnel_address)), None
     yield from (_of_family("underlays", packed(address)) for address in (host.address, *host.other_addresses))
     yield from (_of_family("cluster_ports", key) for key in host_port_keys(desired.config, host))

@@ -15,9 +15,9 @@ from dataclasses import dataclass
 
 import trio
 
-from net.errors import KernelRefused
+from net.errors import KernelError
 from net.firewall.policy_chains import LOG_GROUP, LOGGED_BYTES
-from net.netlink.socket import PROTOCOL_NETFILTER, attribute, attribute_map
+from net.netlink.socket import NETLINK_NETFILTER, attribute, attribute_map
 from net.policy import PROTOCOLS
 from proto.host_pb2 import ReadPolicyCountsReply
 
@@ -51,8 +51,8 @@ class PolicyLog:
         self.denials: deque[Denial] = deque(maxlen=DENIALS_MAX)
 
     async def run(self) -> None:
-        """Listens until cancelled; raises KernelRefused where the kernel cannot tell, or somebody else listens."""
-        with trio.socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, PROTOCOL_NETFILTER) as listening:
+        """Listens until cancelled; raises KernelError where the kernel cannot tell, or somebody else listens."""
+        with trio.socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as listening:
             await listening.bind((0, 0))
             for payload in (
                 attribute(1, struct.pack("B", _BIND)),
@@ -63,7 +63,7 @@ class PolicyLog:
                 await listening.send(header + body)
                 code = _error_code(await listening.recv(_DATAGRAM_BYTES_MAX))
                 if code:
-                    raise KernelRefused("listen to what policies deny (NFLOG)", code)
+                    raise KernelError("listen to what policies deny (NFLOG)", code)
             while True:
                 try:
                     data = await listening.recv(_DATAGRAM_BYTES_MAX)

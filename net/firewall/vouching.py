@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from net.addresses import GATEWAY_ADDRESS
 from net.dns_ports import PORT_BEHIND_RULES
-from net.host_marks import VOUCHED, VOUCHED_MASK
+from net.host_marks import ACCEPT_MARK, ACCEPT_MARK_MASK
 from net.nftables import expressions as nft
 from net.nftables.families import Family
 from net.nftables.ruleset import INPUT, Chain, Hook, Rule
@@ -20,7 +20,7 @@ OWN_PORTS = "fairway_ports"  # protocols and ports of the tunnel and of fairwayd
 BEFORE_FILTERS = -200  # whoever filters does so at 0, or at -150 where it marks as well
 MARK = (
     nft.meta(nft.META_MARK)
-    + nft.mask(nft.host_word(0xFFFF_FFFF ^ VOUCHED_MASK), bits_set=nft.host_word(VOUCHED))
+    + nft.mask(nft.host_word(0xFFFF_FFFF ^ ACCEPT_MARK_MASK), bits_set=nft.host_word(ACCEPT_MARK))
     + nft.set_mark()
 )
 

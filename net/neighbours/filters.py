@@ -10,7 +10,7 @@ import struct
 from pathlib import Path
 
 from net.netlink.pyroute2 import NFNL_SUBSYS_NFTABLES
-from net.netlink.socket import PROTOCOL_NETFILTER, Netlink, Request, attribute_map, attributes
+from net.netlink.socket import NETLINK_NETFILTER, Netlink, Request, attribute_map, attributes
 
 OURS_PREFIX = "fairway_"
 FILTERS_MAX = 20
@@ -23,7 +23,7 @@ _LEGACY = (Path("/proc/net/ip_tables_names"), Path("/proc/net/ip6_tables_names")
 
 def other_filters() -> list[str]:
     """Those that have a policy or a rule that drops or refuses, in words; at most FILTERS_MAX."""
-    with Netlink(PROTOCOL_NETFILTER) as netlink:
+    with Netlink(NETLINK_NETFILTER) as netlink:
         dropping = _dropping_chains(netlink)
         found = []
         header = _HEADER.pack(0, 0, 0)

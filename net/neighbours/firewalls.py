@@ -10,21 +10,21 @@ import struct
 from collections.abc import Collection
 from contextlib import closing
 
-from net.errors import KernelRefused
+from net.errors import KernelError
 from net.neighbours.firewalls_plan import ChainKey, Opening, OtherChain, OtherRule, chain_text, closed, plan
 from net.netlink.pyroute2 import NFNL_SUBSYS_NFTABLES, nft
 from net.netlink.socket import (
-    APPEND,
-    CREATE,
-    PROTOCOL_NETFILTER,
-    Answer,
+    NETLINK_NETFILTER,
+    NLM_F_APPEND,
+    NLM_F_CREATE,
     Netlink,
+    Reply,
     Request,
     attribute,
     attribute_map,
     attributes,
     nest,
-    text,
+    string,
 )
 from net.nftables.messages import BEGIN, END
 from net.nftables.ruleset import INPUT
@@ -48,13 +48,13 @@ class OtherFirewalls:
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
         self._mark = opening_mark(table_name(prefix))  # rules of ours are known by it, also after iptables-restore
-        self._netlink = Netlink(PROTOCOL_NETFILTER)
+        self._netlink = Netlink(NETLINK_NETFILTER)
 
     def close(self) -> None:
         self._netlink.close()
 
     def open(self) -> list[str]:
-        """Has other firewalls let Fairway's packets pass; returns what was done, in words. Raises KernelRefused where
+        """Has other firewalls let Fairway's packets pass; returns what was done, in words. Raises KernelError where
         one cannot be changed, after the others."""
         add, remove = plan(self._observe(), self._prefix)
         self._change(add, remove)
@@ -111,7 +111,7 @@ class OtherFirewalls:
             chains.append(OtherChain(key, hook, drops, tuple(rules.get(key, ()))))
         return chains
 
-    def _dump(self, kind: int, asked: str) -> list[Answer]:
+    def _dump(self, kind: int, asked: str) -> list[Reply]:
         return self._netlink.dump(Request(_SUBSYSTEM | kind, 0, _HEADER.pack(0, 0, 0), asked))
 
     def _rule(self, found: dict[int, bytes]) -> OtherRule:
@@ -130,31 +130,31 @@ class OtherFirewalls:
             by_table.setdefault(key[:2], []).append(self._remove(key, handle))
         for opening in add:
             by_table.setdefault(opening.chain[:2], []).append(self._add(opening))
-        refused: KernelRefused | None = None
+        refused: KernelError | None = None
         for requests in by_table.values():
             try:
                 self._netlink.transaction(BEGIN, requests, END)
-            except KernelRefused as error:
+            except KernelError as error:
                 refused = refused or error
         if refused is not None:
             raise refused
 
     def _remove(self, chain: ChainKey, handle: int) -> Request:
         family, table, name = chain
-        body = _HEADER.pack(family, 0, 0) + text(_RULE_TABLE, table) + text(_RULE_CHAIN, name)
+        body = _HEADER.pack(family, 0, 0) + string(_RULE_TABLE, table) + string(_RULE_CHAIN, name)
         body += attribute(_RULE_HANDLE, struct.pack(">Q", handle))
         return Request(_SUBSYSTEM | nft.NFT_MSG_DELRULE, 0, body, f"remove our rule from chain {name} of {table}")
 
     def _add(self, opening: Opening) -> Request:
         family, table, name = opening.chain
         comment = f"{self._mark} {opening.number}".encode() + b"\0"
-        body = _HEADER.pack(family, 0, 0) + text(_RULE_TABLE, table) + text(_RULE_CHAIN, name)
+        body = _HEADER.pack(family, 0, 0) + string(_RULE_TABLE, table) + string(_RULE_CHAIN, name)
         body += nest(_RULE_EXPRESSIONS, opening.expressions)
         if opening.before:
             body += attribute(_RULE_POSITION, struct.pack(">Q", opening.before))
         body += attribute(_RULE_USER_DATA, bytes([0, len(comment)]) + comment)
         # Without APPEND the rule goes before the one whose handle is given.
-        flags = CREATE if opening.before else CREATE | APPEND
+        flags = NLM_F_CREATE if opening.before else NLM_F_CREATE | NLM_F_APPEND
         asked = f"let the cluster's packets pass in chain {name} of table {table}"
         return Request(_SUBSYSTEM | nft.NFT_MSG_NEWRULE, flags, body, asked)
 

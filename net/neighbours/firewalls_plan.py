@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
-from net.host_marks import VOUCHED, VOUCHED_MASK
+from net.host_marks import ACCEPT_MARK, ACCEPT_MARK_MASK
 from net.nftables import expressions as nft
 from net.nftables.ruleset import FORWARD, INPUT
 
@@ -50,7 +50,9 @@ class Opening:
 def openings(prefix: str) -> dict[int, tuple[bytes, ...]]:
     """By hook: what is let pass. Towards the host itself that is what our chain `vouch` has marked."""
     accept = nft.verdict(nft.ACCEPT)
-    vouched = nft.meta(nft.META_MARK) + nft.mask(nft.host_word(VOUCHED_MASK)) + nft.compare(nft.host_word(VOUCHED))
+    vouched = (
+        nft.meta(nft.META_MARK) + nft.mask(nft.host_word(ACCEPT_MARK_MASK)) + nft.compare(nft.host_word(ACCEPT_MARK))
+    )
     return {
         # Not all names that begin with the prefix: Proxmox has fwbr*, fwln* and fwpr*.
         FORWARD: tuple(

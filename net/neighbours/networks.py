@@ -8,7 +8,7 @@ import struct
 from typing import NamedTuple
 
 from net.netlink.routes import GETROUTE, PROTOCOL, ROUTE_UNICAST, unpack_address
-from net.netlink.socket import PROTOCOL_ROUTE, Answer, Netlink, Request, attribute_map
+from net.netlink.socket import NETLINK_ROUTE, Netlink, Reply, Request, attribute_map
 
 _HEADER = struct.Struct("=BBBBBBBBI")
 _DESTINATION, _DEVICE, _MULTIPATH = 1, 4, 9
@@ -23,8 +23,8 @@ class HostNetwork(NamedTuple):
 
 def host_networks(interface_prefix: str) -> list[HostNetwork]:
     """IPv4 destinations of the routes of all tables, but for default routes and those by interfaces of ours, whose
-    names begin with `interface_prefix`. The largest first, at most NETWORKS_MAX. Raises KernelRefused."""
-    with Netlink(PROTOCOL_ROUTE) as netlink:
+    names begin with `interface_prefix`. The largest first, at most NETWORKS_MAX. Raises KernelError."""
+    with Netlink(NETLINK_ROUTE) as netlink:
         answers = netlink.dump(Request(GETROUTE, 0, _HEADER.pack(socket.AF_INET, *[0] * 8), "list routes"))
     ours = tuple(f"{interface_prefix}{kind}" for kind in "txw")
     found = {network for network in map(_read, answers) if network is not None and not network.device.startswith(ours)}
@@ -32,7 +32,7 @@ def host_networks(interface_prefix: str) -> list[HostNetwork]:
     return ranked[:NETWORKS_MAX]
 
 
-def _read(answer: Answer) -> HostNetwork | None:
+def _read(answer: Reply) -> HostNetwork | None:
     family, bits, _, _, _, protocol, _, kind, _ = _HEADER.unpack_from(answer.body)
     if family != socket.AF_INET or kind != ROUTE_UNICAST or protocol == PROTOCOL or bits <= _DEFAULT_BITS_MAX:
         return None

@@ -6,7 +6,7 @@ from enum import Enum, auto
 
 from net.neighbours.port_owners import own_sockets, owners
 from net.netlink import links
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.netlink.socket import NETLINK_ROUTE, Netlink
 from net.tasks.listeners import listening
 
 _DNS_PORT, _KUBELET_PORT = 53, 10250
@@ -22,14 +22,14 @@ class Program(Enum):
 
 
 def other_programs(interface_prefix: str) -> dict[Program, list[str]]:
-    """Each with the names of the interfaces or processes that show it. Raises KernelRefused."""
+    """Each with the names of the interfaces or processes that show it. Raises KernelError."""
     signs = [*_by_interfaces(interface_prefix), *_by_sockets()]
     found = {program: sorted({name for shown, name in signs if shown is program}) for program in Program}
     return {program: names for program, names in found.items() if names}
 
 
 def _by_interfaces(interface_prefix: str) -> list[tuple[Program, str]]:
-    with Netlink(PROTOCOL_ROUTE) as netlink:
+    with Netlink(NETLINK_ROUTE) as netlink:
         answers = netlink.dump(links.list_links())
     found = []
     for link in map(links.read_link, answers):

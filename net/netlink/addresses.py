@@ -12,7 +12,7 @@ from typing import NamedTuple
 from net.netlink import links, tunnels
 from net.netlink.pyroute2 import rtnl
 from net.netlink.routes import family_of, pack_address, unpack_address
-from net.netlink.socket import CREATE, REPLACE, Answer, Netlink, Request, attribute, attribute_map
+from net.netlink.socket import NLM_F_CREATE, NLM_F_REPLACE, Netlink, Reply, Request, attribute, attribute_map
 
 SCOPE_GLOBAL: int = rtnl.rt_scope["universe"]
 SCOPE_LINK: int = rtnl.rt_scope["link"]
@@ -36,7 +36,7 @@ def new_address(item: Address) -> Request:
     packed = pack_address(item.address)
     body = _header(item, _IFA_F_NODAD if len(packed) == 16 else 0)
     body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
-    return Request(rtnl.RTM_NEWADDR, CREATE | REPLACE, body, f"add address {item.address}")
+    return Request(rtnl.RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, body, f"add address {item.address}")
 
 
 def delete_address(item: Address) -> Request:
@@ -51,7 +51,7 @@ def list_addresses(device: int = 0) -> Request:
     return Request(rtnl.RTM_GETADDR, 0, _HEADER.pack(socket.AF_UNSPEC, 0, 0, 0, device), "list addresses")
 
 
-def read_address(answer: Answer) -> Address | None:
+def read_address(answer: Reply) -> Address | None:
     """None for what is of another family."""
     family, bits, _, scope, device = _HEADER.unpack_from(answer.body)
     if family not in (socket.AF_INET, socket.AF_INET6):

@@ -12,15 +12,15 @@ from typing import NamedTuple
 from net.netlink.pyroute2 import rtnl
 from net.netlink.routes import pack_mac
 from net.netlink.socket import (
-    CREATE,
-    ECHO,
-    EXCLUSIVE,
-    Answer,
+    NLM_F_CREATE,
+    NLM_F_ECHO,
+    NLM_F_EXCL,
+    Reply,
     Request,
     attribute,
     attribute_map,
     nest,
-    text,
+    string,
     u8,
     u32,
 )
@@ -59,15 +59,15 @@ def new_veth(name: str, mac: str, peer_mac: str, mtu_bytes: int, peer_namespace:
     """A veth pair whose other end is `eth0` in the network namespace of a file descriptor."""
     peer = (
         _HEADER.pack(0, 0, 0, 0, 0, 0)
-        + text(_IFLA_IFNAME, "eth0")
+        + string(_IFLA_IFNAME, "eth0")
         + attribute(_IFLA_ADDRESS, pack_mac(peer_mac))
         + u32(_IFLA_MTU, mtu_bytes)
         + u32(_IFLA_NET_NS_FD, peer_namespace)
     )
-    body = _HEADER.pack(0, 0, 0, 0, 0, 0) + text(_IFLA_IFNAME, name) + attribute(_IFLA_ADDRESS, pack_mac(mac))
+    body = _HEADER.pack(0, 0, 0, 0, 0, 0) + string(_IFLA_IFNAME, name) + attribute(_IFLA_ADDRESS, pack_mac(mac))
     body += u32(_IFLA_MTU, mtu_bytes)
-    body += nest(_IFLA_LINKINFO, text(_INFO_KIND, "veth"), nest(_INFO_DATA, attribute(1, peer)))
-    return Request(NEWLINK, CREATE | EXCLUSIVE, body, f"make veth pair {name}")
+    body += nest(_IFLA_LINKINFO, string(_INFO_KIND, "veth"), nest(_INFO_DATA, attribute(1, peer)))
+    return Request(NEWLINK, NLM_F_CREATE | NLM_F_EXCL, body, f"make veth pair {name}")
 
 
 def set_link(
@@ -105,11 +105,11 @@ def without_ipv6_address(number: int, name: str) -> Request:
 
 def delete_link(index: int, name: str) -> Request:
     # Asked to echo, the kernel (6.2 and later) names us in the notification: see net/outside_changes_plan.py.
-    return Request(DELLINK, ECHO, _HEADER.pack(0, 0, 0, index, 0, 0), f"remove link {name}")
+    return Request(DELLINK, NLM_F_ECHO, _HEADER.pack(0, 0, 0, index, 0, 0), f"remove link {name}")
 
 
 def get_link(name: str) -> Request:
-    body = _HEADER.pack(0, 0, 0, 0, 0, 0) + text(_IFLA_IFNAME, name) + _SKIP_STATISTICS
+    body = _HEADER.pack(0, 0, 0, 0, 0, 0) + string(_IFLA_IFNAME, name) + _SKIP_STATISTICS
     return Request(GETLINK, 0, body, f"look up link {name}")
 
 
@@ -121,7 +121,7 @@ def list_links() -> Request:
     return Request(GETLINK, 0, _HEADER.pack(0, 0, 0, 0, 0, 0) + _SKIP_STATISTICS, "list links")
 
 
-def read_link(answer: Answer) -> LinkBrief:
+def read_link(answer: Reply) -> LinkBrief:
     """What a look-up of a task's interface needs: a sixth of the time of `tunnel_messages.read_link`."""
     _, _, _, number, flags, _ = _HEADER.unpack_from(answer.body)
     found = attribute_map(answer.body, 16)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from net.errors import KernelRefused
+from net.errors import KernelError
 
 T = TypeVar("T")
 
@@ -28,7 +28,7 @@ def is_namespace(path: Path) -> bool:
 
 
 def make_namespace(path: Path, within: Callable[[], T]) -> T:
-    """Makes a network namespace, mounts it on `path` and runs `within` in it; raises KernelRefused.
+    """Makes a network namespace, mounts it on `path` and runs `within` in it; raises KernelError.
 
     The thread that enters the namespace does nothing else and ends: no other code ever runs in the wrong one.
     """
@@ -63,13 +63,13 @@ def remove_namespace(path: Path) -> None:
     if is_namespace(path) and _libc.umount2(os.fsencode(path), _MNT_DETACH):
         code = ctypes.get_errno()
         if code not in (errno.EINVAL, errno.ENOENT):
-            raise KernelRefused(f"unmount the network namespace at {path}", code)
+            raise KernelError(f"unmount the network namespace at {path}", code)
     path.unlink(missing_ok=True)
 
 
 def _call(asked: str, result: int) -> None:
     if result:
-        raise KernelRefused(asked, ctypes.get_errno())
+        raise KernelError(asked, ctypes.get_errno())
 
 
 def _in_own_thread(body: Callable[[], T]) -> T:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import trio
 
-from net.errors import KernelRefused
+from net.errors import KernelError
 from net.netlink.socket import SO_RCVBUFFORCE
 
 _DATAGRAMS_MAX = 1024  # read in one go; the rest after the next wait
@@ -19,7 +19,7 @@ _RECEIVE_BUFFER_BYTES = 8 << 20
 
 
 class Notifications:
-    """Subscribes in the network namespace of the thread that makes it; raises KernelRefused."""
+    """Subscribes in the network namespace of the thread that makes it; raises KernelError."""
 
     def __init__(self, protocol: int, groups: int, asked: str) -> None:
         """`groups`: a bit for each (`nl_groups` of netlink(7)). `asked`: for which purpose, in words for an error."""
@@ -28,14 +28,14 @@ class Notifications:
         try:
             self._socket = socket.socket(socket.AF_NETLINK, kind, protocol)
         except OSError as error:
-            raise KernelRefused(asked, error.errno or errno.EIO) from error
+            raise KernelError(asked, error.errno or errno.EIO) from error
         with contextlib.suppress(PermissionError):  # in a user namespace
             self._socket.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
         try:
             self._socket.bind((0, groups))
         except OSError as error:
             self.close()
-            raise KernelRefused(asked, error.errno or errno.EIO) from error
+            raise KernelError(asked, error.errno or errno.EIO) from error
 
     def close(self) -> None:
         self._socket.close()
@@ -53,7 +53,7 @@ class Notifications:
                 return
             except OSError as error:
                 if error.errno != errno.ENOBUFS:
-                    raise KernelRefused(self._asked, error.errno or errno.EIO) from error
+                    raise KernelError(self._asked, error.errno or errno.EIO) from error
                 yield None
                 continue
             yield data

@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from importlib.machinery import ModuleSpec
 from typing import Any, ClassVar
 
-from net.netlink.socket import Answer
+from net.netlink.socket import Reply
 
 _PACKAGE = "pyroute2"
 _HEADER_BYTES = 16
@@ -104,7 +104,7 @@ def encode(kind: type[Any], pairs: Sequence[tuple[str, Any]] = (), **fields: int
     return bytes(message.data[_HEADER_BYTES:])
 
 
-def decode(kind: type[Any], answer: Answer) -> Any:
+def decode(kind: type[Any], answer: Reply) -> Any:
     """What the kernel answered, as a message of pyroute2."""
     header = struct.pack("=IHHII", _HEADER_BYTES + len(answer.body), answer.kind, 0, 0, 0)
     message = kind(header + answer.body)

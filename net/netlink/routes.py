@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from net.netlink.pyroute2 import rt_type, rtnl
 from net.netlink.socket import (
-    CREATE,
-    REPLACE,
-    Answer,
+    NLM_F_CREATE,
+    NLM_F_REPLACE,
+    Reply,
     Request,
     attribute,
     attribute_map,
@@ -128,7 +128,7 @@ def new_route(item: Route) -> Request:
     via = f" via {item.gateway}" if item.gateway else ""
     return Request(
         NEWROUTE,
-        CREATE | REPLACE,
+        NLM_F_CREATE | NLM_F_REPLACE,
         _route_body(item),
         f"add route {item.destination}{via} in table {item.table}",
     )
@@ -144,12 +144,12 @@ def list_routes(family: socket.AddressFamily) -> Request:
     return Request(GETROUTE, 0, header, "list routes")
 
 
-def is_to_one_address(answer: Answer) -> bool:
+def is_to_one_address(answer: Reply) -> bool:
     """Of a route, far quicker than `read_route`."""
     return answer.body[1] == (32 if answer.body[0] == socket.AF_INET else 128)
 
 
-def read_route(answer: Answer) -> Route | None:
+def read_route(answer: Reply) -> Route | None:
     family, length, _, _, table, protocol, _, kind, _ = _ROUTE_HEADER.unpack_from(answer.body)
     if family not in _NOWHERE or protocol != PROTOCOL:
         return None
@@ -169,7 +169,7 @@ def read_route(answer: Answer) -> Route | None:
 def new_neighbour(item: Neighbour) -> Request:
     body = _NEIGHBOUR_HEADER.pack(family_of(item.address), 0, 0, item.device, _NEIGHBOUR_PERMANENT, 0, 0)
     body += attribute(1, pack_address(item.address)) + attribute(2, pack_mac(item.mac))
-    return Request(NEWNEIGHBOUR, CREATE | REPLACE, body, f"add neighbour {item.address} at {item.mac}")
+    return Request(NEWNEIGHBOUR, NLM_F_CREATE | NLM_F_REPLACE, body, f"add neighbour {item.address} at {item.mac}")
 
 
 def delete_neighbour(item: Neighbour) -> Request:
@@ -184,7 +184,7 @@ def list_neighbours(device: int) -> Request:
     return Request(GETNEIGHBOUR, 0, header + u32(8, device), "list neighbours")
 
 
-def read_neighbour(answer: Answer) -> Neighbour | None:
+def read_neighbour(answer: Reply) -> Neighbour | None:
     family, _, _, device, state, _, _ = _NEIGHBOUR_HEADER.unpack_from(answer.body)
     found = attribute_map(answer.body, 12)
     if family not in _NOWHERE or not state & _NEIGHBOUR_PERMANENT or 1 not in found or 2 not in found:
@@ -196,7 +196,7 @@ def new_forwarding(item: Forwarding) -> Request:
     body = _NEIGHBOUR_HEADER.pack(_FAMILY_BRIDGE, 0, 0, item.device, _NEIGHBOUR_PERMANENT, _NEIGHBOUR_SELF, 0)
     body += attribute(1, pack_address(item.address)) + attribute(2, pack_mac(item.mac))
     asked = f"add FDB entry {item.mac} to host {item.address}"
-    return Request(NEWNEIGHBOUR, CREATE | REPLACE, body, asked)
+    return Request(NEWNEIGHBOUR, NLM_F_CREATE | NLM_F_REPLACE, body, asked)
 
 
 def delete_forwarding(item: Forwarding) -> Request:
@@ -210,7 +210,7 @@ def list_forwardings(device: int) -> Request:
     return Request(GETNEIGHBOUR, 0, header, "list FDB entries")
 
 
-def read_forwarding(answer: Answer) -> Forwarding | None:
+def read_forwarding(answer: Reply) -> Forwarding | None:
     family, _, _, device, _, _, _ = _NEIGHBOUR_HEADER.unpack_from(answer.body)
     found = attribute_map(answer.body, 12)
     if family != _FAMILY_BRIDGE or 2 not in found:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from net.netlink.pyroute2 import encode, fibmsg, rtnl, rules
 from net.netlink.routes import PROTOCOL
-from net.netlink.socket import CREATE, EXCLUSIVE, Answer, Request, attribute_map, u8, u32
+from net.netlink.socket import NLM_F_CREATE, NLM_F_EXCL, Reply, Request, attribute_map, u8, u32
 
 LOOKUP: int = rules.FR_ACT_TO_TBL
 GOTO: int = rules.FR_ACT_GOTO
@@ -47,7 +47,7 @@ def _body(item: Rule) -> bytes:
 
 def new_rule(item: Rule) -> Request:
     asked = f"add {_WORDS[item.family]} rule {item.preference} for mark {item.mark:#x}"
-    return Request(rtnl.RTM_NEWRULE, CREATE | EXCLUSIVE, _body(item), asked)
+    return Request(rtnl.RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, _body(item), asked)
 
 
 def delete_rule(item: Rule) -> Request:
@@ -59,7 +59,7 @@ def list_rules(family: socket.AddressFamily) -> Request:
     return Request(rtnl.RTM_GETRULE, 0, encode(fibmsg, family=family), "list routing rules")
 
 
-def read_rule(answer: Answer) -> Rule | None:
+def read_rule(answer: Reply) -> Rule | None:
     """None for a rule that is not ours."""
     family, table, action = answer.body[0], answer.body[4], answer.body[7]
     found = attribute_map(answer.body, _HEADER.size)

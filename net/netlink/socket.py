@@ -1,8 +1,8 @@
-"""Netlink by hand: attributes, requests, acknowledgements and dumps over one socket; no pyroute2.
+"""A minimal netlink client: attributes, requests, ACKs and dumps over one socket. pyroute2 serves only as a codec.
 
-Formats: the kernel's `include/uapi/linux/netlink.h`. A netlink request is carried out inside `send`, so
-its answer waits in the socket when `send` returns: the calls here block for microseconds, a large nftables
-batch for some tens of milliseconds. Not safe for several threads at once; its owner locks.
+The formats are those of the kernel's `include/uapi/linux/netlink.h`. A request is processed synchronously in `send`, so
+its reply is already queued when `send` returns. Calls block for microseconds, and a large nftables batch for some tens
+of milliseconds. A socket is not thread-safe; callers must hold a lock.
 """
 
 from __future__ import annotations
@@ -14,40 +14,40 @@ import struct
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from net.errors import KernelRefused
+from net.errors import KernelError
 
-REQUEST, ACK, ECHO, DUMP = 0x1, 0x4, 0x8, 0x300
-REPLACE, EXCLUSIVE, CREATE, APPEND = 0x100, 0x200, 0x400, 0x800
-NESTED = 0x8000
-PROTOCOL_ROUTE, PROTOCOL_NETFILTER = 0, 12
+NLM_F_REQUEST, NLM_F_ACK, NLM_F_ECHO, NLM_F_DUMP = 0x1, 0x4, 0x8, 0x300
+NLM_F_REPLACE, NLM_F_EXCL, NLM_F_CREATE, NLM_F_APPEND = 0x100, 0x200, 0x400, 0x800
+NLA_F_NESTED = 0x8000
+NETLINK_ROUTE, NETLINK_NETFILTER = 0, 12
 
-# Port ids of this process's sockets, which the kernel names in notifications of what they asked for.
-own_ports: set[int] = set()
+# The kernel puts the requester's port id in each notification, so this process can recognise its own changes.
+own_port_ids: set[int] = set()
 
 _HEADER = struct.Struct("=IHHII")
 _ATTRIBUTE = struct.Struct("=HH")
-_TYPE_ERROR, _TYPE_DONE = 2, 3
-_FLAG_CAPPED, _FLAG_ACK_TLVS, _FLAG_DUMP_INTERRUPTED = 0x100, 0x200, 0x10
+_NLMSG_ERROR, _NLMSG_DONE = 2, 3
+_NLM_F_CAPPED, _NLM_F_ACK_TLVS, _NLM_F_DUMP_INTR = 0x100, 0x200, 0x10
 _SOL_NETLINK = 270
-_NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_STRICT = 10, 11, 12
+_NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_GET_STRICT_CHK = 10, 11, 12
 _SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33
 _BUFFER_BYTES = 16 << 20
 _RECEIVE_BYTES = 1 << 18
-_ANSWER_SECONDS_MAX = 10.0
-_BATCH_MESSAGES_MAX = 400  # their acknowledgements fit the receive buffer without being read meanwhile
+_REPLY_SECONDS_MAX = 10.0
+_BATCH_MESSAGES_MAX = 400  # so that all ACKs of a batch fit in the receive buffer
 _DUMP_ATTEMPTS_MAX = 5
 
 
 class Request(NamedTuple):
-    """One message: `kind` as in the header, the body after it, and what it asks in words."""
+    """Holds nlmsg_type (`kind`), the flags, the payload, and a description for error messages."""
 
     kind: int
     flags: int
     body: bytes
-    asked: str
+    description: str
 
 
-class Answer(NamedTuple):
+class Reply(NamedTuple):
     kind: int
     body: bytes
 
@@ -57,10 +57,10 @@ def attribute(kind: int, value: bytes) -> bytes:
 
 
 def nest(kind: int, *parts: bytes) -> bytes:
-    return attribute(kind | NESTED, b"".join(parts))
+    return attribute(kind | NLA_F_NESTED, b"".join(parts))
 
 
-def text(kind: int, value: str) -> bytes:
+def string(kind: int, value: str) -> bytes:
     return attribute(kind, value.encode() + b"\0")
 
 
@@ -72,12 +72,12 @@ def u32(kind: int, value: int) -> bytes:
     return attribute(kind, struct.pack("=I", value & 0xFFFFFFFF))
 
 
-def u32_network(kind: int, value: int) -> bytes:
+def be32(kind: int, value: int) -> bytes:
     return attribute(kind, struct.pack(">I", value & 0xFFFFFFFF))
 
 
 def attributes(data: bytes, start: int = 0) -> Iterator[tuple[int, bytes]]:
-    """The attributes of `data` from `start` on; stops at what is malformed."""
+    """Yields the attributes of `data` from offset `start`, and stops at the first malformed one."""
     end = len(data)
     while start + 4 <= end:
         length, kind = _ATTRIBUTE.unpack_from(data, start)
@@ -98,27 +98,27 @@ class Netlink:
         try:
             self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, protocol)
         except OSError as error:
-            raise KernelRefused("open a netlink socket", error.errno or errno.EIO) from error
+            raise KernelError("open a netlink socket", error.errno or errno.EIO) from error
         self._sequence = 0
         try:
             self._socket.bind((0, 0))
-            self._socket.settimeout(_ANSWER_SECONDS_MAX)
-            for option in (_NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_STRICT):
+            self._socket.settimeout(_REPLY_SECONDS_MAX)
+            for option in (_NETLINK_CAP_ACK, _NETLINK_EXT_ACK, _NETLINK_GET_STRICT_CHK):
                 self._socket.setsockopt(_SOL_NETLINK, option, 1)
             for option in (_SO_SNDBUFFORCE, SO_RCVBUFFORCE):
                 self._socket.setsockopt(socket.SOL_SOCKET, option, _BUFFER_BYTES)
         except OSError as error:
             self._socket.close()
-            raise KernelRefused("set up a netlink socket", error.errno or errno.EIO) from error
+            raise KernelError("set up a netlink socket", error.errno or errno.EIO) from error
         self._port: int = self._socket.getsockname()[0]
-        own_ports.add(self._port)
+        own_port_ids.add(self._port)
 
     def close(self) -> None:
-        own_ports.discard(self._port)
+        own_port_ids.discard(self._port)
         self._socket.close()
 
-    def duplicate(self) -> int:
-        """Another descriptor of the socket, which the caller closes."""
+    def dup_fd(self) -> int:
+        """Returns a duplicate of the socket's descriptor, which the caller closes."""
         return os.dup(self._socket.fileno())
 
     def __enter__(self) -> Netlink:
@@ -127,50 +127,50 @@ class Netlink:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def ask(self, request: Request) -> None:
-        """Sends one request and waits for the kernel's acknowledgement; raises KernelRefused."""
-        for _, error in self.ask_all([request]):
+    def execute(self, request: Request) -> None:
+        """Sends one request and waits for the kernel's acknowledgement; raises KernelError."""
+        for _, error in self.execute_all([request]):
             raise error
 
-    def ask_all(self, requests: Sequence[Request]) -> list[tuple[Request, KernelRefused]]:
-        """Sends requests in as few system calls as possible; returns those refused, with why."""
-        refused: list[tuple[Request, KernelRefused]] = []
+    def execute_all(self, requests: Sequence[Request]) -> list[tuple[Request, KernelError]]:
+        """Sends requests in as few system calls as possible; returns each failed request with its error."""
+        failed: list[tuple[Request, KernelError]] = []
         for start in range(0, len(requests), _BATCH_MESSAGES_MAX):
             chunk = requests[start : start + _BATCH_MESSAGES_MAX]
             first = self._sequence + 1
             parts = []
             for request in chunk:
                 self._sequence += 1
-                parts.append(self._pack(request, request.flags | REQUEST | ACK))
-            self._send(b"".join(parts), chunk[0].asked)
-            refused.extend(self._acknowledgements(chunk, first))
-        return refused
+                parts.append(self._pack(request, request.flags | NLM_F_REQUEST | NLM_F_ACK))
+            self._send(b"".join(parts), chunk[0].description)
+            failed.extend(self._acknowledgements(chunk, first))
+        return failed
 
     def transaction(self, begin: Request, requests: Sequence[Request], end: Request | None) -> None:
-        """One nftables batch: all of it happens or none; raises KernelRefused for the first refusal.
+        """Applies an nftables batch atomically. Raises KernelError for the first request that fails.
 
         Without `end`, the kernel checks the batch and then discards it."""
         if not requests:
             return
         parts = []
         by_sequence: dict[int, Request] = {}
-        # Errors always come; success is acknowledged for the last request only (20,000 acknowledgements would
-        # drown the socket). Kernels before 6.10 acknowledge no batch end.
+        # Errors are always reported. Only the last request gets an ACK, since 20,000 would overflow the receive
+        # buffer. Kernels before 6.10 do not acknowledge NFNL_MSG_BATCH_END.
         last = self._sequence + 1 + len(requests)
         for request in (begin, *requests, *([end] if end is not None else [])):
             self._sequence += 1
             by_sequence[self._sequence] = request
-            flags = request.flags | REQUEST | (ACK if self._sequence == last else 0)
+            flags = request.flags | NLM_F_REQUEST | (NLM_F_ACK if self._sequence == last else 0)
             parts.append(self._pack(request, flags))
-        self._send(b"".join(parts), begin.asked)
-        first_error: KernelRefused | None = None
+        self._send(b"".join(parts), begin.description)
+        first_error: KernelError | None = None
         while True:
-            for _, sequence, answer, flags in self._receive(begin.asked):
-                if answer.kind != _TYPE_ERROR or sequence not in by_sequence:
+            for _, sequence, reply, flags in self._receive(begin.description):
+                if reply.kind != _NLMSG_ERROR or sequence not in by_sequence:
                     continue
-                code, detail = _error_of(answer.body, flags)
+                code, detail = _error_of(reply.body, flags)
                 if code and first_error is None:
-                    first_error = KernelRefused(by_sequence[sequence].asked, code, detail)
+                    first_error = KernelError(by_sequence[sequence].description, code, detail)
                 if sequence == last:
                     if first_error is not None:
                         raise first_error
@@ -179,86 +179,88 @@ class Netlink:
                 self._drain()
                 raise first_error
 
-    def dump(self, request: Request, answers_max: int | None = None) -> list[Answer]:
-        """All answers to a dump, or the first `answers_max`; asked again when it changed under our hands."""
-        answers: list[Answer] = []
-        for _ in range(_DUMP_ATTEMPTS_MAX):
-            answers, whole = self._dump_once(request, answers_max)
-            if whole:
-                return answers
-        return answers
+    def dump(self, request: Request, replies_max: int | None = None) -> list[Reply]:
+        """Returns the replies to a dump, or the first `replies_max`.
 
-    def get(self, request: Request) -> Answer | None:
-        """The one answer to a request for one object; None where there is no such object."""
+        Retries an interrupted dump (NLM_F_DUMP_INTR). The result of the last attempt may be inconsistent."""
+        replies: list[Reply] = []
+        for _ in range(_DUMP_ATTEMPTS_MAX):
+            replies, consistent = self._dump_once(request, replies_max)
+            if consistent:
+                return replies
+        return replies
+
+    def get(self, request: Request) -> Reply | None:
+        """Returns the reply to a request for one object, or None if the object does not exist."""
         self._sequence += 1
-        self._send(self._pack(request, request.flags | REQUEST), request.asked)
+        self._send(self._pack(request, request.flags | NLM_F_REQUEST), request.description)
         while True:
-            for _, sequence, answer, flags in self._receive(request.asked):
+            for _, sequence, reply, flags in self._receive(request.description):
                 if sequence != self._sequence:
                     continue
-                if answer.kind != _TYPE_ERROR:
-                    return answer
-                code, detail = _error_of(answer.body, flags)
+                if reply.kind != _NLMSG_ERROR:
+                    return reply
+                code, detail = _error_of(reply.body, flags)
                 if code in (errno.ENODEV, errno.ENOENT, errno.ESRCH):
                     return None
-                raise KernelRefused(request.asked, code, detail)
+                raise KernelError(request.description, code, detail)
 
     def _pack(self, request: Request, flags: int) -> bytes:
         length = 16 + len(request.body)
         return _HEADER.pack(length, request.kind, flags, self._sequence, 0) + request.body + b"\0" * (-length % 4)
 
-    def _send(self, data: bytes, asked: str) -> None:
+    def _send(self, data: bytes, description: str) -> None:
         try:
             self._socket.send(data)
         except OSError as error:
-            raise KernelRefused(asked, error.errno or errno.EIO) from error
+            raise KernelError(description, error.errno or errno.EIO) from error
 
-    def _receive(self, asked: str) -> list[tuple[int, int, Answer, int]]:
+    def _receive(self, description: str) -> list[tuple[int, int, Reply, int]]:
         try:
             data = self._socket.recv(_RECEIVE_BYTES)
         except OSError as error:
-            raise KernelRefused(asked, error.errno or errno.ETIMEDOUT, "no answer") from error
+            raise KernelError(description, error.errno or errno.ETIMEDOUT, "no answer") from error
         messages = []
         offset = 0
         while offset + 16 <= len(data):
             length, kind, flags, sequence, _ = _HEADER.unpack_from(data, offset)
             if length < 16:
                 break
-            messages.append((offset, sequence, Answer(kind, data[offset + 16 : offset + length]), flags))
+            messages.append((offset, sequence, Reply(kind, data[offset + 16 : offset + length]), flags))
             offset += (length + 3) & ~3
         return messages
 
-    def _acknowledgements(self, chunk: Sequence[Request], first: int) -> Iterator[tuple[Request, KernelRefused]]:
+    def _acknowledgements(self, chunk: Sequence[Request], first: int) -> Iterator[tuple[Request, KernelError]]:
         missing = len(chunk)
         while missing:
-            for _, sequence, answer, flags in self._receive(chunk[0].asked):
+            for _, sequence, reply, flags in self._receive(chunk[0].description):
                 index = sequence - first
-                if answer.kind != _TYPE_ERROR or not 0 <= index < len(chunk):
+                if reply.kind != _NLMSG_ERROR or not 0 <= index < len(chunk):
                     continue
                 missing -= 1
-                code, detail = _error_of(answer.body, flags)
+                code, detail = _error_of(reply.body, flags)
                 if code:
-                    yield chunk[index], KernelRefused(chunk[index].asked, code, detail)
+                    yield chunk[index], KernelError(chunk[index].description, code, detail)
 
-    def _dump_once(self, request: Request, answers_max: int | None) -> tuple[list[Answer], bool]:
+    def _dump_once(self, request: Request, replies_max: int | None) -> tuple[list[Reply], bool]:
         self._sequence += 1
-        self._send(self._pack(request, request.flags | REQUEST | DUMP), request.asked)
-        answers: list[Answer] = []
-        whole = True
+        self._send(self._pack(request, request.flags | NLM_F_REQUEST | NLM_F_DUMP), request.description)
+        replies: list[Reply] = []
+        consistent = True
         while True:
-            for _, sequence, answer, flags in self._receive(request.asked):
+            for _, sequence, reply, flags in self._receive(request.description):
                 if sequence != self._sequence:
                     continue
-                whole = whole and not flags & _FLAG_DUMP_INTERRUPTED
-                if answer.kind == _TYPE_DONE:
-                    return answers, whole
-                if answer.kind == _TYPE_ERROR:
-                    code, detail = _error_of(answer.body, flags)
+                consistent = consistent and not flags & _NLM_F_DUMP_INTR
+                if reply.kind == _NLMSG_DONE:
+                    return replies, consistent
+                if reply.kind == _NLMSG_ERROR:
+                    code, detail = _error_of(reply.body, flags)
                     if code == errno.ENOENT:
                         return [], True
-                    raise KernelRefused(request.asked, code, detail)
-                if answers_max is None or len(answers) < answers_max:
-                    answers.append(answer)
+                    raise KernelError(request.description, code, detail)
+                if replies_max is None or len(replies) < replies_max:
+                    replies.append(reply)
 
     def _drain(self) -> None:
         self._socket.setblocking(False)
@@ -268,16 +270,16 @@ class Netlink:
         except OSError:
             pass
         finally:
-            self._socket.settimeout(_ANSWER_SECONDS_MAX)
+            self._socket.settimeout(_REPLY_SECONDS_MAX)
 
 
 def _error_of(body: bytes, flags: int) -> tuple[int, str]:
-    """The errno (0: none) and the extended acknowledgement's message of an NLMSG_ERROR."""
+    """Returns the errno (0 for success) and the extended ACK's message of an NLMSG_ERROR."""
     code = -struct.unpack_from("=i", body)[0]
-    if not flags & _FLAG_ACK_TLVS:
+    if not flags & _NLM_F_ACK_TLVS:
         return code, ""
     offset = 4 + 16
-    if not flags & _FLAG_CAPPED:
+    if not flags & _NLM_F_CAPPED:
         offset = 4 + struct.unpack_from("=I", body, 4)[0]
     message = attribute_map(body, offset).get(1, b"")
     return code, message.rstrip(b"\0").decode(errors="replace")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from net.netlink.pyroute2 import attributes, decode, encode, ifinfmsg, rtnl
-from net.netlink.socket import CREATE, EXCLUSIVE, Answer, Request
+from net.netlink.socket import NLM_F_CREATE, NLM_F_EXCL, Reply, Request
 
 ANY = ("0.0.0.0", "::")  # noqa: S104  # by whether it is IPv6
 _UP = 1
@@ -45,7 +45,7 @@ def new_vxlan(name: str, vxlan_id: int, port: int, local: str, mac: str, mtu_byt
         ],
     )
     asked = f"make VXLAN device {name} (id {vxlan_id}, UDP port {port})"
-    return Request(rtnl.RTM_NEWLINK, CREATE | EXCLUSIVE, body, asked)
+    return Request(rtnl.RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, body, asked)
 
 
 def set_vxlan_local(number: int, name: str, vxlan_id: int, local: str, *, ipv6: bool) -> Request:
@@ -57,7 +57,7 @@ def set_vxlan_local(number: int, name: str, vxlan_id: int, local: str, *, ipv6: 
     return Request(rtnl.RTM_NEWLINK, 0, body, f"set the local address of {name} to {local or 'any'}")
 
 
-def read_link(answer: Answer) -> Link:
+def read_link(answer: Reply) -> Link:
     """Decodes all of a link: 0.3 ms."""
     message = decode(ifinfmsg, answer)
     information = message.get_attr("IFLA_LINKINFO")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 
 from net.netlink.routes import pack_address
-from net.netlink.socket import NESTED, attribute, nest, text, u8, u32_network
+from net.netlink.socket import NLA_F_NESTED, attribute, be32, nest, string, u8
 
 # Registers: the verdict, the first three of 16 bytes, and the first words of 32 bits of all: four make a register.
 VERDICT, FIRST, SECOND, THIRD = 0, 1, 2, 3
@@ -35,13 +35,13 @@ _TWO_ATTRIBUTES = struct.Struct("=HHHH")
 
 
 def expression(name: str, *parts: bytes) -> bytes:
-    return nest(1, text(1, name), nest(2, *parts))
+    return nest(1, string(1, name), nest(2, *parts))
 
 
 def value(kind: int, data: bytes) -> bytes:
     """nest(kind, attribute(1, data)), of which every element has two, at once."""
     padding = -len(data) % 4
-    head = _TWO_ATTRIBUTES.pack(8 + len(data) + padding, kind | NESTED, 4 + len(data), 1)
+    head = _TWO_ATTRIBUTES.pack(8 + len(data) + padding, kind | NLA_F_NESTED, 4 + len(data), 1)
     return head + data + bytes(padding) if padding else head + data
 
 
@@ -52,10 +52,10 @@ def host_word(number: int) -> bytes:
 def payload(register: int, base: int, offset: int, length: int) -> bytes:
     return expression(
         "payload",
-        u32_network(1, register),
-        u32_network(2, base),
-        u32_network(3, offset),
-        u32_network(4, length),
+        be32(1, register),
+        be32(2, base),
+        be32(3, offset),
+        be32(4, length),
     )
 
 
@@ -77,40 +77,40 @@ def ethernet_source(register: int = FIRST) -> bytes:
 
 
 def compare(data: bytes, *, unequal: bool = False, register: int = FIRST) -> bytes:
-    return expression("cmp", u32_network(1, register), u32_network(2, int(unequal)), value(3, data))
+    return expression("cmp", be32(1, register), be32(2, int(unequal)), value(3, data))
 
 
 def mask(bits: bytes, register: int = FIRST, *, bits_set: bytes = b"") -> bytes:
     """Keeps `bits`; `bits_set`, none of them among those, are set."""
     return expression(
         "bitwise",
-        u32_network(1, register),
-        u32_network(2, register),
-        u32_network(3, len(bits)),
+        be32(1, register),
+        be32(2, register),
+        be32(3, len(bits)),
         value(4, bits),
         value(5, bits_set or bytes(len(bits))),
     )
 
 
 def meta(key: int, register: int = FIRST) -> bytes:
-    return expression("meta", u32_network(1, register), u32_network(2, key))
+    return expression("meta", be32(1, register), be32(2, key))
 
 
 def set_mark(register: int = FIRST) -> bytes:
-    return expression("meta", u32_network(2, META_MARK), u32_network(3, register))
+    return expression("meta", be32(2, META_MARK), be32(3, register))
 
 
 def connection(key: int, register: int = FIRST) -> bytes:
-    return expression("ct", u32_network(1, register), u32_network(2, key))
+    return expression("ct", be32(1, register), be32(2, key))
 
 
 def of_original(key: int, register: int = FIRST) -> bytes:
     """Of a connection as it was asked for, before it was redirected."""
-    return expression("ct", u32_network(1, register), u32_network(2, key), u8(3, 0))
+    return expression("ct", be32(1, register), be32(2, key), u8(3, 0))
 
 
 def set_connection_mark(register: int = FIRST) -> bytes:
-    return expression("ct", u32_network(2, CT_MARK), u32_network(4, register))
+    return expression("ct", be32(2, CT_MARK), be32(4, register))
 
 
 def connection_has(key: int, bits: int, *, no: bool = False) -> bytes:
@@ -129,83 +129,81 @@ def is_udp() -> bytes:
 
 def lookup(set_name: str, register: int = FIRST, into: int | None = None, *, absent: bool = False) -> bytes:
     """Matches what a set holds; with `into`, also loads the map's value (VERDICT: follows it)."""
-    parts = [text(1, set_name), u32_network(2, register)]
+    parts = [string(1, set_name), be32(2, register)]
     if into is not None:
-        parts.append(u32_network(3, into))
+        parts.append(be32(3, into))
     if absent:
-        parts.append(u32_network(5, 1))
+        parts.append(be32(5, 1))
     return expression("lookup", *parts)
 
 
 def random_number(below: int, register: int, *, first: int = 0) -> bytes:
     """One of `below` numbers, from `first` on."""
-    return expression(
-        "numgen", u32_network(1, register), u32_network(2, below), u32_network(3, 1), u32_network(4, first)
-    )
+    return expression("numgen", be32(1, register), be32(2, below), be32(3, 1), be32(4, first))
 
 
 def next_number(below: int, register: int) -> bytes:
     """Counts up with each packet that comes by, and starts again at `below`; the rule keeps the count."""
-    return expression("numgen", u32_network(1, register), u32_network(2, below), u32_network(3, 0), u32_network(4, 0))
+    return expression("numgen", be32(1, register), be32(2, below), be32(3, 0), be32(4, 0))
 
 
 def hashed_number(below: int, source_register: int, length: int, register: int) -> bytes:
     """The same for the same `length` bytes on every host, which a fixed seed takes care of."""
     return expression(
         "hash",
-        u32_network(1, source_register),
-        u32_network(2, register),
-        u32_network(3, length),
-        u32_network(4, below),
-        u32_network(5, _HASH_SEED),
-        u32_network(6, 0),
-        u32_network(7, 0),
+        be32(1, source_register),
+        be32(2, register),
+        be32(3, length),
+        be32(4, below),
+        be32(5, _HASH_SEED),
+        be32(6, 0),
+        be32(7, 0),
     )
 
 
 def verdict_data(kind: int, code: int, chain: str = "") -> bytes:
-    return nest(kind, nest(2, u32_network(1, code), text(2, chain) if chain else b""))
+    return nest(kind, nest(2, be32(1, code), string(2, chain) if chain else b""))
 
 
 def verdict(code: int, chain: str = "") -> bytes:
-    return expression("immediate", u32_network(1, VERDICT), verdict_data(2, code, chain))
+    return expression("immediate", be32(1, VERDICT), verdict_data(2, code, chain))
 
 
 def load(data: bytes, register: int = FIRST) -> bytes:
-    return expression("immediate", u32_network(1, register), value(2, data))
+    return expression("immediate", be32(1, register), value(2, data))
 
 
 def destination_nat(address_register: int, port_register: int | None = None, *, family: int) -> bytes:
-    parts = [u32_network(1, 1), u32_network(2, family), u32_network(3, address_register)]
+    parts = [be32(1, 1), be32(2, family), be32(3, address_register)]
     if port_register is not None:
-        parts.append(u32_network(5, port_register))
+        parts.append(be32(5, port_register))
     return expression("nat", *parts)
 
 
 def source_nat(address: bytes, *, family: int) -> bytes:
-    return load(address) + expression("nat", u32_network(1, 0), u32_network(2, family), u32_network(3, FIRST))
+    return load(address) + expression("nat", be32(1, 0), be32(2, family), be32(3, FIRST))
 
 
 def masquerade(*, random_port: bool = False) -> bytes:
     """Keeps the source port if it is free, unless `random_port`."""
-    return expression("masq", u32_network(1, _NAT_FULLY_RANDOM) if random_port else b"")
+    return expression("masq", be32(1, _NAT_FULLY_RANDOM) if random_port else b"")
 
 
 def reject_by_reset() -> bytes:
-    return expression("reject", u32_network(1, 1))
+    return expression("reject", be32(1, 1))
 
 
 def reject_by_icmp(code: int) -> bytes:
-    return expression("reject", u32_network(1, 2), u8(2, code))
+    return expression("reject", be32(1, 2), u8(2, code))
 
 
 def fib_source_interface(register: int = FIRST) -> bytes:
     """Loads the interface that leads back to the packet's source if it came in by it, else 0."""
-    return expression("fib", u32_network(1, register), u32_network(2, 1), u32_network(3, 1 | 8))
+    return expression("fib", be32(1, register), be32(2, 1), be32(3, 1 | 8))
 
 
 def fib_destination_type(register: int = FIRST) -> bytes:
-    return expression("fib", u32_network(1, register), u32_network(2, 3), u32_network(3, 2))
+    return expression("fib", be32(1, register), be32(2, 3), be32(3, 2))
 
 
 def within(cidr: str, register: int = FIRST, *, outside: bool = False) -> bytes:
@@ -224,7 +222,7 @@ def between(first: int, last: int, register: int = FIRST) -> bytes:
     if first == last:
         return compare(struct.pack(">H", first), register=register)
     bounds = value(3, struct.pack(">H", first)) + value(4, struct.pack(">H", last))
-    return expression("range", u32_network(1, register), u32_network(2, 0), bounds)
+    return expression("range", be32(1, register), be32(2, 0), bounds)
 
 
 def to_tcp_port(port: int) -> bytes:
@@ -239,19 +237,19 @@ def tcp_begins(*, no: bool = False) -> bytes:
 
 def count(counter: str) -> bytes:
     """By a counter of the table with this name."""
-    return expression("objref", u32_network(1, _OBJECT_COUNTER), text(2, counter))
+    return expression("objref", be32(1, _OBJECT_COUNTER), string(2, counter))
 
 
 def limit(per_second: int, burst: int) -> bytes:
     """Matches no more packets than that."""
     rate = attribute(1, struct.pack(">Q", per_second)) + attribute(2, struct.pack(">Q", 1))
-    return expression("limit", rate, u32_network(3, burst))
+    return expression("limit", rate, be32(3, burst))
 
 
 def log(group: int, prefix: str, length: int) -> bytes:
     """Sends the first `length` bytes of a packet to who listens to a group of NFLOG, at once."""
     at_once = attribute(4, struct.pack(">H", 1))
-    return expression("log", attribute(1, struct.pack(">H", group)), text(2, prefix), u32_network(3, length), at_once)
+    return expression("log", attribute(1, struct.pack(">H", group)), string(2, prefix), be32(3, length), at_once)
 
 
 def from_interface(name: str, *, unequal: bool = False) -> bytes:

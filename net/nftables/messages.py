@@ -11,16 +11,16 @@ from collections.abc import Iterable, Iterator
 
 from net.netlink.pyroute2 import NFNL_SUBSYS_NFTABLES, nft
 from net.netlink.socket import (
-    APPEND,
-    CREATE,
-    Answer,
+    NLM_F_APPEND,
+    NLM_F_CREATE,
+    Reply,
     Request,
     attribute,
     attribute_map,
     attributes,
+    be32,
     nest,
-    text,
-    u32_network,
+    string,
 )
 from net.nftables.expressions import GOTO, value, verdict_data
 from net.nftables.ruleset import VERDICT_TYPE, Data, Hook, Rule, SetShape
@@ -43,33 +43,37 @@ def _request(kind: int, flags: int, body: bytes, asked: str) -> Request:
 
 def new_owned_table(table: str) -> Request:
     """A table that the kernel removes when the socket that made it is closed."""
-    body = text(1, table) + u32_network(2, _TABLE_OWNER)
-    return _request(nft.NFT_MSG_NEWTABLE, CREATE, body, f"make nftables table inet {table}")
+    body = string(1, table) + be32(2, _TABLE_OWNER)
+    return _request(nft.NFT_MSG_NEWTABLE, NLM_F_CREATE, body, f"make nftables table inet {table}")
 
 
 def new_plain_chain(table: str, name: str) -> Request:
     """A chain without a hook: services and networks have some each."""
-    return _request(nft.NFT_MSG_NEWCHAIN, CREATE, text(1, table) + text(3, name), f"make nftables chain {name}")
+    return _request(
+        nft.NFT_MSG_NEWCHAIN, NLM_F_CREATE, string(1, table) + string(3, name), f"make nftables chain {name}"
+    )
 
 
 def flush_chain(table: str, name: str) -> Request:
-    return _request(nft.NFT_MSG_DELRULE, 0, text(1, table) + text(2, name), f"empty nftables chain {name}")
+    return _request(nft.NFT_MSG_DELRULE, 0, string(1, table) + string(2, name), f"empty nftables chain {name}")
 
 
 def new_rule(table: str, chain: str, rule: Rule) -> Request:
     comment = rule.tagged_comment.encode()[:127] + b"\0"
-    body = text(1, table) + text(2, chain) + nest(4, rule.expressions)
+    body = string(1, table) + string(2, chain) + nest(4, rule.expressions)
     body += attribute(7, bytes([0, len(comment)]) + comment)
-    return _request(nft.NFT_MSG_NEWRULE, CREATE | APPEND, body, f"add nftables rule to {chain}: {rule.comment}")
+    return _request(
+        nft.NFT_MSG_NEWRULE, NLM_F_CREATE | NLM_F_APPEND, body, f"add nftables rule to {chain}: {rule.comment}"
+    )
 
 
 def elements(table: str, name: str, items: Iterable[tuple[bytes, Data]], *, remove: bool) -> Iterator[Request]:
     """Adds or removes elements of a set, in as many messages as they need."""
-    kind, flags = (nft.NFT_MSG_DELSETELEM, 0) if remove else (nft.NFT_MSG_NEWSETELEM, CREATE)
+    kind, flags = (nft.NFT_MSG_DELSETELEM, 0) if remove else (nft.NFT_MSG_NEWSETELEM, NLM_F_CREATE)
     verb = "remove elements from" if remove else "add elements to"
     packed = [_element(key, None if remove else data) for key, data in items]
     for start in range(0, len(packed), _ELEMENTS_PER_MESSAGE):
-        body = text(1, table) + text(2, name) + nest(3, *packed[start : start + _ELEMENTS_PER_MESSAGE])
+        body = string(1, table) + string(2, name) + nest(3, *packed[start : start + _ELEMENTS_PER_MESSAGE])
         yield _request(kind, flags, body, f"{verb} nftables set {name}")
 
 
@@ -86,34 +90,34 @@ def list_chains() -> Request:
 
 
 def list_sets(table: str) -> Request:
-    return _request(nft.NFT_MSG_GETSET, 0, text(1, table), "list nftables sets")
+    return _request(nft.NFT_MSG_GETSET, 0, string(1, table), "list nftables sets")
 
 
 def list_rules(table: str) -> Request:
-    return _request(nft.NFT_MSG_GETRULE, 0, text(1, table), "list nftables rules")
+    return _request(nft.NFT_MSG_GETRULE, 0, string(1, table), "list nftables rules")
 
 
 def list_elements(table: str, name: str) -> Request:
-    return _request(nft.NFT_MSG_GETSETELEM, 0, text(1, table) + text(2, name), f"list nftables set {name}")
+    return _request(nft.NFT_MSG_GETSETELEM, 0, string(1, table) + string(2, name), f"list nftables set {name}")
 
 
 def new_counter(table: str, name: str) -> Request:
     """A counter of packets and bytes, from 0; one that is there goes on counting."""
-    body = text(1, table) + text(2, name) + u32_network(3, _COUNTER) + nest(4, b"")
-    return _request(nft.NFT_MSG_NEWOBJ, CREATE, body, f"make nftables counter {name}")
+    body = string(1, table) + string(2, name) + be32(3, _COUNTER) + nest(4, b"")
+    return _request(nft.NFT_MSG_NEWOBJ, NLM_F_CREATE, body, f"make nftables counter {name}")
 
 
 def delete_counter(table: str, name: str) -> Request:
-    body = text(1, table) + text(2, name) + u32_network(3, _COUNTER)
+    body = string(1, table) + string(2, name) + be32(3, _COUNTER)
     return _request(nft.NFT_MSG_DELOBJ, 0, body, f"remove nftables counter {name}")
 
 
 def list_counters(table: str) -> Request:
-    body = text(1, table) + u32_network(3, _COUNTER)
+    body = string(1, table) + be32(3, _COUNTER)
     return _request(nft.NFT_MSG_GETOBJ, 0, body, "list nftables counters")
 
 
-def read_counter(answer: Answer, table: str) -> tuple[str, int, int] | None:
+def read_counter(answer: Reply, table: str) -> tuple[str, int, int] | None:
     """(name, packets, bytes)."""
     found = attribute_map(answer.body, 4)
     if answer.body[0] != FAMILY or _string(found, 1) != table:
@@ -127,12 +131,12 @@ def get_generation() -> Request:
     return Request(_SUBSYSTEM | nft.NFT_MSG_GETGEN, 0, _HEADER.pack(0, 0, 0), "ask for the nftables generation")
 
 
-def read_generation(answer: Answer) -> int:
+def read_generation(answer: Reply) -> int:
     """A number that changes with every transaction of anyone in this network namespace."""
     return int.from_bytes(attribute_map(answer.body, 4).get(1, b""), "big")
 
 
-def read_chain(answer: Answer, table: str) -> tuple[str, Hook | None] | None:
+def read_chain(answer: Reply, table: str) -> tuple[str, Hook | None] | None:
     """The name of a chain, and where it hooks in."""
     found = attribute_map(answer.body, 4)
     if answer.body[0] != FAMILY or _string(found, 1) != table:
@@ -144,7 +148,7 @@ def read_chain(answer: Answer, table: str) -> tuple[str, Hook | None] | None:
     return _string(found, 3), Hook(_string(found, 7), number, priority)
 
 
-def read_set(answer: Answer, table: str) -> tuple[str, SetShape] | None:
+def read_set(answer: Reply, table: str) -> tuple[str, SetShape] | None:
     """The name and shape of a set; anonymous ones are none of ours."""
     found = attribute_map(answer.body, 4)
     if answer.body[0] != FAMILY or _string(found, 1) != table:
@@ -155,7 +159,7 @@ def read_set(answer: Answer, table: str) -> tuple[str, SetShape] | None:
     return _string(found, 2), SetShape(key_type, key_bytes, data_type, data_bytes)
 
 
-def read_rule(answer: Answer, table: str) -> tuple[str, str] | None:
+def read_rule(answer: Reply, table: str) -> tuple[str, str] | None:
     """The chain and the tagged comment ("" without one) of a rule."""
     found = attribute_map(answer.body, 4)
     if answer.body[0] != FAMILY or _string(found, 1) != table:
@@ -167,7 +171,7 @@ def read_rule(answer: Answer, table: str) -> tuple[str, str] | None:
     return _string(found, 2), comment
 
 
-def read_elements(answer: Answer) -> Iterator[tuple[bytes, Data]]:
+def read_elements(answer: Reply) -> Iterator[tuple[bytes, Data]]:
     for kind, listed in attributes(answer.body, 4):
         if kind != 3:
             continue

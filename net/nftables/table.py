@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from net.netlink.socket import PROTOCOL_NETFILTER, Netlink, Request
+from net.netlink.socket import NETLINK_NETFILTER, Netlink, Request
 from net.nftables import messages
 from net.nftables import table_messages as tables
 from net.nftables.ruleset import Data, Hook, ObservedRuleset, Ruleset, RulesetChange, SetShape, repair
@@ -18,7 +18,7 @@ class Nftables:
 
     def __init__(self, table: str) -> None:
         self.table = table
-        self._netlink = Netlink(PROTOCOL_NETFILTER)
+        self._netlink = Netlink(NETLINK_NETFILTER)
 
     def close(self) -> None:
         self._netlink.close()
@@ -65,12 +65,12 @@ class Nftables:
         return {found[0]: found[1:] for found in listed if found is not None}
 
     def apply(self, change: RulesetChange) -> None:
-        """Carries a change out as one transaction; raises KernelRefused and then changed nothing."""
+        """Carries a change out as one transaction; raises KernelError and then changed nothing."""
         if change:
             self._netlink.transaction(messages.BEGIN, _requests(self.table, change), messages.END)
 
     def check(self, ruleset: Ruleset) -> None:
-        """Has the kernel check a whole table, as `nft --check` does. Changes nothing; raises KernelRefused."""
+        """Has the kernel check a whole table, as `nft --check` does. Changes nothing; raises KernelError."""
         requests = _requests(f"{self.table}_check", repair(ObservedRuleset({}, {}), ruleset))
         self._netlink.transaction(messages.BEGIN, requests, None)
 

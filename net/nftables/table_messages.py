@@ -6,7 +6,7 @@ from functools import lru_cache
 from typing import Any
 
 from net.netlink.pyroute2 import NFNL_SUBSYS_NFTABLES, attributes, encode, nft
-from net.netlink.socket import CREATE, Request, attribute
+from net.netlink.socket import NLM_F_CREATE, Request, attribute
 from net.nftables.ruleset import VERDICT_TYPE, Chain, SetShape
 from net.nftables.set_notes import set_note
 
@@ -23,7 +23,7 @@ def _request(kind: int, flags: int, of: type[Any], pairs: list[tuple[str, Any]],
 def new_table(table: str) -> Request:
     """Part of every transaction, hence remembered."""
     pairs = [("NFTA_TABLE_NAME", table)]
-    return _request(nft.NFT_MSG_NEWTABLE, CREATE, nft.nft_table_msg, pairs, f"make nftables table inet {table}")
+    return _request(nft.NFT_MSG_NEWTABLE, NLM_F_CREATE, nft.nft_table_msg, pairs, f"make nftables table inet {table}")
 
 
 def delete_table(table: str) -> Request:
@@ -38,7 +38,7 @@ def new_chain(table: str, name: str, chain: Chain) -> Request:
         hook = chain.hook
         place = attributes(("NFTA_HOOK_HOOKNUM", hook.number), ("NFTA_HOOK_PRIORITY", hook.priority))
         pairs += [("NFTA_CHAIN_HOOK", place), ("NFTA_CHAIN_TYPE", hook.kind), ("NFTA_CHAIN_POLICY", _ACCEPT)]
-    return _request(nft.NFT_MSG_NEWCHAIN, CREATE, nft.nft_chain_msg, pairs, f"make nftables chain {name}")
+    return _request(nft.NFT_MSG_NEWCHAIN, NLM_F_CREATE, nft.nft_chain_msg, pairs, f"make nftables chain {name}")
 
 
 def delete_chain(table: str, name: str) -> Request:
@@ -60,7 +60,7 @@ def new_set(table: str, name: str, shape: SetShape, identifier: int) -> Request:
     elif shape.is_map:
         pairs += [("NFTA_SET_DATA_TYPE", shape.data_type), ("NFTA_SET_DATA_LEN", shape.data_bytes)]
     pairs.append(("NFTA_SET_ID", identifier))
-    request = _request(nft.NFT_MSG_NEWSET, CREATE, nft.nft_set_msg, pairs, f"make nftables set {name}")
+    request = _request(nft.NFT_MSG_NEWSET, NLM_F_CREATE, nft.nft_set_msg, pairs, f"make nftables set {name}")
     return request._replace(body=request.body + attribute(_SET_USER_DATA, set_note(shape)))
 
 

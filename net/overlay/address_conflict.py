@@ -8,7 +8,7 @@ import time
 
 from net.netlink import links, tunnels
 from net.netlink.addresses import list_addresses, read_address
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.netlink.socket import NETLINK_ROUTE, Netlink
 from net.overlay.floating_plan import claimant, probe
 from proto.process.packet_filter import LOAD_BYTE, accept_only
 
@@ -20,7 +20,7 @@ _ADVERTISEMENTS = ((LOAD_BYTE, 20, 58), (LOAD_BYTE, 54, 136))  # ICMPv6 neighbou
 
 def interface_of(address: str) -> tuple[str, str]:
     """(name, MAC) of the interface that has an address; two empty words where none has."""
-    with Netlink(PROTOCOL_ROUTE) as netlink:
+    with Netlink(NETLINK_ROUTE) as netlink:
         for each in netlink.dump(list_addresses()):
             found = read_address(each)
             if found is not None and found.address == address:

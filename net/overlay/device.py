@@ -10,14 +10,14 @@ from pathlib import Path
 
 from net import ipv6_support
 from net.differences import ADDRESS, DEVICE, FORWARDING_ENTRY, NEIGHBOUR, ROUTE, RULE, Difference, of_kind
-from net.errors import KernelRefused, NetworkError
+from net.errors import KernelError, NetworkError
 from net.ipv6_support import without_ipv6
-from net.keyed import Follower
+from net.keyed import ChangeTracker
 from net.model import HOST_KEY, DesiredNetwork, Host
 from net.netlink import addresses, links, routes, rules, tunnels
 from net.netlink.pyroute2 import rtnl
 from net.netlink.routes import ROUTE_UNREACHABLE, TABLE_MAIN, Route
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink, Request
+from net.netlink.socket import NETLINK_ROUTE, Netlink, Request
 from net.netlink.tunnels import Link
 from net.overlay.plan import (
     Overlay,
@@ -57,19 +57,19 @@ class OverlayDevice:
         self.underlay_bytes = 0  # MTU of the interface below; 0 before the first `apply`
         self.path_mtus: Mapping[str, int] = {}  # of the overlay by node id, where a path carries less
         self.wireguard = 0  # number of the device that the overlay's packets go into; 0: none
-        self._netlink = Netlink(PROTOCOL_ROUTE)
+        self._netlink = Netlink(NETLINK_ROUTE)
         self._device = 0
         self._missing_address = ""  # the underlay address, while no interface has it
         self._applied: Overlay | None = None
         self._basis: object = None  # all that `_applied` was planned from, but the hosts
-        self._hosts = Follower[Host](HOST_KEY)
+        self._hosts = ChangeTracker[Host](HOST_KEY)
 
     def close(self) -> None:
         self._netlink.close()
 
     def apply(self, desired: DesiredNetwork, *, compare: bool) -> list[str]:
         """Brings the overlay to the desired state; with `compare`, by what the kernel lists, else by what was
-        applied before. Returns the differences that were repaired, in words. Raises KernelRefused."""
+        applied before. Returns the differences that were repaired, in words. Raises KernelError."""
         found: list[str] = []
         if compare or self._applied is None:
             found += self._apply_device(desired)
@@ -84,11 +84,11 @@ class OverlayDevice:
             applied.exchange(present, wanted)
         else:
             if desired.config.stretched:  # before anything is sent to another site: its tunnel may come later
-                self._netlink.ask(routes.new_route(guard_route(desired.local.address)))
+                self._netlink.execute(routes.new_route(guard_route(desired.local.address)))
             present = applied or self._observe()
             applied = wanted = overlay_of(desired, self._device, self.wireguard, self.path_mtus)
         requests, words = _steps(wanted, present)
-        refused = [error for _, error in self._netlink.ask_all(requests) if not _harmless(error)]
+        refused = [error for _, error in self._netlink.execute_all(requests) if not _harmless(error)]
         if refused:
             raise refused[0]
         self._applied, self._basis = applied, basis
@@ -119,7 +119,7 @@ class OverlayDevice:
             requests.append(links.delete_link(link.number, link.name))
         requests += [routes.delete_route(route) for route in guards]  # last: other hosts may still be sending
         self._applied = None
-        for _, error in self._netlink.ask_all(requests):
+        for _, error in self._netlink.execute_all(requests):
             if not _harmless(error):
                 raise error
         remove_guard_routes(self._netlink)
@@ -142,13 +142,13 @@ class OverlayDevice:
                 anew = ["it is of another family"]
             if anew:
                 found += of_kind(DEVICE, (f"device {self.name}: {words}" for words in anew))
-                self._netlink.ask(links.delete_link(link.number, link.name))
+                self._netlink.execute(links.delete_link(link.number, link.name))
                 link = None
         if link is None:
             found.append(Difference(DEVICE, f"missing device {self.name}"))
             # Other hosts may be sending already, and their packets would be forwarded in the clear.
             for guard in pool_guards(self._possible(desired)):
-                self._netlink.ask(routes.new_route(guard))
+                self._netlink.execute(routes.new_route(guard))
             self._make(desired)
             link = self._find(self.name)
             if link is None:
@@ -158,8 +158,8 @@ class OverlayDevice:
         if set_only or not settings.items() <= link.settings.items():
             found += of_kind(DEVICE, (f"device {self.name}: {words}" for words in set_only))
             if ipv6_support.is_on(link.name):
-                self._netlink.ask(links.without_ipv6_address(link.number, link.name))
-            self._netlink.ask(
+                self._netlink.execute(links.without_ipv6_address(link.number, link.name))
+            self._netlink.execute(
                 links.set_link(
                     link.number,
                     link.name,
@@ -180,10 +180,10 @@ class OverlayDevice:
             return True
         ipv6 = ":" in desired.local.address
         try:
-            self._netlink.ask(
+            self._netlink.execute(
                 tunnels.set_vxlan_local(link.number, link.name, desired.config.vxlan_id, source, ipv6=ipv6)
             )
-        except KernelRefused as error:
+        except KernelError as error:
             if error.code != errno.EOPNOTSUPP:
                 raise
             return False
@@ -199,8 +199,8 @@ class OverlayDevice:
             self.name, config.vxlan_id, config.vxlan_port, source, local.tunnel_mac, self.mtu_bytes
         )
         try:
-            self._netlink.ask(request)
-        except KernelRefused as error:
+            self._netlink.execute(request)
+        except KernelError as error:
             if error.code != errno.EEXIST:
                 raise
             raise NetworkError(
@@ -303,7 +303,7 @@ def _steps(wanted: Overlay, present: Overlay) -> tuple[list[Request], list[str]]
     late = [routes.delete_route(each) for each in old_routes if is_inner_route(each)]
     late += [addresses.delete_address(each) for each in present.addresses - wanted.addresses]
     requests = removals + additions + late
-    return requests, [Difference(_kind_of(request), f"had to {request.asked}") for request in requests]
+    return requests, [Difference(_kind_of(request), f"had to {request.description}") for request in requests]
 
 
 def _kind_of(request: Request) -> str:
@@ -312,7 +312,7 @@ def _kind_of(request: Request) -> str:
     return _KINDS[request.kind]
 
 
-def _harmless(error: KernelRefused) -> bool:
+def _harmless(error: KernelError) -> bool:
     """What was to be removed is gone already."""
     return error.asked.startswith("remove") and error.code in (
         errno.ENOENT,

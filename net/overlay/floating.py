@@ -12,11 +12,20 @@ import socket
 import struct
 from collections.abc import Collection, Mapping
 
-from net.errors import KernelRefused, NetworkError
+from net.errors import KernelError, NetworkError
 from net.netlink.addresses import list_addresses
 from net.netlink.pyroute2 import rtnl
 from net.netlink.routes import family_of, pack_address, unpack_address
-from net.netlink.socket import CREATE, PROTOCOL_ROUTE, REPLACE, Answer, Netlink, Request, attribute, attribute_map
+from net.netlink.socket import (
+    NETLINK_ROUTE,
+    NLM_F_CREATE,
+    NLM_F_REPLACE,
+    Netlink,
+    Reply,
+    Request,
+    attribute,
+    attribute_map,
+)
 from net.overlay.address_conflict import who_answers
 from net.overlay.floating_plan import InterfaceAddress, announcements, device_for
 
@@ -45,7 +54,7 @@ class FloatingAddresses:
         problems: list[str] = []
         if not wanted and not self._held:
             return taken, problems
-        with Netlink(PROTOCOL_ROUTE) as netlink:
+        with Netlink(NETLINK_ROUTE) as netlink:
             present = [found for answer in netlink.dump(list_addresses()) if (found := _read(answer)) is not None]
             for address in sorted(self._held.keys() - wanted.keys()):
                 self._release(netlink, address, problems)
@@ -60,8 +69,8 @@ class FloatingAddresses:
                 if self._held.get(address, device) != device:
                     self._release(netlink, address, problems)
                 try:
-                    netlink.ask(_new_address(address, device, seconds))
-                except KernelRefused as error:
+                    netlink.execute(_new_address(address, device, seconds))
+                except KernelError as error:
                     problems.append(str(error))
                     continue
                 there = any((each.device, each.address) == (device, address) for each in present)
@@ -72,7 +81,7 @@ class FloatingAddresses:
 
     def adopt(self, addresses: Collection[str]) -> None:
         """Counts those as held that an earlier process has left on an interface. Raises NetworkError."""
-        with Netlink(PROTOCOL_ROUTE) as netlink:
+        with Netlink(NETLINK_ROUTE) as netlink:
             for found in filter(None, map(_read, netlink.dump(list_addresses()))):
                 if found.address in addresses and found.prefix_bits == 8 * len(pack_address(found.address)):
                     self._held[found.address] = self._last_device[found.address] = found.device
@@ -101,7 +110,7 @@ class FloatingAddresses:
 
     def _release(self, netlink: Netlink, address: str, problems: list[str]) -> None:
         device = self._held.pop(address)
-        for _, error in netlink.ask_all([_delete_address(address, device)]):
+        for _, error in netlink.execute_all([_delete_address(address, device)]):
             if error.code not in (errno.EADDRNOTAVAIL, errno.ENODEV):  # its time was over, or its interface is gone
                 problems.append(str(error))
 
@@ -112,7 +121,9 @@ def _new_address(address: str, device: int, seconds: int) -> Request:
     body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
     # Never preferred: the host's own connections keep its own address as their source (RFC 6724, rule 3).
     body += attribute(_IFA_CACHEINFO, _CACHE_INFO.pack(0, seconds, 0, 0))
-    return Request(rtnl.RTM_NEWADDR, CREATE | REPLACE, body, f"put floating address {address} on an interface")
+    return Request(
+        rtnl.RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, body, f"put floating address {address} on an interface"
+    )
 
 
 def _delete_address(address: str, device: int) -> Request:
@@ -125,7 +136,7 @@ def _header(address: str, device: int, flags: int) -> bytes:
     return _HEADER.pack(family, 32 if family == socket.AF_INET else 128, flags, 0, device)
 
 
-def _read(answer: Answer) -> InterfaceAddress | None:
+def _read(answer: Reply) -> InterfaceAddress | None:
     family, prefix_bits, _, _, device = _HEADER.unpack_from(answer.body)
     found = attribute_map(answer.body, _HEADER.size)
     local = found.get(_IFA_LOCAL) or found.get(_IFA_ADDRESS)

@@ -12,7 +12,7 @@ import trio
 from net.netlink import addresses as messages
 from net.netlink.notifications import Notifications
 from net.netlink.pyroute2 import rtnl
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.netlink.socket import NETLINK_ROUTE, Netlink
 
 ADDRESSES_MAX = 64
 REST_S = 0.5  # between two looks: every task that starts adds an address
@@ -20,8 +20,8 @@ REST_S = 0.5  # between two looks: every task that starts adds an address
 
 def host_addresses(interface_prefix: str) -> list[str]:
     """Those that others may see it by, sorted; not of interfaces whose name begins with the prefix of ours. At most
-    ADDRESSES_MAX. Raises KernelRefused."""
-    with Netlink(PROTOCOL_ROUTE) as netlink:
+    ADDRESSES_MAX. Raises KernelError."""
+    with Netlink(NETLINK_ROUTE) as netlink:
         answers = netlink.dump(messages.list_addresses())
     found = set()
     for item in filter(None, map(messages.read_address, answers)):
@@ -37,9 +37,9 @@ def host_addresses(interface_prefix: str) -> list[str]:
 
 
 async def wait_addresses_changed(interface_prefix: str, known: Sequence[str]) -> None:
-    """Until `host_addresses` are others than `known`. Raises KernelRefused."""
+    """Until `host_addresses` are others than `known`. Raises KernelError."""
     groups = rtnl.RTMGRP_IPV4_IFADDR | rtnl.RTMGRP_IPV6_IFADDR
-    with contextlib.closing(Notifications(PROTOCOL_ROUTE, groups, "listen to changes of addresses")) as told:
+    with contextlib.closing(Notifications(NETLINK_ROUTE, groups, "listen to changes of addresses")) as told:
         while await trio.to_thread.run_sync(host_addresses, interface_prefix) == list(known):
             await trio.sleep(REST_S)
             await told.wait()

@@ -16,7 +16,7 @@ from pathlib import Path
 from net.errors import NetworkError
 from net.ipv6_support import is_there
 from net.netlink.links import list_links, read_link
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.netlink.socket import NETLINK_ROUTE, Netlink
 
 log = logging.getLogger(__name__)
 
@@ -94,7 +94,7 @@ class Forwarding:
 def needed_by_others(*, ipv6: bool) -> str:
     """Why forwarding is not ours alone, in words; empty: it is. Docker and VPNs turn it on where it is off, and do not
     look again. An interface needs that of IPv6 where it has an address by which others reach it."""
-    with Netlink(PROTOCOL_ROUTE) as netlink:
+    with Netlink(NETLINK_ROUTE) as netlink:
         links = filter(None, map(read_link, netlink.dump(list_links())))
         forwarding = {link.name for link in links if link.kind in _FORWARDING_KINDS}
     if ipv6:

@@ -15,10 +15,10 @@ from pathlib import Path
 
 from net.addresses import site_interface
 from net.errors import NetworkError
-from net.keyed import Follower
+from net.keyed import ChangeTracker
 from net.netlink import routes
 from net.netlink.addresses import mtu_bytes_at
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.netlink.socket import NETLINK_ROUTE, Netlink
 from net.overlay.site_plan import device_mtu_bytes, guard_route, site_routes
 from net.overlay.wireguard_links import Implementation, WireGuardLinks
 from net.overlay.wireguard_plan import Observed, Peer
@@ -48,9 +48,9 @@ class SiteTunnel:
 
     def __init__(self, prefix: str, run_folder: Path) -> None:
         self._name = site_interface(prefix)
-        self._netlink = Netlink(PROTOCOL_ROUTE)
+        self._netlink = Netlink(NETLINK_ROUTE)
         self._links = WireGuardLinks(run_folder)
-        self._peers = Follower[SitePeer](PEER_KEY)
+        self._peers = ChangeTracker[SitePeer](PEER_KEY)
         self._left: tuple[DesiredTunnel, Implementation] | None = None  # without peers; None: nothing is known
 
     def close(self) -> None:
@@ -85,7 +85,7 @@ class SiteTunnel:
             remove_guard_routes(self._netlink)
 
     def _mend(self, desired: DesiredTunnel) -> tuple[Implementation, Observed]:
-        self._netlink.ask(routes.new_route(guard_route(desired.address)))
+        self._netlink.execute(routes.new_route(guard_route(desired.address)))
         try:
             link, observed, implementation, made = self._links.ensure(self._name)
         except OSError as error:
@@ -100,14 +100,14 @@ class SiteTunnel:
         if made:
             implementation.came_up(self._name, SITE_PORT)
         for route in site_routes(desired.address, link.number):
-            self._netlink.ask(routes.new_route(route))
+            self._netlink.execute(routes.new_route(route))
         return implementation, observed
 
 
 def remove_guard_routes(netlink: Netlink) -> None:
-    """Both the tunnel and the overlay add them, so both remove them. Raises KernelRefused."""
+    """Both the tunnel and the overlay add them, so both remove them. Raises KernelError."""
     guards = [routes.delete_route(guard_route(pool)) for pool in (SITE_POOL, SITE_POOL_IPV6)]
-    for _, error in netlink.ask_all(guards):
+    for _, error in netlink.execute_all(guards):
         if error.code not in (errno.ENOENT, errno.ESRCH, errno.EOPNOTSUPP, errno.EAFNOSUPPORT):
             raise error
 

@@ -10,20 +10,20 @@ import socket
 import struct
 from collections.abc import Iterable, Sequence
 
-from net.errors import KernelRefused, NetworkError
+from net.errors import KernelError, NetworkError
 from net.netlink import links
 from net.netlink.socket import (
-    CREATE,
-    EXCLUSIVE,
-    PROTOCOL_ROUTE,
-    Answer,
+    NETLINK_ROUTE,
+    NLM_F_CREATE,
+    NLM_F_EXCL,
     Netlink,
+    Reply,
     Request,
     attribute,
     attribute_map,
     attributes,
     nest,
-    text,
+    string,
     u8,
     u32,
 )
@@ -44,15 +44,15 @@ _ALLOWED_FAMILY, _ALLOWED_ADDRESS, _ALLOWED_BITS = 1, 2, 3
 
 
 def new_link(name: str) -> Request:
-    body = bytes(_LINK_HEADER_BYTES) + text(3, name) + nest(18, text(1, "wireguard"))
-    return Request(links.NEWLINK, CREATE | EXCLUSIVE, body, f"make WireGuard device {name}")
+    body = bytes(_LINK_HEADER_BYTES) + string(3, name) + nest(18, string(1, "wireguard"))
+    return Request(links.NEWLINK, NLM_F_CREATE | NLM_F_EXCL, body, f"make WireGuard device {name}")
 
 
 def find_family() -> Request:
-    return Request(_ID_CONTROL, 0, _HEADER.pack(_GET_FAMILY, 1) + text(_FAMILY_NAME, _FAMILY), "look for WireGuard")
+    return Request(_ID_CONTROL, 0, _HEADER.pack(_GET_FAMILY, 1) + string(_FAMILY_NAME, _FAMILY), "look for WireGuard")
 
 
-def read_family(answer: Answer) -> int:
+def read_family(answer: Reply) -> int:
     """The number that the kernel gave to WireGuard's messages."""
     number: int = struct.unpack("=H", attribute_map(answer.body, _HEADER.size)[_FAMILY_ID])[0]
     return number
@@ -83,7 +83,7 @@ def get_device(family: int, name: str) -> Request:
     return Request(family, 0, _head(_GET_DEVICE, name), f"read WireGuard device {name}")
 
 
-def read_device(answers: Sequence[Answer]) -> Observed:
+def read_device(answers: Sequence[Reply]) -> Observed:
     """A long list of peers comes in several messages, and one peer may be spread over two."""
     private_key, port = b"", 0
     peers: dict[bytes, Peer] = {}
@@ -107,7 +107,7 @@ class InKernel:
     kind = "wireguard"
 
     def __init__(self) -> None:
-        self._route = Netlink(PROTOCOL_ROUTE)
+        self._route = Netlink(NETLINK_ROUTE)
         self._generic: Netlink | None = None
         self._family = 0
 
@@ -117,19 +117,19 @@ class InKernel:
             self._generic.close()
 
     def make(self, name: str) -> None:
-        """Raises KernelRefused with EOPNOTSUPP where this kernel has no WireGuard."""
-        self._route.ask(new_link(name))
+        """Raises KernelError with EOPNOTSUPP where this kernel has no WireGuard."""
+        self._route.execute(new_link(name))
 
     def observe(self, name: str) -> Observed | None:
         try:
             return read_device(self._open().dump(get_device(self._family, name)))
-        except KernelRefused as error:
+        except KernelError as error:
             if error.code in (errno.ENODEV, errno.ENOENT, errno.EOPNOTSUPP):
                 return None
             raise
 
     def set_identity(self, name: str, private_key: bytes, port: int) -> None:
-        self._open().ask(set_identity(self._family, name, private_key, port))
+        self._open().execute(set_identity(self._family, name, private_key, port))
 
     def set_peers(self, name: str, put: Iterable[Peer], removed: Iterable[bytes], keepalive_seconds: int = 0) -> None:
         """See UserSpace."""
@@ -141,7 +141,7 @@ class InKernel:
     def remove(self, name: str) -> None:
         answer = self._route.get(links.get_link(name))
         if answer is not None:
-            self._route.ask(links.delete_link(links.read_link(answer).number, name))
+            self._route.execute(links.delete_link(links.read_link(answer).number, name))
 
     def _family_number(self) -> int:
         self._open()
@@ -153,17 +153,17 @@ class InKernel:
             answer = generic.get(find_family())
             if answer is None:
                 generic.close()
-                raise KernelRefused("look for WireGuard", errno.EOPNOTSUPP)
+                raise KernelError("look for WireGuard", errno.EOPNOTSUPP)
             self._generic, self._family = generic, read_family(answer)
         return self._generic
 
     def _ask_all(self, requests: Sequence[Request]) -> None:
-        for _, error in self._open().ask_all(requests):
+        for _, error in self._open().execute_all(requests):
             raise NetworkError(str(error)) from error
 
 
 def _head(command: int, name: str) -> bytes:
-    return _HEADER.pack(command, _VERSION) + text(_IFNAME, name)
+    return _HEADER.pack(command, _VERSION) + string(_IFNAME, name)
 
 
 def _u16(kind: int, value: int) -> bytes:

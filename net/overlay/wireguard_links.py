@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Protocol
 
 from net import ipv6_support
-from net.errors import KernelRefused, NetworkError
+from net.errors import KernelError, NetworkError
 from net.netlink import addresses, links, tunnels
 from net.netlink.addresses import SCOPE_GLOBAL, Address
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.netlink.socket import NETLINK_ROUTE, Netlink
 from net.netlink.tunnels import Link
 from net.overlay.wireguard_go import UserSpace
 from net.overlay.wireguard_kernel import InKernel
@@ -40,7 +40,7 @@ class WireGuardLinks:
     """Blocking; not safe for several threads at once. Every method raises NetworkError."""
 
     def __init__(self, run_folder: Path) -> None:
-        self._netlink = Netlink(PROTOCOL_ROUTE)
+        self._netlink = Netlink(NETLINK_ROUTE)
         self._in_kernel = InKernel()
         self._user_space = UserSpace(run_folder)
 
@@ -72,8 +72,8 @@ class WireGuardLinks:
         down = not link.up or link.mtu_bytes != mtu_bytes
         if down or present_filter not in (*settings.values(), links.LOOSE_FILTER):
             if ipv6_support.is_there():
-                self._netlink.ask(links.without_ipv6_address(link.number, link.name))
-            self._netlink.ask(links.set_link(link.number, link.name, mtu_bytes=mtu_bytes, settings=settings))
+                self._netlink.execute(links.without_ipv6_address(link.number, link.name))
+            self._netlink.execute(links.set_link(link.number, link.name, mtu_bytes=mtu_bytes, settings=settings))
             words.append(
                 f"it was not up with an MTU of {mtu_bytes} bytes" if down else f"rp_filter was {present_filter}"
             )
@@ -81,7 +81,7 @@ class WireGuardLinks:
             ipv6_support.turn_on(link.name)
         wanted = Address(inner, SCOPE_GLOBAL, link.number)
         if wanted not in present:
-            self._netlink.ask(addresses.new_address(wanted))
+            self._netlink.execute(addresses.new_address(wanted))
             words.append(f"it did not have the address {inner}")
         return words
 
@@ -100,7 +100,7 @@ class WireGuardLinks:
         self.remove(name)
         try:
             self._in_kernel.make(name)
-        except KernelRefused as error:
+        except KernelError as error:
             if error.code not in (errno.EOPNOTSUPP, errno.ENOTSUP):
                 raise
         else:
@@ -115,7 +115,7 @@ class WireGuardLinks:
         self._user_space.remove(name)
         answer = self._netlink.get(links.get_link(name))
         if answer is not None and tunnels.read_link(answer).kind in (self._in_kernel.kind, self._user_space.kind):
-            for _, error in self._netlink.ask_all([links.delete_link(tunnels.read_link(answer).number, name)]):
+            for _, error in self._netlink.execute_all([links.delete_link(tunnels.read_link(answer).number, name)]):
                 if error.code != errno.ENODEV:
                     raise error
 

@@ -16,7 +16,7 @@ from net.model import Counters, DesiredNetwork, Host
 from net.neighbours.filters import other_filters
 from net.netlink import links, routes
 from net.netlink.routes import pack_address
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink, Request, attribute_map, text
+from net.netlink.socket import NETLINK_ROUTE, Netlink, Request, attribute_map, string
 from net.nftables.ruleset import RulesetChange
 from net.probes import attempts as path_attempts
 from net.tasks import inspect as task_end
@@ -121,7 +121,7 @@ class PathObserver:
         found.conntrack_full = conntrack_full()
         found.other_filters.extend(other_filters())
         device = found.task.interface if request.task_id else ""
-        with Netlink(PROTOCOL_ROUTE) as netlink:
+        with Netlink(NETLINK_ROUTE) as netlink:
             found.tunnel.CopyFrom(_tunnel(netlink, tunnel_interface(self._prefix), desired.local.address))
             for address in request.addresses[:ASKED_MAX]:
                 came_by = (source, device) if source and _family(source) == _family(address) else ("", "")
@@ -215,7 +215,7 @@ def conntrack_full() -> bool:
 
 def _tunnel(netlink: Netlink, name: str, underlay_address: str) -> TunnelObservation:
     found = TunnelObservation(device=name)
-    body = struct.pack("=BBHiII", 0, 0, 0, 0, 0, 0) + text(3, name)
+    body = struct.pack("=BBHiII", 0, 0, 0, 0, 0, 0) + string(3, name)
     answer = netlink.get(Request(links.GETLINK, 0, body, f"look up link {name}"))
     if answer is not None:
         link = attribute_map(answer.body, 16)

@@ -9,7 +9,7 @@ from net.errors import NetworkError
 from net.netlink import links, routes
 from net.netlink.addresses import list_addresses, read_address
 from net.netlink.namespaces import is_namespace, within_namespace
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.netlink.socket import NETLINK_ROUTE, Netlink
 from net.tasks.listeners import listeners
 from net.tasks.route_lookup import look_up
 from proto.doctor_pb2 import TaskEnd
@@ -29,7 +29,7 @@ def look_at(run_folder: Path, prefix: str, task_id: str, address: str, protocol:
     end = TaskEnd(known=True, address=address, interface=task_interface(prefix, task_id))
     end.namespace_there = is_namespace(path)
     try:
-        with Netlink(PROTOCOL_ROUTE) as netlink:
+        with Netlink(NETLINK_ROUTE) as netlink:
             _look_at_host_end(netlink, end)
         if end.namespace_there:
             within_namespace(path, lambda: _look_inside(end, protocol))
@@ -52,7 +52,7 @@ def _look_at_host_end(netlink: Netlink, end: TaskEnd) -> None:
 
 
 def _look_inside(end: TaskEnd, protocol: str) -> None:
-    with Netlink(PROTOCOL_ROUTE) as netlink:
+    with Netlink(NETLINK_ROUTE) as netlink:
         answer = netlink.get(links.get_link("eth0"))
         if answer is not None:
             link = links.read_link(answer)

@@ -25,14 +25,14 @@ from net.addresses import (
     task_mac,
 )
 from net.differences import INTERFACE, Difference, of_kind
-from net.errors import KernelRefused, NetworkError
+from net.errors import KernelError, NetworkError
 from net.model import LocalTask
 from net.netlink import links, routes
 from net.netlink.addresses import SCOPE_GLOBAL, SCOPE_LINK, Address, new_address
 from net.netlink.links import LinkBrief
 from net.netlink.namespaces import is_namespace, make_namespace, remove_namespace, within_namespace
 from net.netlink.routes import ROUTE_UNICAST, TABLE_MAIN, Neighbour, Route
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink, Request
+from net.netlink.socket import NETLINK_ROUTE, Netlink, Request
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +57,7 @@ class TaskInterfaces:
     def __init__(self, run_folder: Path, prefix: str) -> None:
         self._folder = run_folder / _MOUNTED_FOLDER
         self._prefix = prefix
-        self._netlink = Netlink(PROTOCOL_ROUTE)
+        self._netlink = Netlink(NETLINK_ROUTE)
         self._has_ipv6 = ipv6_support.is_there()
 
     def close(self) -> None:
@@ -141,7 +141,7 @@ class TaskInterfaces:
             else:
                 path.unlink(missing_ok=True)
         for name, link in stale.items():
-            self._netlink.ask(links.delete_link(link.number, name))
+            self._netlink.execute(links.delete_link(link.number, name))
             words.append(Difference(INTERFACE, f"stale interface {name}"))
         return words
 
@@ -180,20 +180,20 @@ class TaskInterfaces:
         if self._has_ipv6:
             for name, value in _INSIDE_IPV6:
                 ipv6_support.write_setting("default", name, value)
-        return Netlink(PROTOCOL_ROUTE)
+        return Netlink(NETLINK_ROUTE)
 
     def _connect(self, path: Path, name: str, address: str, mtu_bytes: int) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             request = links.new_veth(name, GATEWAY_MAC, task_mac(address), mtu_bytes, descriptor)
             try:
-                self._netlink.ask(request)
-            except KernelRefused as error:
+                self._netlink.execute(request)
+            except KernelError as error:
                 if error.code != errno.EEXIST:
                     raise
                 # Half made, or with another address: the pair is made anew, the namespace is kept.
                 self._remove_link(name)
-                self._netlink.ask(request)
+                self._netlink.execute(request)
         finally:
             os.close(descriptor)
 
@@ -249,8 +249,8 @@ class TaskInterfaces:
         if answer is None:
             return
         try:
-            self._netlink.ask(links.delete_link(links.read_link(answer).number, name))
-        except KernelRefused as error:
+            self._netlink.execute(links.delete_link(links.read_link(answer).number, name))
+        except KernelError as error:
             if error.code != errno.ENODEV:
                 raise
 
@@ -267,5 +267,5 @@ class TaskInterfaces:
 
 
 def _ask_all(netlink: Netlink, requests: Sequence[Request]) -> None:
-    for _, error in netlink.ask_all(requests):
+    for _, error in netlink.execute_all(requests):
         raise error

@@ -8,8 +8,8 @@ import socket
 import struct
 from typing import NamedTuple
 
-from net.errors import KernelRefused
-from net.netlink.socket import Answer, Netlink, Request, attribute_map
+from net.errors import KernelError
+from net.netlink.socket import Netlink, Reply, Request, attribute_map
 
 _PROTOCOL_SOCK_DIAG = 4
 _BY_FAMILY = 20
@@ -35,7 +35,7 @@ class Listener(NamedTuple):
 def listening(protocol: str) -> set[Listener]:
     """Every listening socket in the namespace of the calling thread.
 
-    Raises KernelRefused where the kernel does not tell; the protocol is "tcp" or "udp".
+    Raises KernelError where the kernel does not tell; the protocol is "tcp" or "udp".
     """
     number, states = _PROTOCOLS[protocol]
     found: set[Listener] = set()
@@ -44,7 +44,7 @@ def listening(protocol: str) -> set[Listener]:
             request = Request(_BY_FAMILY, 0, _REQUEST.pack(family, number, 0, 0, states), "list listening sockets")
             try:
                 answers = netlink.dump(request)
-            except KernelRefused:
+            except KernelError:
                 if family == socket.AF_INET:
                     raise
                 continue  # a host without IPv6
@@ -73,7 +73,7 @@ def endpoint_text(listener: Listener) -> str:
     return f"{address}:{listener.port}"
 
 
-def _read(protocol: str, family: int, answer: Answer) -> Listener:
+def _read(protocol: str, family: int, answer: Reply) -> Listener:
     body = answer.body
     port: int = struct.unpack_from(">H", body, _PORT_OFFSET)[0]
     inode: int = struct.unpack_from("=I", body, _INODE_OFFSET)[0]

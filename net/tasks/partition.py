@@ -8,7 +8,7 @@ from pathlib import Path
 
 from net.errors import NetworkError
 from net.netlink.namespaces import within_namespace
-from net.netlink.socket import PROTOCOL_NETFILTER, Netlink
+from net.netlink.socket import NETLINK_NETFILTER, Netlink
 from net.nftables import messages
 from net.nftables.expressions import DROP, compare, host_word, meta, verdict
 from net.nftables.ruleset import INPUT, OUTPUT, Chain, Hook, Rule
@@ -30,6 +30,6 @@ def partition(process_id: int) -> int:
         drop = meta(interface) + compare(host_word(_LOOPBACK_INDEX), unequal=True) + verdict(DROP)
         requests.append(new_chain(table, name, Chain((), Hook("filter", hook, 0))))
         requests.append(messages.new_rule(table, name, Rule("partition", drop)))
-    with within_namespace(namespace, partial(Netlink, PROTOCOL_NETFILTER)) as netlink:
+    with within_namespace(namespace, partial(Netlink, NETLINK_NETFILTER)) as netlink:
         netlink.transaction(messages.BEGIN, requests, messages.END)
-        return netlink.duplicate()
+        return netlink.dup_fd()

@@ -9,7 +9,7 @@ import socket
 import struct
 from dataclasses import dataclass
 
-from net.errors import KernelRefused
+from net.errors import KernelError
 from net.netlink.routes import GETROUTE
 from net.netlink.socket import Netlink, Request, attribute, attribute_map, u32
 
@@ -54,7 +54,7 @@ def look_up(netlink: Netlink, address: str, source: str = "", in_device: str = "
             return Decision(address, error=f"the interface {in_device}, by which it would come in, is missing")
     try:
         answer = netlink.get(Request(GETROUTE, 0, body, f"look up the route to {address}"))
-    except KernelRefused as error:
+    except KernelError as error:
         return Decision(address, error=_WORDS.get(error.code) or os.strerror(error.code))
     if answer is None:
         return Decision(address, error=_WORDS[errno.ENETUNREACH])

@@ -10,7 +10,7 @@ import trio
 IDLE_INTERVAL_S = 10.0  # the period of a poll whose last round found nothing to watch closely
 
 
-def due(period_s: float) -> float:
+def next_tick(period_s: float) -> float:
     """Returns the next multiple of the period on trio's clock that is more than a tenth of it away."""
     now = trio.current_time()
     return ((now + period_s / 10) // period_s + 1) * period_s if period_s > 0 else now
@@ -18,9 +18,9 @@ def due(period_s: float) -> float:
 
 def until_idle_tick_s() -> float:
     """Returns the seconds until the next tick of IDLE_INTERVAL_S."""
-    return due(IDLE_INTERVAL_S) - trio.current_time()
+    return next_tick(IDLE_INTERVAL_S) - trio.current_time()
 
 
 async def sleep(period_s: float) -> None:
     """Sleeps until the next tick of the period."""
-    await trio.sleep_until(due(period_s))
+    await trio.sleep_until(next_tick(period_s))

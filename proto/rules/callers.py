@@ -39,7 +39,7 @@ class Scope(enum.Enum):
     OWN = "own"  # nowhere: the answer covers what the caller has
 
 
-class Runs(enum.Enum):
+class ServedBy(enum.Enum):
     """Which voter serves a method of Control."""
 
     LEADER = enum.auto()
@@ -50,24 +50,24 @@ class Runs(enum.Enum):
 @dataclass(frozen=True)
 class Rule:
     callers: Who
-    changes: bool = True  # False: a second call does no harm where the answer to the first was lost
+    mutates: bool = True  # False: a second call does no harm where the answer to the first was lost
     verb: Verb = Verb.ADMIN
     scope: Scope = Scope.CLUSTER
-    runs: Runs = Runs.LEADER
+    served_by: ServedBy = ServedBy.LEADER
     level: int = 0  # the feature level that the cluster must have for it
     feature: str = ""  # a plural that says what needs that level
 
 
-def _each(callers: Who, names: str, *, changes: bool = True) -> dict[str, Rule]:
-    return dict.fromkeys(names.split(), Rule(callers, changes))
+def _each(callers: Who, names: str, *, mutates: bool = True) -> dict[str, Rule]:
+    return dict.fromkeys(names.split(), Rule(callers, mutates))
 
 
-def _reads(verb: Verb, scope: Scope, names: str, runs: Runs = Runs.LEADER) -> dict[str, Rule]:
-    return dict.fromkeys(names.split(), Rule(OPERATORS, False, verb, scope, runs))
+def _reads(verb: Verb, scope: Scope, names: str, served_by: ServedBy = ServedBy.LEADER) -> dict[str, Rule]:
+    return dict.fromkeys(names.split(), Rule(OPERATORS, False, verb, scope, served_by))
 
 
-def _changes(verb: Verb, scope: Scope, names: str, runs: Runs = Runs.LEADER) -> dict[str, Rule]:
-    return dict.fromkeys(names.split(), Rule(OPERATORS, True, verb, scope, runs))
+def _changes(verb: Verb, scope: Scope, names: str, served_by: ServedBy = ServedBy.LEADER) -> dict[str, Rule]:
+    return dict.fromkeys(names.split(), Rule(OPERATORS, True, verb, scope, served_by))
 
 
 # Service -> method. Whatever acts on tasks, volumes or the state of a host is for voters, which ask on behalf of
@@ -81,32 +81,32 @@ METHODS: dict[str, dict[str, Rule]] = {
     "fairway.v1.Control": {
         # Any caller
         **_reads(Verb.VIEW, Scope.OWN, "GetCluster ListNodes GetRouteCa"),
-        **_reads(Verb.VIEW, Scope.OWN, "ListTenants ListQuotas ListPermissions", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.OWN, "ListTenants ListQuotas ListPermissions", ServedBy.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.OWN, "GetCaller CheckAccess"),
-        **_reads(Verb.VIEW, Scope.OWN, "GetContext CheckTenants", Runs.ANY_VOTER),
+        **_reads(Verb.VIEW, Scope.OWN, "GetContext CheckTenants", ServedBy.ANY_VOTER),
         **_changes(Verb.VIEW, Scope.OWN, "RenewContext"),
-        **_reads(Verb.VIEW, Scope.OWN, "ListRegions", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.OWN, "ListRegions", ServedBy.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.OWN, "ExchangeReports"),  # refused to all but regions
         # Viewers
         **_reads(Verb.VIEW, Scope.TENANT, "WatchTasks Why ListEvents InspectImage ReadTraffic"),
-        **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks Inspect ListAlerts", Runs.CURRENT_VOTER),
-        **_reads(Verb.VIEW, Scope.TENANT, "ListImages ListRegistries ListFiles ExplainVolume", Runs.CURRENT_VOTER),
-        **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes", Runs.CURRENT_VOTER),
-        **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage ListReleases CompareReleases", Runs.CURRENT_VOTER),
-        **_reads(Verb.VIEW, Scope.TENANT, "TracePath ReadHistory", Runs.ANY_VOTER),
-        **_reads(Verb.VIEW, Scope.TENANT, "ListSummaries GetOverview Watch ListProblems", Runs.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks Inspect ListAlerts", ServedBy.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListImages ListRegistries ListFiles ExplainVolume", ServedBy.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes", ServedBy.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage ListReleases CompareReleases", ServedBy.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "TracePath ReadHistory", ServedBy.ANY_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListSummaries GetOverview Watch ListProblems", ServedBy.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.CLUSTER, "ReadSpace GetEncryption"),
-        **_reads(Verb.VIEW, Scope.CLUSTER, "RaftStatus Doctor ReadMetrics", Runs.ANY_VOTER),
+        **_reads(Verb.VIEW, Scope.CLUSTER, "RaftStatus Doctor ReadMetrics", ServedBy.ANY_VOTER),
         # Deployers
         **_reads(Verb.DEPLOY, Scope.TENANT, "PlanApp CheckShipped CheckImages CheckServing"),
-        **_reads(Verb.DEPLOY, Scope.TENANT, "ListProcesses", Runs.CURRENT_VOTER),  # arguments hold passwords
+        **_reads(Verb.DEPLOY, Scope.TENANT, "ListProcesses", ServedBy.CURRENT_VOTER),  # arguments hold passwords
         **_changes(Verb.DEPLOY, Scope.TENANT, "DeployApp RemoveApp ScaleService RemoveService SteerRollout"),
         **_changes(Verb.DEPLOY, Scope.TENANT, "RollBackApp RestartTasks TriggerJob LoadImage PullImage TagImage"),
-        **_changes(Verb.DEPLOY, Scope.TENANT, "StopTask SignalTasks", Runs.CURRENT_VOTER),
+        **_changes(Verb.DEPLOY, Scope.TENANT, "StopTask SignalTasks", ServedBy.CURRENT_VOTER),
         **_changes(Verb.DEPLOY, Scope.TENANT, "CreateSilence RemoveSilence"),
         # Developers
-        **_reads(Verb.EXEC, Scope.TENANT, "CopyFrom", Runs.CURRENT_VOTER),
-        **_changes(Verb.EXEC, Scope.TENANT, "Exec CopyTo Forward", Runs.CURRENT_VOTER),
+        **_reads(Verb.EXEC, Scope.TENANT, "CopyFrom", ServedBy.CURRENT_VOTER),
+        **_changes(Verb.EXEC, Scope.TENANT, "Exec CopyTo Forward", ServedBy.CURRENT_VOTER),
         **_changes(Verb.EXEC, Scope.TENANT, "RunOnce"),
         **_reads(Verb.MANAGE, Scope.TENANT, "ExportVolume"),
         **_changes(Verb.MANAGE, Scope.TENANT, "CreateFile RemoveFile CreatePart RemovePart ImportVolume ChangeVolume"),
@@ -119,7 +119,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.ADMIN, Scope.CLUSTER, "ListBackupTargets VerifyBackups"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "SetBackupTarget RemoveBackupTarget BackUpCluster"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "EndRehearsal"),
-        **_reads(Verb.ADMIN, Scope.TENANT, "ListAudit", Runs.CURRENT_VOTER),
+        **_reads(Verb.ADMIN, Scope.TENANT, "ListAudit", ServedBy.CURRENT_VOTER),
         **_reads(Verb.ADMIN, Scope.CLUSTER, "ListAccounts ListProviders ListTokens GetRotation GetAuditRetention"),
         **_reads(Verb.ADMIN, Scope.CLUSTER, "CreateBackup ReadMaintenanceLog ProbePaths"),
         **_changes(Verb.ADMIN, Scope.CLUSTER, "CreateAccount ChangeGrant RenewToken RevokeAccount RecordAdmin"),
@@ -134,21 +134,21 @@ METHODS: dict[str, dict[str, Rule]] = {
     },
     "fairway.v1.Host": {
         **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations Announce"),
-        **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets ListPoints CheckScraper", changes=False),
-        **_each(HOSTS, "ListReadyTasks", changes=False),
-        **_each(HOSTS, "RenewClaims Promise KeepSummary", changes=False),
+        **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets ListPoints CheckScraper", mutates=False),
+        **_each(HOSTS, "ListReadyTasks", mutates=False),
+        **_each(HOSTS, "RenewClaims Promise KeepSummary", mutates=False),
         **_each(
             VOTERS,
             """
             ReadRaft Examine ObservePath ReadPolicyCounts ReadMetrics ReadSpace ReadLog ReadUsage ListProcesses CopyFrom
             CheckRotation CompareVolume ReadMaintenanceLog VerifyHost ReadTraffic ExportVolume ReadHostHistory
             """,
-            changes=False,
+            mutates=False,
         ),
         **_each(VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"),
         **_each(VOTERS, "StoreAudit HoldFault TakeLayers"),
-        **_each(VOTERS, "RunBackupJob CheckBackupTarget", changes=False),
-        **_each(VOTERS, "ReadEvents ReadHostRoutes ReadClusterKey SendProbe AwaitProbes", changes=False),
+        **_each(VOTERS, "RunBackupJob CheckBackupTarget", mutates=False),
+        **_each(VOTERS, "ReadEvents ReadHostRoutes ReadClusterKey SendProbe AwaitProbes", mutates=False),
     },
     "grpc.health.v1.Health": _each(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
     "grpc.reflection.v1alpha.ServerReflection": _each(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),

@@ -295,7 +295,7 @@ class Connection:
 
     async def _until_doubt(self) -> None:
         """Waits until the next idle tick, or until a call is slow."""
-        with trio.move_on_at(ticker.due(ticker.IDLE_INTERVAL_S)):
+        with trio.move_on_at(ticker.next_tick(ticker.IDLE_INTERVAL_S)):
             while True:
                 if not self._under_way:
                     await self._calling.park()

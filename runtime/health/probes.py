@@ -19,7 +19,7 @@ from runtime.errors import NotFound, RuntimeFailure, TimedOut, Unavailable
 from runtime.health import http as http_get
 from runtime.health import probe_plan
 from runtime.health.probe_plan import Kind, ProbeState
-from spec.words import program_text
+from spec.formatting import program_text
 
 log = logging.getLogger(__name__)
 

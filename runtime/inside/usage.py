@@ -65,7 +65,7 @@ class Counters:
 async def usage_of(runtime: Runtime, container_ids: Collection[str]) -> list[TaskUsage]:
     """Of those that run. Raises RuntimeFailure."""
     running = [each for each in await runtime.list() if each.id in container_ids and each.state == "running"]
-    groups = runtime.groups
+    groups = runtime.cgroups
     return await trio.to_thread.run_sync(lambda: [read_usage(groups, each.id, each.pid) for each in running])
 
 

@@ -10,8 +10,8 @@ from proto.http_pb2 import JwtAuth, Route
 from spec.http.fields import CONFIG, HEADERS, SECRET, SERVICE, Checked, header_problem
 from spec.http.files import ContentOf
 from spec.http.htpasswd import read_users
-from spec.kinds import Choice, Duration, Text, Texts
-from spec.problems import At
+from spec.kinds import Choice, Duration, Text, TextList
+from spec.problems import KeyPath
 from spec.table import Field, Part
 
 REFRESH_MS = 60_000
@@ -61,7 +61,7 @@ def _url_problem(url: str) -> str:
     return "" if well_formed else "is not a URL such as https://example.com/jwks"
 
 
-def _check_jwt(auth: JwtAuth, at: At) -> None:
+def _check_jwt(auth: JwtAuth, at: KeyPath) -> None:
     if not auth.url:
         if not auth.HasField("keys"):
             at.refuse("needs keys or url")
@@ -81,7 +81,7 @@ _JWT = Checked(
     Field("ca", "ca", CONFIG, "Config with the CA of that server; default: the public ones"),
     Field("refresh", "refresh_ms", Duration(5_000, 86_400_000), "How often the keys are fetched; default: 1m"),
     Field("issuer", "issuer", Text(), "Required `iss`", needs_value=True),
-    Field("audiences", "audiences", Texts(count_max=32), "Accepted `aud`", needs_value=True),
+    Field("audiences", "audiences", TextList(count_max=32), "Accepted `aud`", needs_value=True),
     Field("claims", "claims", HEADERS, "`HEADER: CLAIM` to pass to the service"),
     apart=(("keys", "url"), ("keys", "ca"), ("keys", "refresh")),
     rule=_check_jwt,
@@ -98,7 +98,7 @@ _EXTERNAL = Checked(
     Field(
         "headers",
         "headers",
-        Texts(Text(rule=_passed_problem, characters_max=256), count_max=64),
+        TextList(Text(rule=_passed_problem, characters_max=256), count_max=64),
         "Headers of its answer to pass to the service, also `Remote-*`",
     ),
     needs=("service",),

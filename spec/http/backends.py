@@ -6,8 +6,8 @@ from typing import Any, NamedTuple
 
 from proto.http_pb2 import PORT_PROTOCOL_HTTP1, PORT_PROTOCOL_HTTP2, BackendTls, Http, TcpRoute
 from spec.http.fields import CONFIG, NAME, TOKEN, Checked, HostName
-from spec.kinds import Choice, Flag, Text, Texts, text_of
-from spec.problems import At
+from spec.kinds import Choice, Flag, Text, TextList, text_of
+from spec.problems import KeyPath
 from spec.table import Field, Part
 
 _WITH_TLS = ("https", "h2")
@@ -32,7 +32,7 @@ class _Protocol(Choice):
     def __init__(self, http1: object, http2: object) -> None:
         super().__init__({"http": http1, "h2c": http2, "grpc": http2, "https": http1, "h2": http2})
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         super().fill(value, message, name, at)
         if isinstance(value, str) and text_of(value).strip() in _WITH_TLS:
             message.backend_tls.SetInParent()
@@ -48,7 +48,7 @@ class _Unless(Flag):
         return super().words(not value)
 
 
-def _check_tls(tls: BackendTls, at: At) -> None:
+def _check_tls(tls: BackendTls, at: KeyPath) -> None:
     if not tls.ListFields():
         at.refuse("needs ca, server_name or verify: false, to say which certificate the service may show")
     if tls.server_name.rpartition(".")[2].isdigit():
@@ -91,7 +91,7 @@ _TCP = Checked(
     Field(
         "alpn",
         "alpn",
-        Texts(Text(rf"{TOKEN}(?:/{TOKEN})*", "mqtt", what="a protocol", characters_max=255), count_max=16),
+        TextList(Text(rf"{TOKEN}(?:/{TOKEN})*", "mqtt", what="a protocol", characters_max=255), count_max=16),
         "Protocols that the proxy accepts in the handshake; default: it selects none",
     ),
     Field(
@@ -109,7 +109,7 @@ def passes_through(route: Any) -> bool:
     return bool(route.tcp.tls == TcpRoute.TLS_PASSTHROUGH)
 
 
-def check_tcp(table: Checked, route: Any, at: At) -> None:
+def check_tcp(table: Checked, route: Any, at: KeyPath) -> None:
     """`table`: that of routes."""
     if not route.HasField("tcp"):
         return

@@ -6,7 +6,7 @@ from proto.http_pb2 import Fault
 from spec.forms import Form
 from spec.http.routes import DAY_MS, SHARE
 from spec.kinds import Duration, Integer, Size, Text
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field
 
 
@@ -14,7 +14,7 @@ def ends_unix_ms(fault: Fault) -> int:
     return fault.meta.created_unix_ms + fault.duration_ms
 
 
-def _check(fault: Fault, at: At) -> None:
+def _check(fault: Fault, at: KeyPath) -> None:
     if not fault.delay_ms and not fault.abort_status and not fault.bytes_per_second:
         at["delay"].refuse("is missing; give delay, abort or bandwidth")
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from proto import objects_pb2 as objects
 from spec.kinds import Integer, Kind, Pairs, Text, one_of, text_of
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field, Table
 
 TOKEN = r"[A-Za-z0-9!#$&'*+.^_`|~-]+"  # noqa: S105 - RFC 9110, section 5.6.2, without %
@@ -31,13 +31,13 @@ class Checked(Table):
         needs: tuple[str, ...] = (),
         apart: tuple[tuple[str, ...], ...] = (),
         guards: tuple[str, ...] = (),
-        rule: Callable[[Any, At], None] | None = None,
+        rule: Callable[[Any, KeyPath], None] | None = None,
     ) -> None:
         super().__init__(*fields)
         self._needs, self._apart, self._guards, self._rule = needs, apart, guards, rule
         self._by_key = {field.key: field for field in fields}
 
-    def read(self, value: Any, message: Any, at: At) -> None:
+    def read(self, value: Any, message: Any, at: KeyPath) -> None:
         for key in self._guards if isinstance(value, dict) else ():
             said = value.get(key, True)
             if said in (None, [], {}) or (isinstance(said, dict) and None in said.values()):
@@ -53,7 +53,7 @@ class Checked(Table):
     def _among(self, keys: tuple[str, ...], fields: set[str]) -> list[str]:
         return [key for key in keys if self._by_key[key].target in fields]
 
-    def check(self, message: Any, at: At, whole: Any = None) -> None:
+    def check(self, message: Any, at: KeyPath, whole: Any = None) -> None:
         fields = _set_fields(message)
         if missing := [key for key in self._needs if not self._among((key,), fields)]:
             at.refuse(f"needs {' and '.join(missing)}")
@@ -76,12 +76,12 @@ class FileName(Kind):
         super().__init__()
         self._kind = kind
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         file = getattr(message, name)
         file.name, file.kind = text_of(value), self._kind
         at.findings.files.append((at.path, file))
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if value.kind != self._kind or not value.name:  # or a page could show a secret
             at.refuse(f"must name a {'secret' if self._kind == objects.FILE_KIND_SECRET else 'config'}")
 

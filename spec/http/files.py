@@ -14,7 +14,7 @@ from proto.http_pb2 import Http, Route, RouteBackend, RouteMirror
 from spec.encodings import decoded
 from spec.http.htpasswd import read_users
 from spec.http.pem import chain_and_key
-from spec.problems import At
+from spec.problems import KeyPath
 
 PAGE_BYTES_MAX = 64 << 10
 WARNINGS_MAX = 5  # of one file
@@ -50,9 +50,9 @@ def text_in(content: bytes) -> str:
     return decoded(content, len(content)).replace("\r\n", "\n")
 
 
-def check_contents(route: Route, content_of: ContentOf, at: At) -> None:
+def check_contents(route: Route, content_of: ContentOf, at: KeyPath) -> None:
     """Of the files whose content is known."""
-    checks: list[tuple[At, Callable[..., object], list[objects.FileMount]]] = [
+    checks: list[tuple[KeyPath, Callable[..., object], list[objects.FileMount]]] = [
         (at["tls"], partial(_check_certificate, list(route.hosts)), [route.tls.certificate, route.tls.key]),
         (at["auth"]["basic"], partial(_check_users, route.basic_auth.name, at["auth"]["basic"]), [route.basic_auth]),
         (at["auth"]["jwt"], _check_keys, [route.jwt_auth.keys]),
@@ -74,7 +74,7 @@ def check_contents(route: Route, content_of: ContentOf, at: At) -> None:
                 place.refuse(f"{files[0].name}: {error}")
 
 
-def check_authorities(way: Http | Route | RouteBackend | RouteMirror, content_of: ContentOf, at: At) -> None:
+def check_authorities(way: Http | Route | RouteBackend | RouteMirror, content_of: ContentOf, at: KeyPath) -> None:
     """Those of its `backend_tls`."""
     file = way.backend_tls.ca
     if not file.name or (content := content_of(file)) is None:
@@ -90,7 +90,7 @@ def authorities_in(content: bytes) -> str:
     return chain_and_key(content)[0]
 
 
-def _check_users(name: str, at: At, content: bytes) -> None:
+def _check_users(name: str, at: KeyPath, content: bytes) -> None:
     users = read_users(content)
     if users.problems:
         raise ValueError(users.problems[0])

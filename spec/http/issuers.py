@@ -10,7 +10,7 @@ from spec.cluster_address import HOOK, HOOK_ABOUT, HOOK_ENV, SHIPPED_HOOKS, chec
 from spec.forms import CA_PEM, Form, Sealed
 from spec.http.routes import CLUSTER_ISSUER
 from spec.kinds import Choice, Text, one_of
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field
 
 LETS_ENCRYPT_DIRECTORY = "https://acme-v02.api.letsencrypt.org/directory"
@@ -23,7 +23,7 @@ CHALLENGES = Choice(
 )
 
 
-def _check(issuer: http.Issuer, at: At) -> None:
+def _check(issuer: http.Issuer, at: KeyPath) -> None:
     if issuer.meta.name == CLUSTER_ISSUER:
         at["name"].refuse("is that of the cluster's own CA")
     if issuer.challenge == http.CHALLENGE_KIND_DNS and not issuer.dns_hook:

@@ -10,7 +10,7 @@ from proto.http_pb2 import Route, UrlPattern
 from proto.rules.regular_expressions import compile_re2
 from spec.http.fields import Checked
 from spec.kinds import Flag, Text
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field, Parts
 
 PATTERN_CHARACTERS_MAX = 512
@@ -118,7 +118,7 @@ def redirect_of(route: Route, url: str) -> UrlPattern | None:
     return None
 
 
-def check_replacement(change: Any, at: At) -> bool:
+def check_replacement(change: Any, at: KeyPath) -> bool:
     """Of a redirect or a rewrite: whether it has a valid one."""
     if change.replacement and not change.pattern:
         at["replacement"].refuse("needs pattern")
@@ -133,7 +133,7 @@ def check_replacement(change: Any, at: At) -> bool:
         return False
 
 
-def _check_redirect(rule: UrlPattern, at: At) -> None:
+def _check_redirect(rule: UrlPattern, at: KeyPath) -> None:
     if not check_replacement(rule, at):
         return
     to = destinations(rule)

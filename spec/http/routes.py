@@ -6,7 +6,7 @@ from typing import Any
 
 from proto.http_pb2 import Route
 from proto.rules.addresses import parse_network
-from spec import words
+from spec import formatting
 from spec.http.auth import AUTH
 from spec.http.backends import OF_BACKEND, OF_ROUTE, TCP, check_tcp
 from spec.http.fields import (
@@ -25,8 +25,8 @@ from spec.http.fields import (
     not_empty,
 )
 from spec.http.patterns import PATH_PATTERN, PATTERN, REDIRECTS, REPLACEMENT, check_replacement
-from spec.kinds import Choice, Duration, Flag, Integer, Pairs, Scaled, Size, Text, Texts, one_of, read_by, text_of
-from spec.problems import At
+from spec.kinds import Choice, Duration, Flag, Integer, Pairs, Scaled, Size, Text, TextList, one_of, read_by, text_of
+from spec.problems import KeyPath
 from spec.rollout import MILLION, share_millionths
 from spec.table import Field, Part, Parts, Table
 
@@ -44,15 +44,15 @@ def _host_problem(name: str) -> str:
     return "names below .fairway are reserved" if name.rpartition(".")[2] == "fairway" else not_empty(name)
 
 
-SHARE = Scaled(share_millionths, words.share_text, MILLION, low=1)
+SHARE = Scaled(share_millionths, formatting.share_text, MILLION, low=1)
 TIME = Duration(1, 7 * DAY_MS)
-METHODS = Texts(_Method(r"[A-Z-]{1,32}", "GET", what="a method", rule=not_empty), count_max=32)
-_STATUSES = Texts(Integer(400, 599), count_max=200)
+METHODS = TextList(_Method(r"[A-Z-]{1,32}", "GET", what="a method", rule=not_empty), count_max=32)
+_STATUSES = TextList(Integer(400, 599), count_max=200)
 _CHANGES = Part(
     Table(
         Field("set", "set", HEADERS),
         Field("add", "add", HEADERS),
-        Field("remove", "remove", Texts(HEADER, count_max=64)),
+        Field("remove", "remove", TextList(HEADER, count_max=64)),
     )
 )
 _URL = (
@@ -62,24 +62,24 @@ _URL = (
 )
 
 
-def _check_tls(tls: Any, at: At) -> None:
+def _check_tls(tls: Any, at: KeyPath) -> None:
     if not tls.issuer and not tls.HasField("certificate"):
         at.refuse("needs issuer or certificate")
     if tls.issuer in ("true", "false"):
         at.refuse(f"must name an issuer, such as {LETS_ENCRYPT} or {CLUSTER_ISSUER}")
 
 
-def _check_cors(cors: Any, at: At) -> None:
+def _check_cors(cors: Any, at: KeyPath) -> None:
     if cors.credentials and "*" in cors.origins:
         at["credentials"].refuse("would let every site act for your users; list the origins instead of *")
 
 
-def _check_rewrite(change: Any, at: At) -> None:
+def _check_rewrite(change: Any, at: KeyPath) -> None:
     if check_replacement(change, at) and "#" in change.replacement:
         at["replacement"].refuse("contains #, which no request has; write %23")
 
 
-def _check_rate(limit: Any, at: At) -> None:
+def _check_rate(limit: Any, at: KeyPath) -> None:
     if 0 < limit.burst < limit.requests:
         at["burst"].refuse("must be at least as large as requests")
 
@@ -145,10 +145,10 @@ _ORIGIN = Text(
     rf"\*|https?://(?:\*\.)?{NAME}(?::[0-9]{{1,5}})?", "https://example.com", what="an origin", rule=not_empty
 )
 _CORS = Checked(
-    Field("origins", "origins", Texts(_ORIGIN, count_max=64), "Such as `https://*.example.com`, or `*`"),
+    Field("origins", "origins", TextList(_ORIGIN, count_max=64), "Such as `https://*.example.com`, or `*`"),
     Field("methods", "methods", METHODS, "Allowed methods"),
-    Field("headers", "headers", Texts(HEADER, count_max=64), "Allowed request headers"),
-    Field("expose", "expose", Texts(HEADER, count_max=64), "Response headers that scripts may read"),
+    Field("headers", "headers", TextList(HEADER, count_max=64), "Allowed request headers"),
+    Field("expose", "expose", TextList(HEADER, count_max=64), "Response headers that scripts may read"),
     Field("credentials", "credentials", Flag(), "Allow cookies"),
     Field("max_age", "max_age_ms", TIME, "How long browsers remember the answer"),
     needs=("origins",),
@@ -161,7 +161,7 @@ _ERROR_PAGE = Checked(
 )
 _TRANSCODE = Checked(
     Field("descriptors", "descriptors", CONFIG, "Config from `protoc --include_imports --descriptor_set_out`"),
-    Field("services", "services", Texts(count_max=64), "Full names of gRPC services"),
+    Field("services", "services", TextList(count_max=64), "Full names of gRPC services"),
     needs=("descriptors", "services"),
 )
 _PASS_PATH = Choice({"as-sent": Route.PASS_PATH_AS_SENT, "normalized": Route.PASS_PATH_NORMALIZED})
@@ -193,7 +193,7 @@ def forwards(route: Any) -> bool:
     return not route.HasField("redirect") and not route.HasField("respond")
 
 
-def _check_route(route: Any, at: At) -> None:
+def _check_route(route: Any, at: KeyPath) -> None:
     check_tcp(ROUTE, route, at)
     for key in () if forwards(route) else ROUTE.given(route, OF_FORWARDING):
         at[key].refuse("has no effect with redirect or respond")
@@ -224,7 +224,7 @@ ROUTE: Checked = Checked(
     Field(
         "hosts",
         "hosts",
-        Texts(_HOST),
+        TextList(_HOST),
         "Host names, also `*.example.com`; default: all others",
         also=("host",),
         needs_value=True,
@@ -274,7 +274,7 @@ ROUTE: Checked = Checked(
     Field("pass_path", "pass_path", _PASS_PATH, "`as-sent` or `normalized`; see [Paths](#paths)"),
     Field("underscore_headers", "underscore_headers", Flag(), "Pass on request headers with `_` in their names"),
     *CALLS,
-    Field("allow_from", "allow_from", Texts(Text(rule=read_by(parse_network))), "Other addresses get 403"),
+    Field("allow_from", "allow_from", TextList(Text(rule=read_by(parse_network))), "Other addresses get 403"),
     *AUTH,
     Field("cors", "cors", Part(_CORS, short="origins"), "Allow requests from pages of other origins"),
     Field("compress", "compress", Flag(), "Compress text with Brotli or gzip, except event streams"),

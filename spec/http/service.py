@@ -11,8 +11,8 @@ from spec.http.backends import OF_SERVICE, speaks
 from spec.http.fields import HEADER, PATH, PORT, TOKEN, Checked
 from spec.http.files import check_authorities, check_contents
 from spec.http.routes import CALLS, METHODS, ROUTE, SHARE, TIME, forwards, match_of, match_text
-from spec.kinds import Choice, Flag, Integer, Own, Text, Texts
-from spec.problems import At, Path
+from spec.kinds import Choice, Flag, Integer, Own, Text, TextList
+from spec.problems import KeyPath, Path
 from spec.table import Field, Part, Parts, Table
 
 ROUTES_MAX = 1_000  # of one service
@@ -27,9 +27,9 @@ HASHING = (Http.BALANCE_RING_HASH, Http.BALANCE_MAGLEV)
 _COUNT = Integer(1, 1_000_000)
 _CALLER = Text(r"(?:[a-z0-9_-]+/){0,2}(?:[a-z0-9_-]+|\*)", "web, shop/web or shop/*", what="a service")
 _RULE = Checked(
-    Field("from", "callers", Texts(_CALLER), "`SERVICE`, `APP/SERVICE` or `TENANT/APP/SERVICE`; `*` is any service"),
+    Field("from", "callers", TextList(_CALLER), "`SERVICE`, `APP/SERVICE` or `TENANT/APP/SERVICE`; `*` is any service"),
     Field("methods", "methods", METHODS, "Default: all"),
-    Field("paths", "paths", Texts(PATH, count_max=64), "Path prefixes; default: all"),
+    Field("paths", "paths", TextList(PATH, count_max=64), "Path prefixes; default: all"),
     needs=("from",),
     guards=("methods", "paths"),
 )
@@ -43,14 +43,14 @@ MESH = Table(
 class _Mesh(Part):
     """`true`, or its settings."""
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         if isinstance(value, dict):
             super().fill(value, message, name, at)
             message.mesh.restricted = "allow" in value
         elif Flag().parse(value):
             message.mesh.SetInParent()
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if {field.name for field, _ in value.calls.ListFields()} - {each.target for each in CALLS}:
             at.refuse("has settings that only routes can have")
         if value.transparent and (value.calls.ListFields() or any(each.methods or each.paths for each in value.allow)):
@@ -58,7 +58,7 @@ class _Mesh(Part):
         super().check(value, at)
 
 
-def _check_http(http: Http, at: At) -> None:
+def _check_http(http: Http, at: KeyPath) -> None:
     if http.hash_by and http.balance not in HASHING:
         at["hash_by"].refuse("has no effect without balance: ring-hash or maglev")
     if not http.port and http.mesh.ListFields():
@@ -164,7 +164,7 @@ def targets_of(route: Route, own: str) -> Iterator[tuple[Path, str, int]]:
         yield ("auth", "external"), route.external_auth.service, route.external_auth.port
 
 
-def _check_in_app(whole: Any, at: At) -> None:
+def _check_in_app(whole: Any, at: KeyPath) -> None:
     spec, http = whole.spec, whole.spec.http
     if not spec.networks:
         at.refuse("needs a network; it cannot be combined with network_mode")
@@ -186,7 +186,7 @@ def _check_in_app(whole: Any, at: At) -> None:
         check_contents(route, lambda file: contents.get((file.kind, file.name)), place)
 
 
-def _check_targets(whole: Any, route: Route, at: At) -> None:
+def _check_targets(whole: Any, route: Route, at: KeyPath) -> None:
     for key, name, port in targets_of(route, whole.name):
         other = whole.app.services.get(name)
         if other is None or not other.networks:
@@ -216,7 +216,7 @@ def _ports_of(app: control.AppSpec, route: Route, own: str) -> set[tuple[str, in
     return {(name, port or app.services[name].http.port) for name, port in targets}
 
 
-def _check_no_way_around(app: control.AppSpec, at: At) -> None:
+def _check_no_way_around(app: control.AppSpec, at: KeyPath) -> None:
     """Through a TCP route, a client could send the headers in which the proxy says who has logged in."""
     routes = [
         (name, index, route)
@@ -235,7 +235,7 @@ def _has_auth(route: Route) -> bool:
     return route.HasField("basic_auth") or route.HasField("jwt_auth") or route.HasField("external_auth")
 
 
-def check_routes_together(app: control.AppSpec, at: At) -> None:
+def check_routes_together(app: control.AppSpec, at: KeyPath) -> None:
     """No route hides another, a host name has one certificate, and the proxy's ports are not published."""
     matches: dict[tuple[object, ...], str] = {}
     sources: dict[str, tuple[str, ...]] = {}

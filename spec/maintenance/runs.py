@@ -7,12 +7,12 @@ from dataclasses import replace
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule, MaintenanceSpec
 from proto.rules.cron import parse_zone
+from spec.formatting import bytes_text
 from spec.forms import Form
-from spec.kinds import Choice, Duration, Flag, Integer, Text, Texts, read_by
+from spec.kinds import Choice, Duration, Flag, Integer, Text, TextList, read_by
 from spec.maintenance.windows import parse_blackout, parse_window
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.table import Field, Table
-from spec.words import bytes_text
 
 HOSTS_MAX = 2_000  # of one run
 SCRIPT_BYTES_MAX = 128 << 10
@@ -24,7 +24,7 @@ RUN = Table(
     Field(
         "hosts",
         "hosts",
-        Texts(Text(f"{_TERM}(,{_TERM})*", "web-1,web-2 or zone=a", what="a list of hosts"), count_max=HOSTS_MAX),
+        TextList(Text(f"{_TERM}(,{_TERM})*", "web-1,web-2 or zone=a", what="a list of hosts"), count_max=HOSTS_MAX),
         "names, patterns such as 'web-*', or labels such as zone=a and zone!=b (default: all hosts)",
         "NODE",
     ),
@@ -76,14 +76,14 @@ CALENDAR = Table(
     Field(
         "window",
         "windows",
-        Texts(Text(rule=read_by(parse_window), characters_max=200), count_max=32),
+        TextList(Text(rule=read_by(parse_window), characters_max=200), count_max=32),
         "when hosts may start, such as 'second Tuesday 02:00-05:00' or 'Mon-Fri 22:00-01:00'",
     ),
     Field("time-zone", "time_zone", Text(rule=read_by(parse_zone)), "such as Europe/Berlin (default UTC)", "ZONE"),
     Field(
         "blackout",
         "blackouts",
-        Texts(Text(rule=read_by(parse_blackout), characters_max=200)),
+        TextList(Text(rule=read_by(parse_blackout), characters_max=200)),
         "no maintenance on this date or range, such as 2027-12-20..2028-01-03",
         "DATES",
     ),
@@ -102,8 +102,8 @@ SCHEDULE = Form(
 
 def run_problems(spec: MaintenanceSpec, script: bytes) -> list[str]:
     """Everything that client and daemon refuse."""
-    findings = Findings()
-    RUN.check(spec, At(findings))
+    findings = Diagnostics()
+    RUN.check(spec, KeyPath(findings))
     return [*map(str, findings.problems), *_conflicts(spec, script)]
 
 

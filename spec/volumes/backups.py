@@ -9,14 +9,14 @@ from typing import Any
 from proto.backup_policy_pb2 import BackupPolicy, BackupRetention
 from proto.data_backups_pb2 import BackupAccess, BackupHooks, BackupRun
 from proto.rules.cron import CronError, UnknownZone, parse
+from spec.formatting import duration_text, names_text
 from spec.forms import NAME
-from spec.kinds import Choice, Duration, Integer, Text, Texts
+from spec.kinds import Choice, Duration, Integer, Text, TextList
 from spec.lifecycle import HOOK
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import Field, Part, Table
 from spec.volumes.backup_recipes import RECIPES
 from spec.volumes.storage import DRIVERS, STORAGE, Can, driver_of
-from spec.words import duration_text, names_text
 
 # Kinds of snapshots in a repository.
 LIVE, SNAPSHOT, STOPPED, DUMP, STATE, IMAGE = "live", "snapshot", "stopped", "dump", "state", "image"
@@ -56,7 +56,7 @@ def retention_words(keep: BackupRetention) -> str:
 
 
 class _Retention(Part):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if not value.ListFields():
             at.refuse("keeps nothing; write it like {daily: 7}, or remove it to keep all backups")
         super().check(value, at)
@@ -76,7 +76,7 @@ POLICY = Table(
 )
 
 
-def check_policy(policy: BackupPolicy, at: At) -> None:
+def check_policy(policy: BackupPolicy, at: KeyPath) -> None:
     if not policy.target:
         at["to"].refuse("is missing: name a target of `fairway backup target ls`")
     for key, cron in (("schedule", policy.cron), ("drill", policy.drill_cron)):
@@ -97,7 +97,7 @@ class VolumeKeys(Part):
     def __init__(self) -> None:
         super().__init__(Table(*STORAGE.fields, Field("backup", "", Part(POLICY), "[Backups](data-backups.md)")))
 
-    def fill(self, value: Any, message: Any, name: str, at: At) -> None:
+    def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         if isinstance(value, dict) and "backup" in value:
             message.backup.SetInParent()
             POLICY.read(value["backup"], message.backup, at["backup"])
@@ -106,11 +106,11 @@ class VolumeKeys(Part):
 
 
 class _Policy(Text):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         check_policy(value, at["backup"])
 
 
-def _check_volume(volume: Any, at: At) -> None:
+def _check_volume(volume: Any, at: KeyPath) -> None:
     driver = DRIVERS.get(driver_of(volume.storage))
     if volume.external:
         at["backup"].refuse(
@@ -131,14 +131,14 @@ class _Hook(Part):
         super().__init__(HOOK, short="command")
         self.schema = {"anyOf": [{"type": "array", "items": {"type": "string"}}, *self.schema["anyOf"]]}
 
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if not any(value.command):
             at.refuse("has no command")
         super().check(value, at)
 
 
 class _Pattern(Text):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if not is_relative_path(value) or not _GLOB.fullmatch(value):
             at.refuse(f"{value[:64]!r} must be a path within the volume, such as cache or **/*.log")
         super().check(value, at)
@@ -150,7 +150,9 @@ _HOOKS = Table(
     Field("after", "after", _Hook(), "Runs in the task afterwards, also when the backup has failed"),
     Field("dump", "dump", _Hook(), "Its output is backed up, with the volume's other files"),
     Field("load", "load", _Hook(), "Reads that output from standard input in a restore"),
-    Field("exclude", "exclude", Texts(_Pattern()), "Paths in the volume that are left out; `*` and `**` are wildcards"),
+    Field(
+        "exclude", "exclude", TextList(_Pattern()), "Paths in the volume that are left out; `*` and `**` are wildcards"
+    ),
     Field("check", "check", _Hook(), "Runs in a drill once the service is healthy; if it fails, so does the drill"),
     Field("timeout", "timeout_ms", Duration(1000), "For `before` and `check`, and for a silent `dump` or `load`"),
     Field("volume", "volume", Text(), "The volume that the commands are for; by default each one of the service"),
@@ -159,7 +161,7 @@ _HOOKS = Table(
 
 
 class _Hooks(Part):
-    def check(self, value: Any, at: At) -> None:
+    def check(self, value: Any, at: KeyPath) -> None:
         if value.HasField("dump") != value.HasField("load"):
             at.refuse("needs both dump and load, or the backup could not be restored")
         if value.HasField("ready"):

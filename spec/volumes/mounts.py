@@ -10,9 +10,9 @@ from typing import Any
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_digest
 from proto.rules.container_rules import PROPAGATIONS, tmpfs_option_problem
-from spec import values, words
+from spec import formatting, values
 from spec.kinds import Flag, Integer, Own, Schema, Size, elements, entries, one_of, text_of, word_of
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.table import EXTENSION, Field
 from spec.volumes.remote_options import shown_options
 from spec.volumes.remotes import remote_problem
@@ -49,7 +49,7 @@ def target_path(text: str) -> str:
     return path
 
 
-def _volumes(value: Any, container: Any, at: At) -> None:
+def _volumes(value: Any, container: Any, at: KeyPath) -> None:
     for place, each in elements(value, at):
         mount = _mount(each, place) if isinstance(each, dict) else None
         if mount is not None:
@@ -58,7 +58,7 @@ def _volumes(value: Any, container: Any, at: At) -> None:
                 at.findings.binds.append((place.path, added))
 
 
-def _mount(value: dict[str, Any], at: At) -> objects.Mount | None:
+def _mount(value: dict[str, Any], at: KeyPath) -> objects.Mount | None:
     kind = text_of(value.get("type")) or "volume"
     if kind not in KINDS:
         why = f" ({_OTHER_KINDS[kind]})" if kind in _OTHER_KINDS else ""
@@ -83,7 +83,7 @@ def _mount(value: dict[str, Any], at: At) -> objects.Mount | None:
     return mount
 
 
-def _volume_options(options: Any, mount: objects.Mount, at: At) -> None:
+def _volume_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
     _known(options, {"nocopy", "subpath"}, {"labels": "put them below volumes at the top"}, at)
     mount.no_copy = Flag().parse(options.get("nocopy") or False)
     if subpath := text_of(options.get("subpath")):
@@ -94,7 +94,7 @@ def _volume_options(options: Any, mount: objects.Mount, at: At) -> None:
             at["subpath"].refuse("needs a volume with a name, the source")
 
 
-def _bind_options(options: Any, mount: objects.Mount, at: At) -> None:
+def _bind_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
     _known(options, {"create_host_path", "selinux", "propagation", "recursive"}, {}, at)
     mount.source = posixpath.normpath(mount.source)
     mount.create_host_path = Flag().parse(options.get("create_host_path") or False)
@@ -105,7 +105,7 @@ def _bind_options(options: Any, mount: objects.Mount, at: At) -> None:
         mount.propagation = ""
 
 
-def _tmpfs_options(options: Any, mount: objects.Mount, at: At) -> None:
+def _tmpfs_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
     _known(options, {"size", "mode"}, {}, at)
     mount.source = ""
     try:
@@ -132,7 +132,7 @@ def _mode(value: Any, high: int) -> int:
 _OPTIONS = {"volume": _volume_options, "bind": _bind_options, "tmpfs": _tmpfs_options}
 
 
-def _known(options: Any, known: set[str], hints: dict[str, str], at: At) -> None:
+def _known(options: Any, known: set[str], hints: dict[str, str], at: KeyPath) -> None:
     for key in options.keys() - known:
         if key == EXTENSION:
             at[key].warn("has no effect on a mount; it belongs to the volume, under the top-level `volumes`")
@@ -140,7 +140,7 @@ def _known(options: Any, known: set[str], hints: dict[str, str], at: At) -> None
             at[key].refuse("is not supported by Fairway" + (f" ({hints[key]})" if key in hints else ""))
 
 
-def _tmpfs(value: Any, container: Any, at: At) -> None:
+def _tmpfs(value: Any, container: Any, at: KeyPath) -> None:
     """PATH, or PATH:size=64m,mode=1777."""
     for place, each in elements(value, at, single=True):
         target, _, options = text_of(each).partition(":")
@@ -168,7 +168,7 @@ def tmpfs_option(mount: objects.Mount, option: str) -> None:
         mount.options.append(option)
 
 
-def _add(mount: objects.Mount, container: Any, at: At) -> objects.Mount | None:
+def _add(mount: objects.Mount, container: Any, at: KeyPath) -> objects.Mount | None:
     few = len(container.mounts) <= MOUNTS_MAX  # more are refused for their number, by `_check_mounts`
     if few and any(known.target == mount.target for known in container.mounts):
         at.refuse(f"has two mounts at {mount.target}")
@@ -187,7 +187,7 @@ def mount_words(mount: objects.Mount) -> str:
         next(word for word, value in KINDS.items() if value == mount.kind) if mount.kind in KINDS.values() else "mount"
     )
     source = f"{mount.source} at " if mount.source else ""
-    extra = f", {words.bytes_text(mount.tmpfs_size_bytes)}" if mount.tmpfs_size_bytes else ""
+    extra = f", {formatting.bytes_text(mount.tmpfs_size_bytes)}" if mount.tmpfs_size_bytes else ""
     extra += f", mode {mount.tmpfs_mode:o}" if mount.tmpfs_mode else ""
     extra += f", its {mount.subpath}" if mount.subpath else ""
     extra += ", not filled" if mount.no_copy else ""
@@ -220,7 +220,7 @@ def _options_problem(mount: objects.Mount) -> str:
     return next(filter(None, map(tmpfs_option_problem, mount.options)), "")
 
 
-def _check_mounts(value: Any, at: At) -> None:
+def _check_mounts(value: Any, at: KeyPath) -> None:
     if len(value) > MOUNTS_MAX:
         at.refuse(f"has {len(value)} mounts; the limit is {MOUNTS_MAX}")
         return
@@ -238,7 +238,7 @@ def _check_mounts(value: Any, at: At) -> None:
         elif mount.kind == objects.Mount.KIND_BIND and not _is_absolute(mount.source):
             place.refuse(f"{mount.source!r} is not an absolute path on the host")
         elif 0 < mount.tmpfs_size_bytes < TMPFS_BYTES_MIN:
-            place.refuse(f"must have a size of at least {words.bytes_text(TMPFS_BYTES_MIN)}")
+            place.refuse(f"must have a size of at least {formatting.bytes_text(TMPFS_BYTES_MIN)}")
         elif mount.tmpfs_mode > _TMPFS_MODE_MAX:
             place.refuse(f"{mount.tmpfs_mode:o} is not an octal mode between 1 and {_TMPFS_MODE_MAX:o}")
         elif mount.propagation and mount.propagation not in PROPAGATIONS:
@@ -262,10 +262,10 @@ def _shipped_problem(mount: objects.Mount) -> str:
     return "has a source that is longer than a path" if len(mount.shipped.source) > PATH_CHARACTERS_MAX else ""
 
 
-def _file_reader(section: str) -> Callable[[Any, Any, At], None]:
+def _file_reader(section: str) -> Callable[[Any, Any, KeyPath], None]:
     kind = FILE_KINDS[section]
 
-    def fill(value: Any, spec: Any, at: At) -> None:
+    def fill(value: Any, spec: Any, at: KeyPath) -> None:
         for place, each in elements(value, at):
             said = each if isinstance(each, dict) else {"source": each}
             file = objects.FileMount(kind=kind, name=text_of(said.get("source")))
@@ -320,12 +320,12 @@ def _place(file: objects.FileMount) -> str:
     return f"${file.variable}" if file.variable else file.target
 
 
-def _of_file(at: At, file: objects.FileMount) -> At:
+def _of_file(at: KeyPath, file: objects.FileMount) -> KeyPath:
     """The key that it belongs to: the field of both is at `secrets`."""
-    return At(at.findings, (*at.path[:-1], "configs")) if file.kind == objects.FILE_KIND_CONFIG else at
+    return KeyPath(at.findings, (*at.path[:-1], "configs")) if file.kind == objects.FILE_KIND_CONFIG else at
 
 
-def _check_files(value: Any, at: At) -> None:
+def _check_files(value: Any, at: KeyPath) -> None:
     if len(value) > FILES_MAX:
         at.refuse(f"has {len(value)} secrets and configs; the limit is {FILES_MAX}")
         return
@@ -347,7 +347,7 @@ def _check_files(value: Any, at: At) -> None:
         targets.add(file.target)
 
 
-def _check_targets(whole: Any, at: At) -> None:
+def _check_targets(whole: Any, at: KeyPath) -> None:
     """A secret or config cannot be where a mount is."""
     mounted = {mount.target for mount in whole.spec.container.mounts}
     for file in whole.spec.container.files:
@@ -355,7 +355,7 @@ def _check_targets(whole: Any, at: At) -> None:
             _of_file(at, file).refuse(f"has two mounts at {file.target}")
 
 
-def _check_volume_names(whole: Any, at: At) -> None:
+def _check_volume_names(whole: Any, at: KeyPath) -> None:
     for mount in whole.spec.container.mounts:
         if mount.kind == objects.Mount.KIND_VOLUME and mount.source and mount.source not in whole.app.volumes:
             at.refuse(f"names the volume {mount.source!r}, which the file does not define under volumes")

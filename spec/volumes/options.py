@@ -12,7 +12,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from spec.kinds import one_of
-from spec.problems import At
+from spec.problems import KeyPath
 from spec.volumes.mounts import tmpfs_option
 from spec.volumes.remote_options import read_options, shown_options, text_problem, with_option
 from spec.volumes.remotes import remote_problem
@@ -69,7 +69,7 @@ def volume_options_problem(said: Mapping[str, str]) -> str:
     return ""
 
 
-def settle_volume_options(app: control.AppSpec, at: At) -> control.AppSpec:
+def settle_volume_options(app: control.AppSpec, at: KeyPath) -> control.AppSpec:
     """The app with mounts in place of such volumes; itself where it has none. Those whose options are wrong stay.
 
     What is wrong with the use of one is refused at `at`, the top of the file."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from proto.objects_pb2 import Volume
+from spec.formatting import bytes_text
 from spec.volumes.storage import DEFAULT_POOL, Can, capabilities, full_name
-from spec.words import bytes_text
 
 
 def what_is_full(volume: Volume) -> str:

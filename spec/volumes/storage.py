@@ -9,10 +9,10 @@ from dataclasses import dataclass
 
 from proto.objects_pb2 import Network, Volume
 from proto.storage_pb2 import Claim, Storage, VolumeCopy
-from spec.kinds import Choice, Duration, Integer, Size, Text, Texts, one_of
-from spec.problems import At, Findings, Problem
+from spec.formatting import bytes_text
+from spec.kinds import Choice, Duration, Integer, Size, Text, TextList, one_of
+from spec.problems import Diagnostics, KeyPath, Problem
 from spec.table import Field, Table
-from spec.words import bytes_text
 
 LOCAL, IMAGE, MEMORY, BLOCK, SHARED, CSI = "local", "image", "memory", "block", "shared", "csi"
 EXT4, XFS, BTRFS = "ext4", "xfs", "btrfs"
@@ -77,7 +77,7 @@ STORAGE = Table(
         "ext4, xfs or btrfs. Default for images: btrfs with copies, ext4 below 300m, otherwise xfs",
     ),
     Field("pool", "pool", _NAME, "name of the disk pool"),
-    Field("class", "classes", Texts(_NAME, count_max=16), "class that the pool must have, such as ssd"),
+    Field("class", "classes", TextList(_NAME, count_max=16), "class that the pool must have, such as ssd"),
     Field("copies", "copies", Integer(0, COPIES_MAX), "number of copies on other hosts"),
     Field("interval", "interval_ms", Duration(1000, 86_400_000), "how far copies may lag behind; default 1m"),
     Field(
@@ -147,7 +147,7 @@ def options_of(storage: Storage) -> Iterator[str]:
     """As a command line gives them."""
     for field in STORAGE.fields:
         value = getattr(storage, field.target)
-        for each in value if isinstance(field.kind, Texts) else filter(None, [value]):
+        for each in value if isinstance(field.kind, TextList) else filter(None, [value]):
             if isinstance(field.kind, Size):
                 each = next(f"{each >> bits}{unit}" for unit, bits in _SIZE_UNITS if not each % (1 << bits))
             elif isinstance(field.kind, Duration):
@@ -155,7 +155,7 @@ def options_of(storage: Storage) -> Iterator[str]:
             yield f"--{field.key} {each}"
 
 
-def check_together(storage: Storage, at: At) -> None:
+def check_together(storage: Storage, at: KeyPath) -> None:
     """The rules between the fields of STORAGE."""
     name = driver_of(storage)
     kind = DRIVERS.get(name)
@@ -183,7 +183,7 @@ def check_together(storage: Storage, at: At) -> None:
             at[key].refuse("has no effect without copies")
 
 
-def take_driver_options(said: MutableMapping[str, str], storage: Storage, at: At) -> None:
+def take_driver_options(said: MutableMapping[str, str], storage: Storage, at: KeyPath) -> None:
     """Moves `driver_opts` into `storage`, except those that describe a mount (spec/volumes/options.py)."""
     if driver_of(storage) in (LOCAL, SHARED):
         return
@@ -199,7 +199,7 @@ def take_driver_options(said: MutableMapping[str, str], storage: Storage, at: At
 
 def standalone_problems(storage: Storage) -> list[Problem]:
     """Of a volume outside any app."""
-    at = At(Findings())
+    at = KeyPath(Diagnostics())
     STORAGE.check(storage, at)
     check_together(storage, at)
     if storage.driver == SHARED:

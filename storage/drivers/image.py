@@ -13,8 +13,8 @@ from pathlib import Path
 import trio
 
 from proto.process import durable
+from spec.formatting import bytes_text
 from spec.volumes.storage import BTRFS, EXT4, XFS, is_incremental
-from spec.words import bytes_text
 from storage.drivers import extents
 from storage.drivers.driver import Driver
 from storage.errors import InUse, NoSpace, StorageFailure

@@ -16,7 +16,7 @@ from lab import cgroups
 from lab.layout import CLUSTER_POOLS
 from net.netlink.namespaces import within_namespace
 from net.netlink.routes import unpack_address
-from net.netlink.socket import PROTOCOL_NETFILTER, Netlink, Request, attribute_map
+from net.netlink.socket import NETLINK_NETFILTER, Netlink, Request, attribute_map
 
 # One shell for all of it: entering the host's namespaces costs more than the commands.
 COMMANDS = {
@@ -73,7 +73,7 @@ def connections(network: Path, present: Collection[str]) -> dict[str, int]:
 
     def read() -> list[bytes]:
         request = Request(_LIST_CONNECTIONS, 0, _FAMILY_HEADER.pack(socket.AF_INET, 0, 0), "list connections")
-        with Netlink(PROTOCOL_NETFILTER) as netlink:
+        with Netlink(NETLINK_NETFILTER) as netlink:
             return [answer.body for answer in netlink.dump(request)]
 
     found = Counter({"connections answered by nobody": 0, "lasting connections of nobody": 0, "connection zones": 0})

@@ -9,7 +9,7 @@ from cli.compose.findings import ComposeRefused
 from daemon.node.config import checks
 from proto.rules.paths import read_public_place
 from spec.app import check_app, read_app
-from spec.problems import Findings
+from spec.problems import Diagnostics
 
 ZONED = "2001:db8::1%eth0"
 KEYS = [
@@ -31,7 +31,7 @@ KEYS = [
 
 @pytest.mark.parametrize("keys", KEYS)
 def test_a_service_may_not_name_a_zone(keys) -> None:
-    findings = Findings()
+    findings = Diagnostics()
     service = {"image": "any:1", "networks": {"default": None}, **keys}
     app = read_app({"name": "odd", "services": {"web": service}}, findings, {})
     assert any("%eth0" in each.message for each in (*findings.problems, *check_app(app)))

@@ -45,7 +45,7 @@ def within(folder: Path, work: Callable[[], None]) -> None:
 def test_one_more_host_among_a_thousand_is_one_send(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     sent: list[bytes] = []
     requests: list[Request] = []
-    send, ask_all = Netlink._send, Netlink.ask_all
+    send, execute_all = Netlink._send, Netlink.execute_all
 
     def counting_send(self: Netlink, data: bytes, asked: str) -> None:
         sent.append(data)
@@ -53,14 +53,14 @@ def test_one_more_host_among_a_thousand_is_one_send(tmp_path: Path, monkeypatch:
 
     def noting_ask_all(self: Netlink, asked: list[Request]) -> object:
         requests.extend(asked)
-        return ask_all(self, asked)
+        return execute_all(self, asked)
 
     def in_namespace() -> None:
         with closing(OverlayDevice("fwx0")) as overlay:
             desired = DesiredNetwork(CONFIG, THOUSAND[0], THOUSAND[:-1])
             overlay.apply(desired, compare=True)
             monkeypatch.setattr(Netlink, "_send", counting_send)
-            monkeypatch.setattr(Netlink, "ask_all", noting_ask_all)
+            monkeypatch.setattr(Netlink, "execute_all", noting_ask_all)
             overlay.apply(replace(desired, hosts=THOUSAND), compare=False)
             monkeypatch.undo()
             assert overlay.apply(replace(desired, hosts=THOUSAND), compare=True) == []

@@ -12,7 +12,7 @@ from net.addresses import tunnel_mac
 from net.model import DesiredNetwork, Host
 from net.netlink import links
 from net.netlink.namespaces import make_namespace, remove_namespace
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink, Request
+from net.netlink.socket import NETLINK_ROUTE, Netlink, Request
 from net.overlay.device import OverlayDevice
 from net.tasks.route_lookup import look_up
 from tests.net.world import CONFIG
@@ -33,23 +33,23 @@ route add default via 198.51.100.254
 
 
 def test_nothing_leaks_while_the_device_is_made_or_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    ask_all, devices = Netlink.ask_all, set()
+    execute_all, devices = Netlink.execute_all, set()
 
     def in_namespace() -> None:
         run(["ip", "-batch", "-"], input=UPLINK, text=True, check=True)
-        with closing(OverlayDevice("fwx0")) as overlay, closing(Netlink(PROTOCOL_ROUTE)) as probe:
+        with closing(OverlayDevice("fwx0")) as overlay, closing(Netlink(NETLINK_ROUTE)) as probe:
 
             def one_by_one(self: Netlink, requests: list[Request]) -> list[object]:
                 if self is probe:
-                    return ask_all(self, requests)
+                    return execute_all(self, requests)
                 refused = []
                 for request in requests:
                     if probe.get(links.get_link("fwx0")):
                         devices.update(look_up(probe, each).device for each in ("10.112.1.1", "10.112.1.9"))
-                    refused += ask_all(self, [request])
+                    refused += execute_all(self, [request])
                 return refused
 
-            monkeypatch.setattr(Netlink, "ask_all", one_by_one)
+            monkeypatch.setattr(Netlink, "execute_all", one_by_one)
             overlay.apply(DesiredNetwork(CONFIG, HOSTS[0], HOSTS), compare=True)
             overlay.remove()
             assert look_up(probe, "10.112.1.9").device == "uplink"

@@ -8,7 +8,7 @@ from pathlib import Path
 from daemon.network.ingress.sample_host import envoy_bootstraps
 from net.proxy.model import ProxySettings
 from spec.app import read_app
-from spec.problems import Findings
+from spec.problems import Diagnostics
 
 SETTINGS = ProxySettings(Path("/nowhere"), Path("/nowhere"), 65_534)
 
@@ -17,7 +17,7 @@ def bootstraps(host_count: int) -> list[dict]:
     route = {"hosts": [f"{each}.test" for each in range(host_count)], "tls": "cluster"}
     own = {"export": True, "http": {"port": 80, "mesh": True, "routes": [route]}}
     service = {"image": "any:1", "networks": {"default": None}, "x-fairway": own}
-    return envoy_bootstraps(read_app({"name": "shop", "services": {"web": service}}, Findings(), {}), SETTINGS)
+    return envoy_bootstraps(read_app({"name": "shop", "services": {"web": service}}, Diagnostics(), {}), SETTINGS)
 
 
 def test_they_have_the_real_listeners_of_both_proxies_and_read_no_file() -> None:

@@ -34,7 +34,7 @@ from proto.http_pb2 import Certificate, ProxySecret
 from proto.process import clock
 from spec.app import DEFAULT_TENANT, check_app, read_app
 from spec.http.files import proxy_files
-from spec.problems import Findings
+from spec.problems import Diagnostics
 from tests.ingress.edge import Reply
 from tests.net.held_namespaces import HeldNamespaces
 from tests.proxy.echo import Echo
@@ -184,7 +184,7 @@ class Lone:
             },
             **{kind: {name: {"name": name, "environment": "ANY"} for name in named} for kind, named in files.items()},
         }
-        findings = Findings()
+        findings = Diagnostics()
         app = read_app(project, findings, {(kind, name): "any" for kind, named in files.items() for name in named})
         for file in app.files:
             content = files["secrets" if file.kind == objects.FILE_KIND_SECRET else "configs"][file.name]

@@ -28,7 +28,7 @@ from proto.host_pb2 import HostItem, HostState
 from proto.process import clock
 from spec.app import DEFAULT_TENANT, check_app, read_app
 from spec.exports import exported_ports
-from spec.problems import Findings
+from spec.problems import Diagnostics
 from tests.proxy.lone import Lone, lone_proxy
 
 NODE = "node"
@@ -172,7 +172,7 @@ def _specs(app: str, services: dict[str, dict]):
     listed = {
         name: {"image": "any:1", "networks": {"default": None}, "x-fairway": keys} for name, keys in services.items()
     }
-    findings = Findings()
+    findings = Diagnostics()
     read = read_app({"name": app, "services": listed}, findings, {})
     problems = [str(each) for each in (*findings.problems, *check_app(read))]
     assert not problems, problems

@@ -50,7 +50,7 @@ async def nested(runtime: Runtime, image: LoadedImage) -> AsyncIterator[tuple[st
 
 
 def number(runtime: Runtime, container_id: str, name: str) -> int:
-    return next(int(path.read_text()) for group in runtime.groups.of(container_id) if (path := group / name).exists())
+    return next(int(path.read_text()) for group in runtime.cgroups.of(container_id) if (path := group / name).exists())
 
 
 def test_reservations_and_shares_are_on_one_scale(settings: RuntimeSettings, image: LoadedImage) -> None:
@@ -94,7 +94,7 @@ def test_the_parent_group_protects_what_its_tasks_reserve(settings: RuntimeSetti
 def test_the_first_process_is_found_in_a_group_of_its_own(settings: RuntimeSettings, image: LoadedImage) -> None:
     async def body(runtime: Runtime) -> None:
         async with nested(runtime, image) as (container_id, process_id):
-            groups = [group for group in runtime.groups.of(container_id) if (group / "init").is_dir()]
+            groups = [group for group in runtime.cgroups.of(container_id) if (group / "init").is_dir()]
             assert cgroups.init_pid(groups) == process_id
             assert (await runtime.run_check(container_id, ["true"], 60_000))[0] == 0
 
@@ -105,7 +105,7 @@ def test_the_first_process_is_found_among_those_of_the_host(settings: RuntimeSet
     async def body(runtime: Runtime) -> None:
         request = request_for(image, "sleep", "1000", spec=ContainerSpec(host_processes=True))
         async with running(runtime, request) as process_id:
-            assert cgroups.init_pid(runtime.groups.of(request.id)) == process_id
+            assert cgroups.init_pid(runtime.cgroups.of(request.id)) == process_id
 
     drive(settings, body)
 
@@ -113,12 +113,12 @@ def test_the_first_process_is_found_among_those_of_the_host(settings: RuntimeSet
 def test_a_cpu_fault_joins_the_group_of_the_first_process(settings: RuntimeSettings, image: LoadedImage) -> None:
     async def body(runtime: Runtime) -> None:
         async with nested(runtime, image) as (container_id, process_id):
-            group = next(top / "init" for top in runtime.groups.of(container_id) if (top / "init").is_dir())
+            group = next(top / "init" for top in runtime.cgroups.of(container_id) if (top / "init").is_dir())
             members: list[str] = []
 
             async def begun(_: object) -> None:
                 members.extend((group / "cgroup.procs").read_text().split())
-                assert cgroups.init_pid(runtime.groups.of(container_id)) == process_id
+                assert cgroups.init_pid(runtime.cgroups.of(container_id)) == process_id
                 scope.cancel()
 
             fault = TaskFault(kind=TaskFault.KIND_CPU, workers=1, duration_ms=60_000)
@@ -138,7 +138,7 @@ def test_the_load_of_a_task_includes_the_groups_that_it_made(settings: RuntimeSe
             task = objects.Task(meta=objects.Meta(id=container_id), service_id="s", status=status)
             items = [HostItem(key="frontend/s", frontend=frontend), HostItem(key=f"task/{container_id}", task=task)]
             view.apply(HostState(complete=True, revision=1, put=items))
-            nursery.start_soon(LoadAgent(view, reports, runtime.groups, InsideTasks()).run)
+            nursery.start_soon(LoadAgent(view, reports, runtime.cgroups, InsideTasks()).run)
             await until(lambda: any(each.cpu_millis and each.memory_bytes >= 24 * MIB for each in reports.next().loads))
             nursery.cancel_scope.cancel()
 

@@ -64,7 +64,7 @@ def namespace(process_id: int, kind: str) -> str:
 
 def members(runtime: Runtime, container_id: str) -> list[int]:
     """Of its control group."""
-    for group in runtime.groups.of(container_id):
+    for group in runtime.cgroups.of(container_id):
         with contextlib.suppress(OSError):
             if found := (group / "cgroup.procs").read_text().split():
                 return sorted(map(int, found))
@@ -101,7 +101,7 @@ def test_processes_signals_and_memory_are_shared_and_nothing_else(
                 assert sorted(own) == BESIDE_ALL
                 (usage,) = await usage_of(runtime, {side.id})
                 assert usage.processes == 3
-                assert cgroup.init_pid(runtime.groups.of(side.id)) == second
+                assert cgroup.init_pid(runtime.cgroups.of(side.id)) == second
             assert await runtime.init_pid(owner.id) == first
             assert Path(f"/proc/{first}").exists()
         assert mounts(settings.run_folder) == []

@@ -18,7 +18,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from proto.control_pb2 import AppSpec
 from spec.app import NETWORK, VOLUME, check_app, read_app
 from spec.kinds import Amount, Choice, Flag, Kind
-from spec.problems import Findings
+from spec.problems import Diagnostics
 from spec.service import SERVICE
 from spec.table import Field
 from tests.ingress import pem_files
@@ -182,7 +182,7 @@ def _contents() -> dict[str, bytes]:
 
 def read(file: File) -> tuple[AppSpec, list[str]]:
     """Returns the app, and what the client refuses in it."""
-    findings = Findings(read_file=lambda path, _: _contents().get(path, b"text"))
+    findings = Diagnostics(read_file=lambda path, _: _contents().get(path, b"text"))
     app = read_app(file, findings, {})
     return app, [str(problem) for problem in (*findings.problems, *check_app(app))]
 

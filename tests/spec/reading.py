@@ -12,7 +12,7 @@ from ruamel.yaml import YAML
 
 from proto import control_pb2 as control
 from spec.app import check_app, read_app
-from spec.problems import Findings
+from spec.problems import Diagnostics
 
 HERE = Path(__file__).parent
 
@@ -29,7 +29,7 @@ def _parsed(name: str) -> Any:
 
 def read(data: Mapping[str, Any]) -> tuple[control.AppSpec, list[str]]:
     """An app, and everything that a client says of it."""
-    findings = Findings()
+    findings = Diagnostics()
     values = {
         (kind, name): "secret"
         for kind in ("secrets", "configs")

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from proto import control_pb2 as control
 from spec.app import NETWORK, VOLUME, check_app, read_app
 from spec.kinds import Amount, Duration, Integer, Size
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.service import SERVICE
 from tests.spec.reading import cases
 from tests.tiers import scaled
@@ -50,7 +50,7 @@ def test_anything_is_read_or_refused(changes: list[tuple[tuple[Any, ...], Any]])
             holder[last] = value
         except (KeyError, IndexError, TypeError):
             continue  # an earlier change took the place away
-    app = read_app(data, Findings(), {})
+    app = read_app(data, Diagnostics(), {})
     assert check_app(control.AppSpec.FromString(app.SerializeToString())) == check_app(app)
 
 
@@ -72,6 +72,6 @@ def test_bounds_are_the_same_in_files_and_messages(path: str, number: int) -> No
         read = kind.parse(text)
     except ValueError:
         read = None
-    findings = Findings()
-    kind.check(number, At(findings))
+    findings = Diagnostics()
+    kind.check(number, KeyPath(findings))
     assert (read is None) == bool(findings.problems)

@@ -8,7 +8,7 @@ import pytest
 from ruamel.yaml import YAML
 
 from spec.app import read_app
-from spec.problems import Findings
+from spec.problems import Diagnostics
 from tests.spec.reading import cases, read
 
 
@@ -35,7 +35,7 @@ WARNED = {
 
 @pytest.mark.parametrize("keys", WARNED)
 def test_what_has_no_effect_is_said(keys: str) -> None:
-    findings = Findings()
+    findings = Diagnostics()
     service = {"image": "shop", **YAML(typ="safe", pure=True).load(f"{{{keys}}}")}
     read_app({"name": "shop", "services": {"web": service}}, findings, {})
     assert not findings.problems

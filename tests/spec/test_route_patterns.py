@@ -8,13 +8,13 @@ from proto.http_pb2 import Route
 from spec.http.matching import Request, mismatch
 from spec.http.patterns import redirect_of
 from spec.http.routes import ROUTE
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 
 
 def read(**keys):
-    route, findings = Route(), Findings()
-    ROUTE.read(keys, route, At(findings))
-    ROUTE.check(route, At(findings))
+    route, findings = Route(), Diagnostics()
+    ROUTE.read(keys, route, KeyPath(findings))
+    ROUTE.check(route, KeyPath(findings))
     return route, [str(each) for each in findings.problems]
 
 

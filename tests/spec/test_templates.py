@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from proto import control_pb2 as control
 from spec.app import check_app, read_app
-from spec.problems import Findings
+from spec.problems import Diagnostics
 from spec.templates import Subject, TemplateError, fill, placeholders_in
 
 TASK = Subject("shop", "db", {"tier": "back"}, "db:1", "sid", "tid", "2", "nid", "host-3", "aarch64")
@@ -90,7 +90,7 @@ def test_any_text_is_filled_in_or_refused(words: list[str]) -> None:
 def read(service: dict[str, Any], volumes: Any = None, **others: Any) -> tuple[control.AppSpec, list[str]]:
     """An app, and its problems and warnings."""
     services = {name: {"image": "db:1", **each} for name, each in {"db": service, **others}.items()}
-    findings = Findings()
+    findings = Diagnostics()
     app = read_app({"name": "shop", "services": services, "volumes": volumes or {}}, findings, {})
     return app, [str(each) for each in (*(findings.problems or check_app(app)), *findings.warnings)]
 

@@ -15,7 +15,7 @@ from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from runtime.model import BindMount
 from runtime.oci.mounts import task_mounts
 from spec.levels import says_storage
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.volumes.options import mount_of, settle_volume_options, volume_options_problem
 from spec.volumes.remotes import PROTOCOLS
 from storage import mount_plan, remote_mounts
@@ -132,7 +132,7 @@ def test_a_deploy_warns_of_options_without_effect(kind: str, options: str, says:
 def test_a_subpath_is_below_the_source_option(options: str) -> None:
     app = AppSpec(volumes={"v": {"driver_options": {"type": "cifs", "device": "//a/x", "o": options}}})
     app.services["s"].container.mounts.add(kind=Mount.KIND_VOLUME, source="v", target="/t", subpath="z")
-    settled = settle_volume_options(app, At(Findings()))
+    settled = settle_volume_options(app, KeyPath(Diagnostics()))
     assert [ask.value for ask in required_access(settled.services["s"].container)] == ["cifs://b/y/z"]
 
 

@@ -33,8 +33,8 @@ while True:
 """
 SENDERS = """
 from net.conntrack.entries import listing, read_entries
-from net.netlink.socket import PROTOCOL_NETFILTER, Netlink
-print(*(each.source for each in read_entries(Netlink(PROTOCOL_NETFILTER).dump(listing())) if each.port == 9000))
+from net.netlink.socket import NETLINK_NETFILTER, Netlink
+print(*(each.source for each in read_entries(Netlink(NETLINK_NETFILTER).dump(listing())) if each.port == 9000))
 """
 
 

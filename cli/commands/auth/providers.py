@@ -18,7 +18,7 @@ from proto import oidc_api_pb2 as api
 from proto.formats import tickets
 from proto.oidc_pb2 import OidcProvider, OidcRule
 from proto.rules.metadata import ALL_TENANTS
-from spec.words import duration_text, names_text
+from spec.formatting import duration_text, names_text
 
 FILE_BYTES_MAX = 64 << 10
 _CONDITIONS = ("group", "repository", "branch", "tag", "environment")

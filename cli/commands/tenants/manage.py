@@ -16,10 +16,10 @@ from proto import tenants_api_pb2 as api
 from proto.objects_pb2 import Tenant
 from proto.rules.levels import RECOVERY_LEVEL
 from spec.app import DEFAULT_TENANT
-from spec.kinds import Texts, one_of
-from spec.problems import At, Findings
+from spec.kinds import TextList, one_of
+from spec.problems import Diagnostics, KeyPath
 from spec.table import Field
-from spec.tenants import QUOTA, SETTINGS, TENANT, holder_of
+from spec.tenants import QUOTA, SETTINGS, TENANT, message_and_field
 
 _FIELDS = {field.key: field for field in SETTINGS.fields}
 _LISTED = [field for field in QUOTA.fields if field.key in ("tasks", "cpu", "memory", "disk")]
@@ -63,7 +63,7 @@ def _request(options: argparse.Namespace, operation: str) -> api.SetTenantReques
     request = api.SetTenantRequest(name=options.name, plan_only=options.dry_run, request_id=secrets.token_hex(13))
     for key, field in _FIELDS.items():
         value = getattr(options, key.replace("-", "_"))
-        if not value or isinstance(field.kind, Texts):
+        if not value or isinstance(field.kind, TextList):
             _read(field, value, request.set, operation)
             continue
         request.clear.append(field.target)  # a 0 is not sent
@@ -79,7 +79,7 @@ def _add_removal(request: api.SetTenantRequest, text: str, operation: str) -> No
         raise CommandFailed(operation, f"--remove: {key!r} is not {one_of(_FIELDS)}", EXIT_USAGE)
     if "=" not in text:
         request.clear.append(field.target)
-    elif isinstance(field.kind, Texts) and value:
+    elif isinstance(field.kind, TextList) and value:
         _read(field, [value], request.remove, operation)
     else:
         raise CommandFailed(operation, f"to reset --{key}, write: --remove {key}", EXIT_USAGE)
@@ -88,8 +88,8 @@ def _add_removal(request: api.SetTenantRequest, text: str, operation: str) -> No
 def _read(field: Field, value: object, tenant: Tenant, operation: str) -> None:
     if not value:
         return
-    findings = Findings()
-    field.kind.fill(value, *holder_of(tenant, field), At(findings))
+    findings = Diagnostics()
+    field.kind.fill(value, *message_and_field(tenant, field), KeyPath(findings))
     if findings.problems:
         raise CommandFailed(operation, f"--{field.key}: {findings.problems[0].message}", EXIT_USAGE)
 
@@ -145,7 +145,7 @@ def _rows(view: api.TenantView) -> Iterator[tuple[str, str]]:
     for field in TENANT.fields:
         if value := getattr(tenant, field.target):
             plain = value if isinstance(value, str) else field.kind.words(value)
-            yield field.key, ", ".join(value) if isinstance(field.kind, Texts) else plain
+            yield field.key, ", ".join(value) if isinstance(field.kind, TextList) else plain
 
 
 def remove(options: argparse.Namespace) -> int:

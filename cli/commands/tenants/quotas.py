@@ -11,9 +11,9 @@ from cli.feature_level import require_level
 from cli.printing import output, words
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import ACCESS_LEVEL, ISOLATION_LEVEL
+from spec.formatting import names_text
 from spec.table import Field
 from spec.tenants import QUOTA, needs_isolation_level
-from spec.words import names_text
 
 _SHOWN: dict[str, Callable[[int], str]] = {"millis": words.cores, "bytes": words.size}  # by unit; others are counts
 _OF_ALL_BUILDS = ("tasks", "cpu", "memory", "ports", "volumes")

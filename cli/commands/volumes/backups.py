@@ -16,8 +16,8 @@ from cli.feature_level import require_level
 from cli.printing import output, words
 from proto import data_backups_pb2 as messages
 from proto.rules.levels import RECOVERY_LEVEL, SITES_LEVEL
+from spec.formatting import plural
 from spec.volumes.backups import ID_CHARACTERS, KIND_WORDS, LIVE, ORIGINAL, restore_words
-from spec.words import plural
 
 LIST_SECONDS_MAX = 600.0
 LEADERLESS_SECONDS_MAX = 120.0

@@ -21,7 +21,7 @@ from proto.objects_pb2 import Volume
 from proto.rules.levels import DATA_LEVEL, RECOVERY_LEVEL, STORAGE_LEVEL
 from proto.standalone_pb2 import StandalonePart
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, Storage
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.volumes.storage import (
     SIZE,
     STORAGE,
@@ -37,13 +37,13 @@ Done = Callable[[Volume], bool]
 
 
 def _asked_storage(options: argparse.Namespace, operation: str, driver_options: Sequence[str] = ()) -> Storage:
-    storage, findings = Storage(driver=options.driver), Findings()
+    storage, findings = Storage(driver=options.driver), Diagnostics()
     given = {field.key: getattr(options, field.key) for field in STORAGE.fields}
-    STORAGE.read({key: value for key, value in given.items() if value}, storage, At(findings))
+    STORAGE.read({key: value for key, value in given.items() if value}, storage, KeyPath(findings))
     said = dict(each.partition("=")[::2] for each in driver_options)
-    take_driver_options(said, storage, At(findings))
+    take_driver_options(said, storage, KeyPath(findings))
     if said:
-        At(findings)["opt"].refuse("needs the driver image, memory, block or csi; define others in a Compose file")
+        KeyPath(findings)["opt"].refuse("needs the driver image, memory, block or csi; define others in a Compose file")
     if problems := findings.problems or standalone_problems(storage):
         raise CommandFailed(operation, "; ".join(map(str, problems)), EXIT_USAGE)
     return storage

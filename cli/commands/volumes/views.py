@@ -11,8 +11,8 @@ from cli.connection import connect
 from cli.failure import EXIT_OK
 from cli.printing import output
 from proto.storage_pb2 import ExplainVolumeRequest
+from spec.formatting import bytes_text
 from spec.volumes.storage import reservations
-from spec.words import bytes_text
 
 
 def why(options: argparse.Namespace) -> int:

@@ -39,7 +39,7 @@ NOT_STORED = "the audit log cannot be written"
 
 @contextlib.asynccontextmanager
 async def audited(recorder: Recorder, call: Call, request: Any) -> AsyncIterator[tuple[Call, Any]]:
-    """Wraps a call in order to audit it; registered in `Feature.around_calls`."""
+    """Wraps a call in order to audit it; registered in `Feature.interceptors`."""
     if not is_recording(call.member.store) or call.method.descriptor.name in _UNRECORDED:
         yield call, request
         return
@@ -108,7 +108,7 @@ class _CallAudit:
     async def ended(self) -> None:
         """Records a successful call. A method that may change something leaves a record even if it wrote nothing."""
         done = self._acted or self._in_changes or self._is_repeat or is_dry_run(self._request)
-        if self._too_large is not None or (self._call.method.rule.changes and not done):
+        if self._too_large is not None or (self._call.method.rule.mutates and not done):
             record, self._too_large = self._too_large or self._record(), None
             await self._recorder.store(record, ADMIN_WAIT_S_MAX)
 
@@ -136,7 +136,7 @@ class _CallAudit:
     def _is_failure(self) -> bool:
         """Returns whether the call failed before it did anything, and would otherwise have left a record."""
         rule, table = self._call.method.rule, self._call.member.store.table(AuditRecord)
-        matters = (rule.changes or rule.verb not in (Verb.VIEW, Verb.DEPLOY)) and not is_dry_run(self._request)
+        matters = (rule.mutates or rule.verb not in (Verb.VIEW, Verb.DEPLOY)) and not is_dry_run(self._request)
         return matters and not self._acted and not any(each in table for each in self._in_changes)
 
     def _describe(self) -> AuditRecord:

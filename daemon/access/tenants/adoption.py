@@ -1,4 +1,4 @@
-"""Isolates a tenant that already has apps, and grants it what they use so that none of them stops. Pure."""
+"""Computes the grants and permissions that keep an existing tenant's apps running once it is isolated. Pure."""
 
 from __future__ import annotations
 
@@ -12,32 +12,32 @@ from daemon.state.permissions import (
     TENANT_SCOPE,
     HostAccess,
     Requester,
+    denied_on_node,
+    permission_service_name,
     permissions_of,
-    permitted_as,
-    reachable_access,
-    refused_on,
+    required_and_optional_access,
 )
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive
-from daemon.state.usage import Holdings
-from daemon.workloads.deploy.implied_permissions import deployed_specs, implied_asks
+from daemon.state.usage import TenantObjects
+from daemon.workloads.deploy.implied_permissions import deployed_specs, implied_access
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission
 from proto.rules.addresses import address_in
 from proto.rules.log_receivers import receiver_of
 from raft.store import Store
+from spec.formatting import plural
 from spec.http.matching import is_within
 from spec.http.routes import CLUSTER_ISSUER
 from spec.http.service import ANY_HOST, hosts_of
 from spec.tenants import TENANT, port_range
 from spec.volumes.storage import DEFAULT_POOL, reservations
-from spec.words import plural
 
 
 def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     """Adds grants to `tenant` in place, and yields messages about what changes for it."""
-    name, held = tenant.meta.name, Holdings(store, tenant.meta.name)
-    services, volumes = held.all(objects.Service), held.all(objects.Volume)
+    name, owned = tenant.meta.name, TenantObjects(store, tenant.meta.name)
+    services, volumes = owned.all(objects.Service), owned.all(objects.Volume)
     specs = [service.spec for service in services]
     routes = [route for spec in specs for route in spec.http.routes]
     hosts = sorted({host for route in routes for host in hosts_of(route)}, key=lambda host: (len(host), host))
@@ -60,11 +60,11 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
         ],
     }
     yield (
-        f"its {plural(len(held.all(objects.App)), 'app')} can be reached only with `--tenant {name}` or "
-        "FAIRWAY_TENANT; running tasks stay"
+        f"its {plural(len(owned.all(objects.App)), 'app')} can be reached only with `--tenant {name}` or "
+        "FAIRWAY_TENANT; running tasks keep running"
     )
     yield "its tasks and those of other tenants reach each other only where policies of both sides allow it"
-    yield "it is strict: every limit of `fairway allow` is on, and only permissions that name it count"
+    yield "it is strict: all that `fairway allow` covers needs a permission that names this tenant"
     yield f"its networks, services, routes and secrets get a quota; see `fairway tenant show {name}`"
     yield "it gets its own copies of the images that it uses; registry logins are not copied"
     for field in TENANT.fields:
@@ -77,37 +77,50 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
         tenant.priority_max = priority
         yield f"it is granted what it uses: --max-priority {priority}"
     if ANY_HOST in hosts:
-        yield "its routes without hosts need hosts at the next deploy"
+        yield "its routes that match any host name must set `hosts` at the next deploy"
 
 
 def permissions_to_keep(store: Store, tenant: objects.Tenant) -> list[Permission]:
-    """Returns admin-only permissions for what the tenant's services use but would lose: by its isolation, if `tenant`
-    is isolated, and else in a strict cluster."""
-    held, permissions, nodes = Holdings(store, tenant.meta.name), permissions_of(store), list(store.table(objects.Node))
-    running = [(each.app, each.meta.name, each.spec) for each in held.all(objects.Service)]
-    running += [(each.app, each.service, spec_of(each)) for each in held.all(objects.Task) if alive(each)]
-    asked: dict[tuple[Requester, HostAccess], None] = {}
+    """Returns admin-only permissions that preserve the host access that the tenant's services would lose when it
+    becomes isolated or, for a tenant that is not isolated, when the cluster becomes strict."""
+    owned, permissions, nodes = (
+        TenantObjects(store, tenant.meta.name),
+        permissions_of(store),
+        list(store.table(objects.Node)),
+    )
+    running = [(each.app, each.meta.name, each.spec) for each in owned.all(objects.Service)]
+    running += [(each.app, each.service, spec_of(each)) for each in owned.all(objects.Task) if alive(each)]
+    requests: dict[tuple[Requester, HostAccess], None] = {}
     for app, service, spec in running:
-        asker = Requester(tenant.meta.name, app, permitted_as(service, spec))
-        implied = implied_asks(store, tenant if tenant.isolated else None, spec, deployed_specs(store, asker))
+        requester = Requester(tenant.meta.name, app, permission_service_name(service, spec))
+        implied = implied_access(store, tenant if tenant.isolated else None, spec, deployed_specs(store, requester))
         if not tenant.isolated:
-            implied.extend(_named_log_receiver(spec))
-        asked.update(dict.fromkeys((asker, ask) for ask in (*reachable_access(spec.container), *implied)))
+            implied.extend(_log_receiver_by_hostname(spec))
+        requests.update(
+            dict.fromkeys((requester, access) for access in (*required_and_optional_access(spec.container), *implied))
+        )
     found = []
-    for asker, ask in asked:
-        allowing = [node for node in nodes if not refused_on(node, [ask], asker, permissions)]
-        later = replace(asker, scope=TENANT_SCOPE) if tenant.isolated else replace(asker, strict=True)
-        if any(refused_on(node, [ask], later, permissions) for node in allowing):
-            kept = Permission(kind=ask.kind, value=ask.value, tenant=asker.tenant, app=asker.app, service=asker.service)
-            kept.read_only = ask.kind == MOUNT and not ask.writable
-            for node_id in [""] if len(allowing) == len(nodes) else [node.meta.id for node in allowing]:
+    for requester, access in requests:
+        allowed_nodes = [node for node in nodes if not denied_on_node(node, [access], requester, permissions)]
+        restricted = replace(requester, scope=TENANT_SCOPE) if tenant.isolated else replace(requester, strict=True)
+        if any(denied_on_node(node, [access], restricted, permissions) for node in allowed_nodes):
+            kept = Permission(
+                kind=access.kind,
+                value=access.value,
+                tenant=requester.tenant,
+                app=requester.app,
+                service=requester.service,
+            )
+            kept.read_only = access.kind == MOUNT and not access.writable
+            # An empty node id means all nodes.
+            for node_id in [""] if len(allowed_nodes) == len(nodes) else [node.meta.id for node in allowed_nodes]:
                 found.append(Permission(node_id=node_id))
                 found[-1].MergeFrom(kept)
     return found
 
 
-def _named_log_receiver(spec: objects.ServiceSpec) -> Iterator[HostAccess]:
-    """Yields a log receiver that is given by a name, since that may resolve to the task's host."""
+def _log_receiver_by_hostname(spec: objects.ServiceSpec) -> Iterator[HostAccess]:
+    """Yields a log receiver that is given as a DNS name, since that may resolve to the task's host."""
     receiver = receiver_of(spec.container.logging)
     if receiver is not None and receiver.host and address_in(receiver.host) is None:
         yield HostAccess(LOG_RECEIVER, str(receiver))

@@ -16,11 +16,11 @@ from daemon.state.tenants import name_in_cluster, other_isolated_tenants, tenant
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Issuer
 from raft.store import Store
+from spec.formatting import names_text, plural
 from spec.http.matching import is_within
 from spec.http.routes import CLUSTER_ISSUER
 from spec.http.service import hosts_of
 from spec.tenants import port_range
-from spec.words import names_text, plural
 
 Overlap = Callable[[str, str], bool]
 

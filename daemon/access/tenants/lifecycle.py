@@ -10,7 +10,7 @@ from daemon.access.tenants.adoption import grant_what_is_used, permissions_to_ke
 from daemon.access.tenants.conflicts import check_conflicts, hosts_for, warnings_of
 from daemon.access.tenants.memory_limit import limit_memory
 from daemon.access.tenants.target_grants import (
-    named_targets,
+    explicitly_granted_targets,
     plan_grants,
     sharing_warnings,
     stopped_backups,
@@ -25,7 +25,7 @@ from daemon.state.draft import Draft
 from daemon.state.lookup import find_tenant
 from daemon.state.permissions import permissions_of
 from daemon.state.tenants import Strictness, tenant_of
-from daemon.state.usage import Holdings, usage_of
+from daemon.state.usage import TenantObjects, usage_of
 from daemon.workloads.commands.permissions import set_permissions
 from daemon.workloads.images.adoption import adopt_images
 from proto import objects_pb2 as objects
@@ -38,27 +38,27 @@ from raft.cluster_level import feature_level_of
 from raft.schema import KINDS, Owner
 from raft.store import Store
 from spec.app import DEFAULT_TENANT, app_name_problem
-from spec.kinds import Texts
-from spec.problems import At, Findings
+from spec.formatting import names_text, plural
+from spec.kinds import TextList
+from spec.problems import Diagnostics, KeyPath
 from spec.table import Field
 from spec.tenants import (
-    FIRST_QUOTA,
-    FIRST_STORE_BYTES,
-    FIRST_WRITTEN_BYTES,
-    OF_ISOLATED,
+    INITIAL_QUOTA,
+    INITIAL_STORE_BYTES,
+    INITIAL_WRITTEN_BYTES,
+    ISOLATED_ONLY_FIELDS,
     SETTINGS,
-    holder_of,
+    message_and_field,
     needs_isolation_level,
 )
 from spec.volumes.storage import full_name
-from spec.words import names_text, plural
 
 TENANTS_MAX = 1_000
 NAMES_SHOWN_MAX = 10
 
 
 def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> SetTenantReply:
-    """Creates an isolated tenant, or adopts an existing one that is not isolated."""
+    """Creates an isolated tenant, or isolates an existing one, which the reply calls adoption."""
     store = draft.store
     name, table = request.name, store.table(objects.Tenant)
     if problem := app_name_problem(name):
@@ -72,21 +72,21 @@ def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> S
         raise Refused(f"the cluster has {TENANTS_MAX} tenants, the maximum", Kind.EXHAUSTED)
     after = deepcopy(before or objects.Tenant(meta=objects.Meta(id=draft.new_id(), name=name, tenant=name, format=1)))
     after.isolated = True
-    after.backup_targets[:] = named_targets(store, name) if before is not None else ()
-    used: Any = usage_of(Holdings(store, name))
-    for field, amount in FIRST_QUOTA.items():
+    after.backup_targets[:] = explicitly_granted_targets(store, name) if before is not None else ()
+    used: Any = usage_of(TenantObjects(store, name))
+    for field, amount in INITIAL_QUOTA.items():
         if not after.quota.HasField(field):  # type: ignore[arg-type]
             setattr(after.quota, field, max(amount, getattr(used, field)))
     if feature_level_of(store) >= ISOLATION_LEVEL and not after.quota.HasField("store_bytes"):
-        after.quota.store_bytes = max(FIRST_STORE_BYTES, 2 * used.store_bytes)
-    is_new = not any(Holdings(store, name).all(kind) for kind in (objects.Service, objects.Volume))
-    if feature_level_of(store) >= ISOLATION_LEVEL and is_new and not after.quota.HasField("written_bytes"):
-        after.quota.written_bytes = FIRST_WRITTEN_BYTES  # nobody has measured what an adopted tenant needs
+        after.quota.store_bytes = max(INITIAL_STORE_BYTES, 2 * used.store_bytes)
+    is_empty = not any(TenantObjects(store, name).all(kind) for kind in (objects.Service, objects.Volume))
+    if feature_level_of(store) >= ISOLATION_LEVEL and is_empty and not after.quota.HasField("written_bytes"):
+        after.quota.written_bytes = INITIAL_WRITTEN_BYTES  # the disk use of existing workloads is not known yet
     _apply(request, after)
     memory_warnings = limit_memory(store, after, request.clear, has_services=used.services > 0)
-    _require_level(draft, request)
+    _require_feature_level(draft, request)
     adoption = []
-    if before is not None or Holdings(store, name).all(objects.Volume):
+    if before is not None or TenantObjects(store, name).all(objects.Volume):
         adoption = list(grant_what_is_used(store, after))
         adopt_images(draft, name)
         if kept := permissions_to_keep(store, after):
@@ -97,8 +97,8 @@ def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> S
                 f"it keeps {plural(len(kept), 'permission')} that its services use, for admins only; "
                 "`fairway allow ls` lists them"
             )
-    reply = _reply(store, before or objects.Tenant(), after, adoption)
-    _move_grants(draft, after)
+    reply = _validate_and_build_reply(store, before or objects.Tenant(), after, adoption)
+    _store_backup_target_grants(draft, after)
     (draft.create if before is None else draft.update)(after)
     reply.warnings.extend(memory_warnings)
     return reply
@@ -106,106 +106,113 @@ def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> S
 
 def plan_update_tenant(draft: Draft, request: SetTenantRequest) -> SetTenantReply:
     before = find_tenant(draft.store, request.name)
-    after = _with_targets(draft.store, before)
+    after = _with_backup_targets(draft.store, before)
     _apply(request, after)
-    if not after.isolated and (keys := [f"--{each.key}" for each in OF_ISOLATED if getattr(after, each.target)]):
+    if not after.isolated and (
+        keys := [f"--{each.key}" for each in ISOLATED_ONLY_FIELDS if getattr(after, each.target)]
+    ):
         hint = "" if request.name == DEFAULT_TENANT else f"; `fairway tenant create {request.name}` isolates it"
         raise Refused(f"only an isolated tenant takes {', '.join(keys)}, and {request.name} is not isolated{hint}")
-    _require_level(draft, request)
-    reply = _reply(draft.store, before, after, [])
-    _move_grants(draft, after)
+    _require_feature_level(draft, request)
+    reply = _validate_and_build_reply(draft.store, before, after, [])
+    _store_backup_target_grants(draft, after)
     if after != before:
         draft.update(after)
     return reply
 
 
-def _with_targets(store: Store, stored: objects.Tenant) -> objects.Tenant:
+def _with_backup_targets(store: Store, stored: objects.Tenant) -> objects.Tenant:
     tenant = deepcopy(stored)
     tenant.backup_targets[:] = usable_targets(store, stored.meta.name)
     return tenant
 
 
-def _move_grants(draft: Draft, tenant: objects.Tenant) -> None:
+def _store_backup_target_grants(draft: Draft, tenant: objects.Tenant) -> None:
     """Moves the grants from `tenant.backup_targets` to the targets, which store them. Changes the tenant in place."""
     plan_grants(draft, tenant, tenant.backup_targets)
     del tenant.backup_targets[:]
 
 
-def _require_level(draft: Draft, request: SetTenantRequest) -> None:
-    draft.needs(ISOLATION_LEVEL if needs_isolation_level(request.set.quota) else ACCESS_LEVEL)
+def _require_feature_level(draft: Draft, request: SetTenantRequest) -> None:
+    draft.require_feature_level(ISOLATION_LEVEL if needs_isolation_level(request.set.quota) else ACCESS_LEVEL)
     check_backup_quota(draft.store, request.set.quota)
 
 
 def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
     """Applies the request to the tenant in place. It can change only the fields in `SETTINGS`."""
+    # A field's `target` is its path in the protobuf message.
     if unknown := set(request.clear) - {field.target for field in SETTINGS.fields}:
         raise Refused(f"a tenant has no setting {min(unknown)[:64]!r}")
     for field in SETTINGS.fields:
-        (holder, name), (given, _) = holder_of(tenant, field), holder_of(request.set, field)
-        if field.target in request.clear and (holder is tenant or tenant.HasField("quota")):
-            holder.ClearField(name)
-        if isinstance(field.kind, Texts):
-            entries = getattr(holder, name)
+        (message, name), (given, _) = message_and_field(tenant, field), message_and_field(request.set, field)
+        if field.target in request.clear and (message is tenant or tenant.HasField("quota")):
+            message.ClearField(name)
+        if isinstance(field.kind, TextList):
+            entries = getattr(message, name)
             for each in _entries(field, request.remove):
                 if each not in entries:
                     raise Refused(f"tenant {tenant.meta.name} has no {field.key} {each}", Kind.NOT_FOUND)
                 entries.remove(each)
             entries.extend(each for each in _entries(field, request.set) if each not in entries)
         elif any(each.name == name for each, _ in given.ListFields()):
-            setattr(holder, name, getattr(given, name))
-    findings = Findings()
+            setattr(message, name, getattr(given, name))
+    findings = Diagnostics()
     check_written_quota(tenant)
-    SETTINGS.check(tenant, At(findings))
+    SETTINGS.check(tenant, KeyPath(findings))
     if findings.problems:
         raise Refused("; ".join(map(str, findings.problems)))
 
 
 def _entries(field: Field, tenant: objects.Tenant) -> list[str]:
-    """Returns the entries of a list field in their stored spelling, whichever client sent them."""
-    read, findings = objects.Tenant(), Findings()
-    field.kind.fill(list(getattr(tenant, field.target)), read, field.target, At(findings)[field.key])
+    """Returns the entries of a list field in canonical form, whichever client sent them."""
+    parsed, findings = objects.Tenant(), Diagnostics()
+    field.kind.fill(list(getattr(tenant, field.target)), parsed, field.target, KeyPath(findings)[field.key])
     if findings.problems:
         raise Refused("; ".join(map(str, findings.problems)))
-    return list(getattr(read, field.target))
+    return list(getattr(parsed, field.target))
 
 
-def _reply(store: Store, before: objects.Tenant, after: objects.Tenant, adoption: list[str]) -> SetTenantReply:
+def _validate_and_build_reply(
+    store: Store, before: objects.Tenant, after: objects.Tenant, adoption: list[str]
+) -> SetTenantReply:
     check_conflicts(store, before, after)
     check_app_domains(store, after)
     warnings = list(warnings_of(store, after))
     for target in usable_targets(store, after.meta.name):
         if target not in after.backup_targets:
             warnings.extend(stopped_backups(store, after.meta.name, target))
-    for target in sorted({*after.backup_targets} - {*named_targets(store, after.meta.name)}):
+    for target in sorted({*after.backup_targets} - {*explicitly_granted_targets(store, after.meta.name)}):
         warnings.extend(sharing_warnings(find_target(store, target), [after]))
-    fields = (each for each in SETTINGS.fields if isinstance(each.kind, Texts) and each.target != "host_constraints")
+    fields = (each for each in SETTINGS.fields if isinstance(each.kind, TextList) and each.target != "host_constraints")
     if any(set(getattr(before, each.target)) - set(getattr(after, each.target)) for each in fields):
-        warnings.append("what is deployed keeps running with what it was granted before")
+        warnings.append("deployed services keep running with their previous grants")
     defaults = {(each.cpu_limit_default_millis, each.memory_limit_default_bytes) for each in (before, after)}
-    if len(defaults) > 1 and Holdings(store, after.meta.name).all(objects.Service):
+    if len(defaults) > 1 and TenantObjects(store, after.meta.name).all(objects.Service):
         warnings.append("services get the default limits at their next deploy")
     return SetTenantReply(
-        tenant=_view(Holdings(store, after.meta.name), after, Strictness(store)), adoption=adoption, warnings=warnings
+        tenant=_view(TenantObjects(store, after.meta.name), after, Strictness(store)),
+        adoption=adoption,
+        warnings=warnings,
     )
 
 
 def tenant_views(store: Store, name: str, without_usage: bool = False) -> list[TenantView]:
-    """Returns the view of the named tenant or, without a name, of all that `store` shows."""
+    """Returns the view of the named tenant or, without a name, of every tenant visible in `store`."""
     tenants, strictness = [find_tenant(store, name)] if name else store.table(objects.Tenant), Strictness(store)
     if without_usage:
         return [TenantView(tenant=each) for each in sorted(tenants, key=tenant_of)]
-    held = Holdings(store, name)
-    ordered = (_with_targets(store, each) for each in sorted(tenants, key=tenant_of))
-    return [_view(held.of(each.meta.name), each, strictness) for each in ordered]
+    owned = TenantObjects(store, name)
+    ordered = (_with_backup_targets(store, each) for each in sorted(tenants, key=tenant_of))
+    return [_view(owned.of(each.meta.name), each, strictness) for each in ordered]
 
 
-def _view(held: Holdings, tenant: objects.Tenant, strictness: Strictness) -> TenantView:
+def _view(owned: TenantObjects, tenant: objects.Tenant, strictness: Strictness) -> TenantView:
     return TenantView(
         tenant=tenant,
-        used=usage_of(held),
-        app_count=len(held.all(objects.App)),
-        hosts=sorted(node.meta.name for node in hosts_for(held.store, tenant)),
-        strict=tenant.isolated or held.tenant in strictness,
+        used=usage_of(owned),
+        app_count=len(owned.all(objects.App)),
+        hosts=sorted(node.meta.name for node in hosts_for(owned.store, tenant)),
+        strict=tenant.isolated or owned.tenant in strictness,
     )
 
 
@@ -214,23 +221,23 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
     store = draft.store
     if find_tenant(store, name).meta.name == DEFAULT_TENANT:
         raise Refused(f"tenant {name} cannot be removed", Kind.NOT_POSSIBLE)
-    held = Holdings(store, name)
-    for problem in _removal_blockers(held, name):
+    owned = TenantObjects(store, name)
+    for problem in _removal_blockers(owned, name):
         raise Refused(problem, Kind.NOT_POSSIBLE)
-    draft.needs(ACCESS_LEVEL)
+    draft.require_feature_level(ACCESS_LEVEL)
     reply = RemoveTenantReply()
 
     def note(what: str, count: int) -> None:
         reply.removed.extend([f"{what}: {count}"] if count else [])
 
     for kind in (each for each in KINDS if each.owner is Owner.TENANT):
-        found: list[Any] = held.all(kind.message)
+        found: list[Any] = owned.all(kind.message)
         for stored in found:
             for each in (stored, *leases_held_by(store, stored.meta.id)):
                 draft.delete(each)
         if kind.message is not objects.Tenant:
             note("secrets and configs" if kind.message is objects.TaskFile else kind.table, len(found))
-    for certificate in held.all(Certificate):
+    for certificate in owned.all(Certificate):
         draft.delete(certificate)
     kept = [each for each in permissions_of(store) if each.tenant != name]
     if count := len(permissions_of(store)) - len(kept):
@@ -248,32 +255,32 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
         draft.delete(rule)
     note("OIDC rules", len(rules))
     plan_grants(draft, objects.Tenant(meta=objects.Meta(name=name), isolated=True), ())
-    note("grants of backup targets", len(named_targets(store, name)))
-    for problem in _policies_of_others(store, name):
+    note("grants of backup targets", len(explicitly_granted_targets(store, name)))
+    for problem in _foreign_policy_blockers(store, name):
         raise Refused(problem, Kind.NOT_POSSIBLE)
     return reply
 
 
-def _removal_blockers(held: Holdings, name: str) -> Iterator[str]:
-    if apps := sorted(app.meta.name for app in held.all(objects.App)):
+def _removal_blockers(owned: TenantObjects, name: str) -> Iterator[str]:
+    if apps := sorted(app.meta.name for app in owned.all(objects.App)):
         listed = names_text(apps, "apps", NAMES_SHOWN_MAX)
         yield f"tenant {name} still has apps ({listed}); remove each with `fairway rm APP --volumes --tenant {name}`"
-    if volumes := sorted(full_name(each) for each in held.all(objects.Volume)):
+    if volumes := sorted(full_name(each) for each in owned.all(objects.Volume)):
         listed = names_text(volumes, "volumes", NAMES_SHOWN_MAX)
         yield f"tenant {name} still has volumes ({listed}); remove each with `fairway volume rm NAME --tenant {name}`"
-    if len(held.all(objects.Service)) + len(held.all(objects.Task)):
+    if len(owned.all(objects.Service)) + len(owned.all(objects.Task)):
         yield f"tasks of tenant {name} are still stopping; try again"
 
 
-def _policies_of_others(store: Store, name: str) -> Iterator[str]:
+def _foreign_policy_blockers(store: Store, name: str) -> Iterator[str]:
     """Yields a problem for each policy of another tenant that names this one. It would admit a later tenant of this
     name, and removing a peer from a rule can widen the rule."""
     owners: list[tuple[str, Any, Any]] = [("policy", each, each) for each in store.table(objects.Policy)]
     owners += [("the policy of service", each, each.spec.policy) for each in store.table(objects.Service)]
-    for word, owner, policy in owners:
+    for label, owner, policy in owners:
         if tenant_of(owner) != name and _selects(policy, name):
             yield (
-                f"{word} {owner.meta.name} of tenant {tenant_of(owner)} names tenant {name}, and would apply to a "
+                f"{label} {owner.meta.name} of tenant {tenant_of(owner)} names tenant {name}, and would apply to a "
                 "later tenant of this name; change or remove it first"
             )
 

@@ -18,7 +18,7 @@ from raft.cluster_level import feature_level_of
 from raft.store import Store
 from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
-from spec.words import names_text
+from spec.formatting import names_text
 
 NAMES_SHOWN_MAX = 20
 
@@ -27,7 +27,7 @@ def usable_targets(store: Store, tenant: str) -> list[str]:
     return sorted(each.meta.name for each in unfiltered(store).table(BackupTarget) if may_use(store, each, tenant))
 
 
-def named_targets(store: Store, tenant: str) -> list[str]:
+def explicitly_granted_targets(store: Store, tenant: str) -> list[str]:
     """Returns the targets that name the tenant, and so stay usable when it becomes isolated."""
     return sorted(each.meta.name for each in unfiltered(store).table(BackupTarget) if tenant in each.tenants)
 

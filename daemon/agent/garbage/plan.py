@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from spec.words import bytes_text
+from spec.formatting import bytes_text
 
 # For removals by watermark: the next task may need what another used a moment ago.
 PRESSURE_UNUSED_MS_MIN = 5_000

@@ -36,7 +36,7 @@ from runtime.images.manifests import Blob
 from runtime.images.space import ImageSpaces
 from runtime.images.store import ImageStore
 from runtime.model import LoadedImage
-from spec.words import bytes_text
+from spec.formatting import bytes_text
 
 logger = logging.getLogger(__name__)
 
@@ -112,7 +112,9 @@ class ImageAgent:
                 logger.warning("images: %s", error)
                 complete = False
             backoff.record(succeeded=complete)
-            with trio.move_on_at(ticker.due(POLL_INTERVAL_S) if complete else trio.current_time() + backoff.delay):
+            with trio.move_on_at(
+                ticker.next_tick(POLL_INTERVAL_S) if complete else trio.current_time() + backoff.delay
+            ):
                 await self._wake.wait()
 
     async def _reconcile(self) -> bool:

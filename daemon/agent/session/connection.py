@@ -319,7 +319,7 @@ class LeaderConnection:
 
     async def _next_report(self, session: _Session, heartbeat: HostReport) -> HostReport:
         """Returns a report once there are changes and the previous ones are committed, or at the next heartbeat."""
-        now_s, beat_s = trio.current_time(), ticker.due(self._heartbeat_s)
+        now_s, beat_s = trio.current_time(), ticker.next_tick(self._heartbeat_s)
         with trio.move_on_at(now_s + self._heartbeat_s) as session.shortened:
             await session.committed.wait()
             session.shortened.deadline = beat_s

@@ -14,7 +14,7 @@ import trio
 from proto import objects_pb2 as objects
 from runtime.errors import RuntimeFailure
 from runtime.runtime import Runtime
-from spec.words import program_text
+from spec.formatting import program_text
 
 logger = logging.getLogger(__name__)
 

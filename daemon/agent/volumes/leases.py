@@ -18,7 +18,7 @@ from collections.abc import Iterable, Mapping, MutableMapping
 from dataclasses import dataclass, field
 
 from proto.storage_pb2 import Claim, LeaseTerms, RenewClaimsReply, RenewClaimsRequest
-from spec.words import duration_text
+from spec.formatting import duration_text
 from storage.holds import Hold, Successor, Terms
 
 RENEW_S_MAX = 1.0

@@ -318,7 +318,7 @@ class Primary(Role):
         if (status := await space.measure(self.driver)) is not None:
             self.report.full = space.is_full(status, self.volume.full)
             self.report.out_of_inodes = self.report.full and not space.lacks_bytes(status, self.volume.full)
-        return max(ticker.due(MEASURE_S) - trio.current_time(), 0)
+        return max(ticker.next_tick(MEASURE_S) - trio.current_time(), 0)
 
     async def _unmount_if_idle(self) -> float:
         """Unmounts the volume when it is idle: every mount slows down the start of every container."""

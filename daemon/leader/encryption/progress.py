@@ -16,7 +16,7 @@ from daemon.leader.encryption.plan import (
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
-from spec.words import names_text
+from spec.formatting import names_text
 
 
 def encryption_reply(

@@ -86,7 +86,7 @@ class Orchestrator:
                 return 0.0
             self._poll_at_s = trio.current_time() + FULL_PASS_INTERVAL_S
         if trio.current_time() >= self._sweep_at_s:
-            self._sweep_at_s = ticker.due(SLICE_EVERY_S)
+            self._sweep_at_s = ticker.next_tick(SLICE_EVERY_S)
             if missed := sweep.step(self._now_unix_ms()):
                 logger.warning("%s: %s", MISSED, ", ".join(missed[:MISSED_SHOWN_MAX]))
                 self._poll_at_s = 0.0

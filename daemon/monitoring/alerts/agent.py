@@ -26,7 +26,7 @@ from proto.alerts_pb2 import Symptom, Symptoms
 from proto.process import ticker
 from proto.process.fault_boundary import RoundFaultBoundary
 from spec.alerts import DNS_FAILING, OOM_KILL, ROUTE_FAILING
-from spec.words import advice_in
+from spec.formatting import advice_in
 
 POLL_INTERVAL_S = 60.0
 POLLS_UNTIL_KNOWN = 3  # a new daemon must not call an upstream name server well before tasks have asked it

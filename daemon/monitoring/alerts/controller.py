@@ -81,7 +81,7 @@ class AlertController:
             await self._read_logs([each.after for each in changes if _needs_logs(each.before, each.after)], logs)
             await self._leading.writer.commit(plan)
         busy = self._durations.since_s or self._durations.gone_s
-        return ticker.due(BUSY_S) - trio.current_time() if busy else None
+        return ticker.next_tick(BUSY_S) - trio.current_time() if busy else None
 
     async def _read_logs(self, alerts: Sequence[Any], logs: dict[str, Sequence[str]]) -> None:
         """Fetches the last log lines of the alerts' tasks into `logs`. Late lines are omitted: alerts must not wait."""

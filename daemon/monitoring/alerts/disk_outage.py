@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from proto.alerts_pb2 import Symptom
 from spec.alerts import DISK_WAS_FULL
-from spec.words import duration_text
+from spec.formatting import duration_text
 
 REPORTED_S = 600.0
 ADVICE = "find out what filled the disk (`fairway df -v`, and `du -x` on the host), or it may happen again"

@@ -16,7 +16,7 @@ from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, Al
 from proto.doctor_pb2 import FINDING_LEVEL_ERROR, FINDING_LEVEL_INFO, Finding
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from spec import alerts as names
-from spec.words import advice_in, bytes_text
+from spec.formatting import advice_in, bytes_text
 
 FREE_MARGIN = 0.8  # a disk is near its threshold if it would reach it with this share of what is free
 USAGE_MARGIN = 0.9  # of a threshold

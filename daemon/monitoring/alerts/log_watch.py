@@ -23,7 +23,7 @@ from runtime.errors import NotFound, RuntimeFailure
 from runtime.logs.choice import LogChoice
 from runtime.runtime import Runtime
 from spec.alerts import LOGS_LOST, WITHIN_MS_DEFAULT
-from spec.words import advice_in, duration_text, names_text
+from spec.formatting import advice_in, duration_text, names_text
 
 logger = logging.getLogger(__name__)
 

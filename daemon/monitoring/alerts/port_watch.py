@@ -21,8 +21,8 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptom
 from proto.process import ticker
 from spec.alerts import PORT_FAILING
+from spec.formatting import advice_in, plural
 from spec.http.routes import forwards
-from spec.words import advice_in, plural
 
 POLL_INTERVAL_S = 15.0
 POLLS_UNTIL_FAILING = 5  # a busy server has a queue too, but it shrinks now and then

@@ -17,7 +17,7 @@ from proto.http_pb2 import Certificate
 from raft.store import Store
 from raft.view import caller_view, unfiltered
 from spec.alerts import DEFAULT_ALERTS
-from spec.words import duration_text
+from spec.formatting import duration_text
 
 DURATION_MS_MAX = 90 * 86_400_000
 COMMENT_CHARACTERS_MAX = 500

@@ -17,7 +17,7 @@ from net.errors import NetworkError
 from proto import objects_pb2 as objects
 from proto.process import clock
 from raft.member import Member
-from spec.words import in_tenant
+from spec.formatting import in_tenant
 
 RAFT_ROLES = ("leader", "follower", "candidate", "learner", "stopped")
 _NETWORK_HELP = {

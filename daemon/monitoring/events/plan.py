@@ -23,7 +23,7 @@ from proto.releases_pb2 import Release
 from proto.rotation_pb2 import Rotation
 from raft.schema import CREATED, REMOVED, kind_of_table
 from raft.store import Change, ChangeBatch
-from spec.words import plural
+from spec.formatting import plural
 
 RECOVERED = "recovered"  # the action that ends a warning
 _INTERNAL_ACTORS = ("leader", "node")  # actors that events do not name

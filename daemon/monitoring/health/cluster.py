@@ -17,7 +17,7 @@ from proto.data_backups_pb2 import BackupTarget
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
 from proto.webhooks_pb2 import Webhook
 from spec import alerts as names
-from spec.words import names_text
+from spec.formatting import names_text
 
 
 def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterator[Problem]:

@@ -18,7 +18,7 @@ from proto.alerts_pb2 import Alert
 from proto.disk_pb2 import DiskStop
 from proto.rules.paths import UNREACHABLE
 from spec import alerts as names
-from spec.words import names_text
+from spec.formatting import names_text
 
 DISK_STOP_SUPPRESS_MS_MAX = 3_600_000  # its alert suppresses those of the disk that it filled for this long
 

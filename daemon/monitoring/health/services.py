@@ -32,7 +32,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import AlertSettings
 from proto.image_updates_pb2 import ImageUpdate
 from spec import alerts as names
-from spec.words import names_text
+from spec.formatting import names_text
 
 START_MS_MAX = 300_000  # from a new task to a ready one, besides its start period
 _HAS_FAILED = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)  # the second: it was ready before

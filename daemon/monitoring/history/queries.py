@@ -27,8 +27,8 @@ from proto import objects_pb2 as objects
 from proto.rules.history import UNITS
 from raft.store import Store
 from raft.view import caller_view
+from spec.formatting import in_tenant
 from spec.volumes.storage import full_name
-from spec.words import in_tenant
 
 LAST_MS, POINTS, LINES = 3_600_000, 240, 100  # unless the request says otherwise
 REPLY_POINTS_MAX = 200_000

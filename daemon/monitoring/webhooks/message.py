@@ -13,8 +13,8 @@ from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, Alert
 from proto.audit_pb2 import AuditRecord
 from spec.app import DEFAULT_TENANT
 from spec.audit import record_line
+from spec.formatting import duration_text, plural
 from spec.kinds import shortened
-from spec.words import duration_text, plural
 
 FIRING, RESOLVED, EVENT = "firing", "resolved", "event"
 TITLE_CHARACTERS_MAX = 160

@@ -18,7 +18,7 @@ from net.proxy.traffic import Counts, Flow, is_below, last_lines, read_answers, 
 from proto.http_pb2 import ReadTrafficReply, ReadTrafficRequest, RouteTraffic
 from proto.objects_pb2 import NodeCondition
 from proto.process import clock
-from spec.words import bytes_text, names_text
+from spec.formatting import bytes_text, names_text
 
 SAMPLE_INTERVAL_S = 5.0  # Envoy merges its histograms no more often
 WINDOW_S = 60

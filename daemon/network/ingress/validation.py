@@ -35,11 +35,11 @@ from proto.process.fault_boundary import describe
 from raft.store import Store
 from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
+from spec.formatting import bytes_text
 from spec.http.auth import KEY_SET_BYTES_MAX
 from spec.http.files import all_files, check_authorities, check_contents, files_of_route, proxy_files
 from spec.http.service import hosts_of, route_name, route_path
-from spec.problems import At, Findings, Problem
-from spec.words import bytes_text
+from spec.problems import Diagnostics, KeyPath, Problem
 
 logger = logging.getLogger(__name__)
 
@@ -173,20 +173,20 @@ def first_problem(
     whole_services = {each.service: deepcopy(each) for each in services}
 
     def problem(chosen: list[tuple[objects.Frontend, Route]]) -> str:
-        findings = Findings()
+        findings = Diagnostics()
         for service in services:
             service.http.ClearField("routes")
             service.ClearField("export")
             if service.http.HasField("mesh"):
                 service.http.mesh.CopyFrom(Mesh(restricted=True))
-            check_authorities(service.http, lambda file: contents.get(file.file_id), At(findings))
+            check_authorities(service.http, lambda file: contents.get(file.file_id), KeyPath(findings))
         for service, route in chosen:
             if route.name == MESH_LABEL:
                 service.export.CopyFrom((whole_service := whole_services[service.service]).export)
                 if whole_service.http.HasField("mesh"):
                     service.http.mesh.CopyFrom(whole_service.http.mesh)
             service.http.routes.append(route)
-            check_contents(route, lambda file: contents.get(file.file_id), At(findings))
+            check_contents(route, lambda file: contents.get(file.file_id), KeyPath(findings))
         return str(findings.problems[0]) if findings.problems else _refusal(sample_proxy(services, contents), settings)
 
     if not routes or not (found := problem(routes)):

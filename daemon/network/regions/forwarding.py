@@ -41,7 +41,7 @@ _UNANSWERED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, g
 
 @contextlib.asynccontextmanager
 async def crossing_regions(links: Links, call: Call, _request: Any) -> AsyncIterator[tuple[Call, Any] | None]:
-    """Admits or forwards a cross-region call, for `Feature.around_calls`. Reads are audited too, on both sides."""
+    """Admits or forwards a cross-region call, for `Feature.interceptors`. Reads are audited too, on both sides."""
     store, caller = call.member.store, call.caller
     account = store.get(Account, caller.peer.name) if caller.peer is not None and caller.has_account else None
     if account is not None and account.kind == Account.KIND_REGION:
@@ -65,7 +65,7 @@ async def _admit_from_peer(call: Call, account: Account) -> None:
         raise Refused("this invitation is only for `fairway region join`", Kind.DENIED)
     if not (rights := call.access.rights).grants:  # some methods are for anybody who has an account
         raise rights.refusal(call.method.rule.verb)
-    if not call.method.rule.changes:  # changes leave a record anyway
+    if not call.method.rule.mutates:  # changes leave a record anyway
         await call.audit()
 
 
@@ -81,7 +81,7 @@ async def _forward(links: Links, request: Any, call: Call, send: Send | None = N
     if region.state != Region.STATE_ANSWERING:
         raise _silent(name, region.problem or "the pairing is not finished")
     await call.audit()
-    timeout_s = None if method.is_stream else CHANGE_S_MAX if method.rule.changes else READ_S_MAX
+    timeout_s = None if method.is_stream else CHANGE_S_MAX if method.rule.mutates else READ_S_MAX
     for is_last in (False, True):
         try:
             link = await links.checked(region, tickets_of(call.identity, region))
@@ -97,7 +97,7 @@ async def _forward(links: Links, request: Any, call: Call, send: Send | None = N
                 links.give_up(link)
             if code_of(error) == CA_REPLACED and not is_last and not method.descriptor.client_streaming:
                 continue  # it was refused before it began
-            raise _translate_error(name, error, method.rule.changes) from None
+            raise _translate_error(name, error, method.rule.mutates) from None
         link.answered_s = trio.current_time()
         return reply
     raise AssertionError("the last try returns or raises")

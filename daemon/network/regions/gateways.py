@@ -16,7 +16,7 @@ from daemon.state.rehearsal import is_rehearsal
 from net.model import GATEWAY_PORT
 from proto.process.sockets import Sockets
 from proto.regions_pb2 import Region
-from spec.words import names_text
+from spec.formatting import names_text
 
 EVERY_S = 10.0
 ANSWER_S_MAX = 2.0

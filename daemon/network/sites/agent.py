@@ -1,4 +1,4 @@
-"""Keeps this host's tunnel between sites in sync with `PeerAddresses`. It is idle unless the cluster is stretched."""
+"""Keeps this host's WireGuard tunnel to other sites (zones) in sync. It is idle in a cluster with one site."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from daemon.network.sites.roster import save_roster
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.site_key import private_site_key
 from net.errors import NetworkError
-from net.keyed import Follower, KeyedCollection
+from net.keyed import ChangeTracker, KeyedCollection
 from net.overlay.site_tunnel import PEER_KEY, DesiredTunnel, SitePeer, SiteTunnel
 from proto import objects_pb2 as objects
 from proto.paths_pb2 import SiteRoster
@@ -26,7 +26,7 @@ from proto.rules.paths import Path, site_address, zone_of
 logger = logging.getLogger(__name__)
 
 CHECK_S = 2.0  # the kernel sends no events for changes to a WireGuard device
-CHECK_SHARE_MAX, CHECK_S_MAX = 0.02, 60.0
+CHECK_DUTY_CYCLE_MAX, CHECK_S_MAX = 0.02, 60.0  # at most 2% of the time goes into reading the device back
 LINGER_S = 5.0  # a former peer is kept this long, so that it can learn why it was dropped (e.g. it was removed)
 
 
@@ -35,28 +35,28 @@ async def _nothing(_node_ids: Collection[str]) -> None:
 
 
 class TunnelAgent:
-    """Reconciles the tunnel, and calls `rerouted` with the ids of hosts that are now reached at another address."""
+    """Reconciles the tunnel, and calls `on_rerouted` with the ids of hosts that are now reached at another address."""
 
     def __init__(
         self, identity: Identity, peer_addresses: PeerAddresses, open_tunnel: Callable[[], SiteTunnel]
     ) -> None:
-        self.problem = ""  # error message: why this host reaches no other site
-        self.rerouted: Callable[[Collection[str]], Awaitable[None]] = _nothing
+        self.problem = ""  # why the tunnel is down; empty if it works
+        self.on_rerouted: Callable[[Collection[str]], Awaitable[None]] = _nothing
         self._identity = identity
         self.peer_addresses = peer_addresses
         self._open_tunnel = open_tunnel
         self._tunnel: SiteTunnel | None = None
-        self._nodes = Follower(node_key)
-        self._basis: object = None  # the inputs of the last plan, other than the nodes
+        self._nodes = ChangeTracker(node_key)
+        self._plan_inputs: object = None  # the inputs of the last plan, other than the nodes
         self._peers: KeyedCollection[SitePeer] = KeyedCollection(PEER_KEY)
         self._leaving: dict[str, tuple[float, SitePeer]] = {}  # by tunnel address: deadline and peer
         self._tunnelled: set[str] = set()
         self._saved: SiteRoster | None = None
         self._check_at_s = 0.0
-        self._busy = trio.Lock()
+        self._lock = trio.Lock()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Reconciles until cancelled; the device stays. Signals started once cross-site traffic cannot leak."""
+        """Reconciles until cancelled, and leaves the device in place. Starts once no traffic can leave unencrypted."""
         try:
             changed = self.peer_addresses.changed.next
             await self._reconcile()
@@ -66,7 +66,7 @@ class TunnelAgent:
                     await changed.wait()
                 changed = self.peer_addresses.changed.next
                 if rerouted := await self._reconcile():
-                    await self.rerouted(rerouted)
+                    await self.on_rerouted(rerouted)
         finally:
             if self._tunnel is not None:
                 self._tunnel.close()
@@ -88,59 +88,62 @@ class TunnelAgent:
                 tunnel.close()
 
     async def _reconcile(self) -> set[str]:
-        async with self._busy:
-            own, sites = self.peer_addresses.own, self.peer_addresses.sites
-            if sites is None and self._basis is None:
+        async with self._lock:
+            local, sites = self.peer_addresses.own, self.peer_addresses.sites
+            if sites is None and self._plan_inputs is None:
                 return set()
             if sites is None:
                 rerouted, self._tunnelled = self._tunnelled, set()
-                self._basis, self._peers = None, KeyedCollection(PEER_KEY)
-                self._nodes, self._leaving = Follower(node_key), {}
+                self._plan_inputs, self._peers = None, KeyedCollection(PEER_KEY)
+                self._nodes, self._leaving = ChangeTracker(node_key), {}
                 await self._remove()
-            elif own is None:  # it was removed: until its tasks have stopped, nothing of theirs may leave in the clear
-                rerouted, self._check_at_s = set(), ticker.due(CHECK_S)
+            elif local is None:  # this node was removed; keep the tunnel, so that its tasks' traffic stays encrypted
+                rerouted, self._check_at_s = set(), ticker.next_tick(CHECK_S)
             else:
-                rerouted = self._plan(own, sites.relay_node_id)
-                await self._apply(own)
+                rerouted = self._plan(local, sites.relay_node_id)
+                await self._apply(local)
             await self._save()
             return rerouted
 
-    def _plan(self, own: objects.Node, relay_id: str) -> set[str]:
+    def _plan(self, local: objects.Node, relay_id: str) -> set[str]:
         """Returns the hosts whose path has changed between direct and the tunnel."""
-        basis, now_s = (zone_of(own), bool(own.public_address), relay_id), trio.current_time()
-        pairs = self._nodes.advance(self.peer_addresses.nodes)
-        if anew := basis != self._basis:
-            pairs = [
-                *((before, None) for before, after in pairs if after is None),
+        inputs, now_s = (zone_of(local), bool(local.public_address), relay_id), trio.current_time()
+        changes = self._nodes.advance(self.peer_addresses.nodes)
+        if inputs_changed := inputs != self._plan_inputs:
+            changes = [
+                *((before, None) for before, after in changes if after is None),
                 *((None, e) for e in self.peer_addresses.nodes),
             ]
-        self._basis = basis
-        rerouted, put, removed = set(), [], []
-        for before, after in pairs:
+        self._plan_inputs = inputs
+        rerouted, upserts, removed = set(), [], []
+        for before, after in changes:
             node = after or before
             assert node is not None
             in_other_site = after is not None and self.peer_addresses.path_to(after) is not Path.DIRECT
             if (
                 in_other_site != (node.meta.id in self._tunnelled)
                 and after is not None
-                and (anew or before is not None)
+                and (inputs_changed or before is not None)
             ):
                 rerouted.add(node.meta.id)
             (self._tunnelled.add if in_other_site else self._tunnelled.discard)(node.meta.id)
             address = site_address(node)
-            if after is not None and (peer := peer_of(own, after, relay_id)) is not None:
-                put.append(peer)
+            if after is not None and (peer := peer_of(local, after, relay_id)) is not None:
+                upserts.append(peer)
                 removed += [self._leaving.pop(address)[1]] if address in self._leaving else []
             elif address not in self._leaving and (known := self._peers.get(node.meta.id)) is not None:
-                put.append(replace(known, peer=known.peer._replace(inner=address)))
-                self._leaving[address] = now_s + LINGER_S, put[-1]
-        over = [address for address, (until_s, _) in self._leaving.items() if until_s <= now_s]
-        self._peers = self._peers.updated(put, [*removed, *(self._leaving.pop(each)[1] for each in over)])
+                # While the former peer lingers, only its own tunnel address is allowed.
+                upserts.append(replace(known, peer=known.peer._replace(inner=address)))
+                self._leaving[address] = now_s + LINGER_S, upserts[-1]
+        expired = [address for address, (until_s, _) in self._leaving.items() if until_s <= now_s]
+        self._peers = self._peers.updated(upserts, [*removed, *(self._leaving.pop(each)[1] for each in expired)])
         return rerouted
 
-    async def _apply(self, own: objects.Node) -> None:
+    async def _apply(self, local: objects.Node) -> None:
         key = private_site_key(self._identity.key)
-        desired = DesiredTunnel(key, site_address(own), own.address, self._peers, self.peer_addresses.has_cluster_view)
+        desired = DesiredTunnel(
+            key, site_address(local), local.address, self._peers, self.peer_addresses.has_cluster_view
+        )
         began_s, problem = trio.current_time(), ""
         compare = began_s >= self._check_at_s
         try:
@@ -149,16 +152,19 @@ class TunnelAgent:
         except NetworkError as error:
             problem = str(error)
         if problem and problem != self.problem:
-            logger.error("the tunnel between sites, without which this host reaches no other site: %s", problem)
+            logger.error("cannot configure the tunnel between sites, so other sites are unreachable: %s", problem)
         self.problem = problem
         if compare:
-            rest_s = min((trio.current_time() - began_s) / CHECK_SHARE_MAX, CHECK_S_MAX)
-            self._check_at_s = max(ticker.due(CHECK_S), began_s + (0.0 if problem or self._saved is None else rest_s))
+            interval_s = min((trio.current_time() - began_s) / CHECK_DUTY_CYCLE_MAX, CHECK_S_MAX)
+            self._check_at_s = max(
+                ticker.next_tick(CHECK_S), began_s + (0.0 if problem or self._saved is None else interval_s)
+            )
 
     async def _save(self) -> None:
+        """Saves the nodes that are needed to reach the leader after a restart: voters, the relay and this host."""
         if (roster := self.peer_addresses.roster()) != self._saved:
             try:
                 await trio.to_thread.run_sync(save_roster, self._identity.folder, roster)
                 self._saved = roster
             except OSError as error:
-                logger.warning("the paths to the voters cannot be saved: %s", error)
+                logger.warning("cannot save the voters' addresses: %s", error)

@@ -13,7 +13,7 @@ from daemon.node.host.listeners import THE_KERNEL, HostListeners
 from daemon.node.identity.address_pools import HOST_POOL, VIP_POOL, cut_off, network_text, partly_hidden
 from daemon.node.identity.network_settings import VXLAN_PORT
 from net.dns_ports import PORT_BEHIND_RULES
-from net.errors import KernelRefused
+from net.errors import KernelError
 from net.model import PROBE_PORT
 from net.neighbours.firewalls import closed_inputs, locked
 from net.neighbours.networks import host_networks
@@ -56,7 +56,7 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
         inputs = closed_inputs(config.network.interface_prefix)
         programs = other_programs(config.network.interface_prefix)
         owner = "" if pools else udp_port_owner(config, VXLAN_PORT)
-    except KernelRefused as error:
+    except KernelError as error:
         logger.warning("look at the host's networks, ports and firewalls: %s", error)
         networks, taken, locked_firewalls, programs, owner = [], (), [], {}, ""
         of_metrics, inputs = (), []
@@ -77,7 +77,7 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
 
 
 def udp_port_owner(config: Config, port: int) -> str:
-    """Returns the program on the port, THE_KERNEL for a tunnel, or "" if it is free. Raises KernelRefused."""
+    """Returns the program on the port, THE_KERNEL for a tunnel, or "" if it is free. Raises KernelError."""
     found = [each for each in listening("udp") if each.port == port]
     described = HostListeners(config.containerd.cgroup_parent).describe(found)
     return next((each.program or THE_KERNEL for each in described), "")
@@ -90,7 +90,7 @@ def own_ports(config: Config) -> set[tuple[str, int]]:
 
 
 def own_ports_taken(config: Config) -> tuple[str, ...]:
-    """Returns the ports that fairwayd needs and others use, as in "7443/tcp (nginx)". Raises KernelRefused."""
+    """Returns the ports that fairwayd needs and others use, as in "7443/tcp (nginx)". Raises KernelError."""
     return _taken(config, own_ports(config))
 
 

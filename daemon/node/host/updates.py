@@ -8,7 +8,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from spec.words import names_text
+from spec.formatting import names_text
 
 APT_S_MAX = 60.0
 _ROOT = Path("/")

@@ -28,7 +28,7 @@ _CONNECT_OPTION, _NAME_OPTION = "grpc.min_reconnect_backoff_ms", "grpc.ssl_targe
 # An idle connection to a host that has rebooted looks fine until it is used. Calls that change nothing are repeated.
 _HOST = "fairway.v1.Host"
 _RETRY_CONFIG = {
-    "name": [{"service": _HOST, "method": name} for name, rule in METHODS[_HOST].items() if not rule.changes],
+    "name": [{"service": _HOST, "method": name} for name, rule in METHODS[_HOST].items() if not rule.mutates],
     "retryPolicy": {
         "maxAttempts": 2,
         "initialBackoff": "0.05s",

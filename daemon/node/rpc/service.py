@@ -87,7 +87,7 @@ class Method:
 
     def is_repeatable(self, request: Any) -> bool:
         """Returns whether the call is safe to retry."""
-        changes_once = not self.rule.changes or bool(getattr(request, "request_id", ""))
+        changes_once = not self.rule.mutates or bool(getattr(request, "request_id", ""))
         return changes_once and not self.is_stream
 
 

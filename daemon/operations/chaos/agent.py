@@ -46,7 +46,7 @@ class ChaosAgent:
                 await self._runtime.wait(request.task_id)
 
     def _prepare(self, request: HoldFaultRequest, process_id: int) -> FaultResources:
-        groups = self._runtime.groups.holding(request.task_id, process_id)
+        groups = self._runtime.cgroups.holding(request.task_id, process_id)
         if not groups:
             raise Refused("the task has no control group on its host", Kind.NOT_POSSIBLE)
         match request.fault.kind:

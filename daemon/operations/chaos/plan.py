@@ -15,7 +15,7 @@ from daemon.state.tenants import isolated_tenant
 from proto import objects_pb2 as objects
 from proto.chaos_pb2 import RunChaosRequest, TaskFault
 from raft.store import Store
-from spec.words import bytes_text, duration_text
+from spec.formatting import bytes_text, duration_text
 
 DURATION_MS_MIN = 1_000
 DURATION_MS_MAX = 3_600_000

@@ -23,7 +23,7 @@ from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from proto.process import ticker
 from runtime.runtime import Runtime
-from spec.words import names_text
+from spec.formatting import names_text
 
 logger = logging.getLogger(__name__)
 

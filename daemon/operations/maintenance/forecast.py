@@ -28,8 +28,8 @@ from proto import objects_pb2 as objects
 from proto.control_pb2 import DrainedService, UpdateNodeReply
 from raft.store import Store
 from raft.view import unfiltered
+from spec.formatting import duration_text, names_text
 from spec.tenants import drain_wait_ms
-from spec.words import duration_text, names_text
 
 
 class Fate(enum.Enum):

@@ -17,8 +17,8 @@ from daemon.state.pending_reasons import ZONE_LABEL
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
 from raft.store import Store
+from spec.formatting import duration_text, names_text
 from spec.maintenance.runs import hosts_in, step_of
-from spec.words import duration_text, names_text
 
 AnswerKey = tuple[str, str, int]
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import MaintenanceSpec
+from spec.formatting import names_text
 from spec.maintenance.runs import may_reboot
-from spec.words import names_text
 
 
 @dataclass(frozen=True)

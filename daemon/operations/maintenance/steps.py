@@ -26,9 +26,9 @@ from daemon.state.tenants import isolated_tenant, name_in_cluster
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, ProgramStatus, VerifyHostReply
+from spec.formatting import duration_text, in_tenant
 from spec.maintenance.runs import DEADLINE_MS, action_text, hosts_in, may_reboot, step_of, step_text
 from spec.tenants import drain_wait_ms
-from spec.words import duration_text, in_tenant
 
 Step: TypeAlias = maintenance.MaintenanceStep.ValueType
 PREFLIGHT = maintenance.MAINTENANCE_STEP_PREFLIGHT

@@ -19,7 +19,7 @@ from daemon.node.known_peers import has_voter_role
 from daemon.node.rpc.errors import refusal
 from daemon.node.rpc.peers import Peers
 from daemon.operations.promotion.plan import CONDITION
-from net.errors import KernelRefused
+from net.errors import KernelError
 from proto.objects_pb2 import NodeCondition
 from proto.process.backoff import Backoff
 from proto.process.grpc_trio import call
@@ -110,7 +110,7 @@ class PromotionAgent:
     async def _require_free_ports(self) -> None:
         try:
             taken = await trio.to_thread.run_sync(self._system.own_ports_taken)
-        except KernelRefused:  # the listeners cannot be listed; a conflict then shows when the ports are bound
+        except KernelError:  # the listeners cannot be listed; a conflict then shows when the ports are bound
             return
         if taken:
             raise Refused(f"other programs have ports that fairwayd needs: {', '.join(taken)}", Kind.CONFLICT)

@@ -21,7 +21,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import RaftMember
 from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
 from raft.store import Store
-from spec.words import in_tenant, names_text
+from spec.formatting import in_tenant, names_text
 
 CONDITION = "promotion"  # the kind of condition by which a host says why it cannot take its new role
 

@@ -16,7 +16,7 @@ from daemon.operations.rotation.plan import is_running, plan_next_phase
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.rotation_pb2 import CheckRotationRequest, Rotation
-from spec.words import names_text
+from spec.formatting import names_text
 
 logger = logging.getLogger(__name__)
 

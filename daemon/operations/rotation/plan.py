@@ -78,7 +78,7 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
     rotation.skipped_node_ids[:] = sorted({*rotation.skipped_node_ids, *skipped})
     if cluster != cluster_of(store):
         draft.update(cluster)
-        draft.needs(ACCESS_LEVEL)
+        draft.require_feature_level(ACCESS_LEVEL)
     reply = StartRotationReply(rotation=rotation, was_running=was_running)
     # Only for the key that began the rotation: whoever has the old CA's key can pass for any operator.
     if operator_key is not None and rotation.ca and key_sha256 == rotation.operator_key_sha256:

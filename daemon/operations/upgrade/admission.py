@@ -14,8 +14,8 @@ from proto.formats.packages import signed_text
 from proto.formats.shipped_files import is_digest
 from proto.packages_pb2 import FairwayPackage, Signer
 from raft.store import Store
+from spec.formatting import names_text
 from spec.signers import raw_key
-from spec.words import names_text
 
 NAME_CHARACTERS_MAX = 255
 SIGNATURE_BYTES = 64

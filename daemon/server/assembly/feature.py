@@ -24,6 +24,6 @@ class Feature:
     followers: Sequence[Callable[[], None]] = ()  # called at each change of the host's view
     host_handlers: Sequence[object] = ()
     control_handlers: Sequence[object] = ()
-    around_calls: Sequence[Around] = ()  # of the control API; the first feature's is the outermost
+    interceptors: Sequence[Around] = ()  # of the control API; the first feature's is the outermost
     exchanges: Mapping[str, Exchange] = field(default_factory=dict)  # by the kind of proof in ExchangeRequest
     metrics: Sequence[Collector] = ()

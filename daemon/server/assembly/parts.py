@@ -154,7 +154,7 @@ class Parts:
                 failsafe,
                 self._majority_silent_s,
             ),
-            LoadAgent(view, reports, runtime.groups, network.inside),
+            LoadAgent(view, reports, runtime.cgroups, network.inside),
             view,
             reports,
             SavedView(
@@ -229,7 +229,7 @@ class Parts:
         self.restore_gate = RestoreGate(view, self.data_guard.open)
         pools = [pool.name for pool in config.storage.pools]
         self.usage = UsageCollector(
-            view, runtime.groups, machine.system, pools, partial(sample_volumes, host_volumes.host)
+            view, runtime.cgroups, machine.system, pools, partial(sample_volumes, host_volumes.host)
         )
 
     def container_host(self) -> ContainerHost:

@@ -39,7 +39,7 @@ from daemon.server.local.own_images import own_images
 from daemon.server.local.role_change import RoleChange
 from daemon.server.machine import Machine
 from net.addresses import tunnel_mac
-from net.errors import KernelRefused
+from net.errors import KernelError
 from proto import contexts_pb2 as contexts
 from proto import control_pb2 as control
 from proto import doctor_pb2 as doctor
@@ -301,7 +301,7 @@ class LocalApi:
     async def _require_free_ports(self, what: str) -> None:
         try:
             taken = await trio.to_thread.run_sync(self._machine.system.own_ports_taken)
-        except KernelRefused:  # the listeners cannot be listed; a conflict then shows when the ports are bound
+        except KernelError:  # the listeners cannot be listed; a conflict then shows when the ports are bound
             return
         if taken:
             raise Refused(
@@ -313,7 +313,7 @@ class LocalApi:
     async def _require_overlay_port(self, port: int) -> None:
         try:
             owner = await trio.to_thread.run_sync(self._machine.system.udp_port_owner, port)
-        except KernelRefused:
+        except KernelError:
             return
         if owner not in ("", THE_KERNEL):  # VXLAN devices can share a port
             raise Refused(

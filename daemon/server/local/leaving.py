@@ -22,7 +22,7 @@ from proto.process import damaged
 from proto.process.grpc_trio import call
 from raft.errors import NotServed
 from raft.store import Store
-from spec.words import plural
+from spec.formatting import plural
 
 logger = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from daemon.server.assembly.parts import Parts
 from proto.host_pb2 import RaftMember, ReadRaftRequest
 from proto.process import damaged, ticker
 from proto.process.grpc_trio import call
-from spec.words import names_text
+from spec.formatting import names_text
 
 logger = logging.getLogger(__name__)
 

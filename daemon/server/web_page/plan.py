@@ -11,7 +11,7 @@ from net.proxy.web_page import page_frontends
 from proto.rules.levels import MONITORING_LEVEL
 from proto.web_page_pb2 import SetWebPageRequest
 from spec.http.routes import CLUSTER_ISSUER, ROUTE
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 
 NETWORKS_MAX = 256
 
@@ -30,8 +30,8 @@ def plan_web_page(draft: Draft, request: SetWebPageRequest) -> None:
             raise Refused("the page needs one host name, such as fairway.example.com: no URL, address or wildcard")
         if len(page.allow_from) > NETWORKS_MAX:
             raise Refused(f"at most {NETWORKS_MAX} networks can be allowed")
-        route, findings = page_frontends(after)[0].http.routes[0], Findings()
-        ROUTE.check(route, At(findings))
+        route, findings = page_frontends(after)[0].http.routes[0], Diagnostics()
+        ROUTE.check(route, KeyPath(findings))
         for problem in findings.problems:
             raise Refused(str(problem))
         check_page_route(draft.store, route)

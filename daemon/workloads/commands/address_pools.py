@@ -22,7 +22,7 @@ from proto.address_pools_pb2 import GrowPoolsReply, GrowPoolsRequest
 from proto.rules.levels import MONITORING_LEVEL
 from proto.rules.paths import INNER_POOL
 from raft.store import Store
-from spec.words import names_text
+from spec.formatting import names_text
 
 _PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
 

@@ -100,7 +100,7 @@ def plan_run_once(
     if request.attached:
         container.attached, container.tty, container.stdin_open = True, request.tty, request.stdin
     draft.create(once)
-    draft.needs(WORKLOADS_LEVEL)
+    draft.require_feature_level(WORKLOADS_LEVEL)
     return once
 
 

@@ -26,7 +26,7 @@ from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
 from proto.rules.paths import public_place, zone_of
 from raft.store import Store
-from spec.words import names_text
+from spec.formatting import names_text
 
 REASON_CHARACTERS_MAX = 300
 

@@ -61,7 +61,7 @@ def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: 
         kept = [each for each in kept if _identity(each)[:-1] != _identity(wanted)[:-1]]
     set_permissions(draft, [*kept, wanted])
     if tenant:
-        draft.needs(ACCESS_LEVEL)
+        draft.require_feature_level(ACCESS_LEVEL)
     return wanted
 
 
@@ -84,7 +84,7 @@ def set_permissions(draft: Draft, permissions: list[Permission]) -> None:
     after = deepcopy(_cluster(draft.store))
     del after.permissions[:]
     after.permissions.extend(permissions)
-    draft.needs(COMPOSE_LEVEL)
+    draft.require_feature_level(COMPOSE_LEVEL)
     draft.update(after)
 
 

@@ -25,7 +25,7 @@ from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.exports import names_regions
 from spec.policies import check_policy
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 
 POLICIES_MAX = 2000  # of the cluster
 TENANT_POLICIES_MAX = 200  # of an isolated tenant
@@ -45,8 +45,8 @@ def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> 
     for index, asked in enumerate(request.policies):
         wanted = _operator_fields(asked)
         key = (wanted.meta.tenant, wanted.meta.name)
-        findings = Findings()
-        check_policy(wanted, At(findings))
+        findings = Diagnostics()
+        check_policy(wanted, KeyPath(findings))
         for problem in findings.problems:
             raise Refused(f"policy {wanted.meta.name}: {problem}")
         if key in seen:

@@ -11,13 +11,13 @@ from daemon.state.draft import Draft
 from daemon.state.lookup import find_tenant
 from daemon.state.quota import Use, amount_text, format_amount, quota_of, requested_use
 from daemon.state.services import is_job, slots_of
-from daemon.state.usage import Holdings, usage_of
+from daemon.state.usage import TenantObjects, usage_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import ACCESS_LEVEL, ISOLATION_LEVEL, WORKLOADS_LEVEL
 from raft.store import Store
 from spec.app import DEFAULT_TENANT, app_name_problem
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.tenants import QUOTA, needs_isolation_level
 
 FIELDS = tuple(field.name for field in objects.Quota.DESCRIPTOR.fields)
@@ -29,17 +29,17 @@ def plan_set_quota(draft: Draft, request: control.SetQuotaRequest) -> control.Qu
     problem = app_name_problem(request.tenant)
     if problem:
         raise Refused(f"{request.tenant!r} cannot be the name of a tenant: {problem}")
-    findings = Findings()
-    QUOTA.check(request.quota, At(findings))
+    findings = Diagnostics()
+    QUOTA.check(request.quota, KeyPath(findings))
     if findings.problems:
         raise Refused("; ".join(f"quota of {request.tenant}: {each}" for each in findings.problems))
     for name in request.unbound:
         if name not in FIELDS:
             raise Refused(f"{name!r} cannot be limited by a quota; use {', '.join(FIELDS)}")
     newer = any(field.number > objects.Quota.VOLUMES_FIELD_NUMBER for field, _ in request.quota.ListFields())
-    draft.needs(ACCESS_LEVEL if newer else WORKLOADS_LEVEL)
+    draft.require_feature_level(ACCESS_LEVEL if newer else WORKLOADS_LEVEL)
     if needs_isolation_level(request.quota):
-        draft.needs(ISOLATION_LEVEL)
+        draft.require_feature_level(ISOLATION_LEVEL)
     check_backup_quota(draft.store, request.quota)
     before = draft.store.table(objects.Tenant).unique("name", request.tenant)
     after = objects.Tenant()
@@ -56,7 +56,7 @@ def plan_set_quota(draft: Draft, request: control.SetQuotaRequest) -> control.Qu
         draft.create(after)
     elif after != before:
         draft.update(after)
-    return _view(Holdings(draft.store, request.tenant), after)
+    return _view(TenantObjects(draft.store, request.tenant), after)
 
 
 def plan_remove_quota(draft: Draft, name: str) -> control.QuotaView:
@@ -66,13 +66,13 @@ def plan_remove_quota(draft: Draft, name: str) -> control.QuotaView:
         raise Refused(f"tenant {name} has no quota", Kind.NOT_FOUND)
     after = draft.edit(before)
     after.ClearField("quota")
-    return _view(Holdings(draft.store, name), before)
+    return _view(TenantObjects(draft.store, name), before)
 
 
 def quota_views(store: Store, name: str) -> list[control.QuotaView]:
     """Returns the quota of one tenant, or of all tenants sorted by name. Raises Refused (NOT_FOUND)."""
     tenants = [find_tenant(store, name)] if name else list(store.table(objects.Tenant))
-    held = Holdings(store, name)
+    held = TenantObjects(store, name)
     return [_view(held, tenant) for tenant in sorted(tenants, key=lambda tenant: tenant.meta.name)]
 
 
@@ -105,6 +105,6 @@ def _demand(spec: objects.ServiceSpec, nodes: dict[str, objects.Node]) -> Use:
     return Use._make(count * amount for amount in requested_use(spec.resources))
 
 
-def _view(held: Holdings, tenant: objects.Tenant) -> control.QuotaView:
+def _view(held: TenantObjects, tenant: objects.Tenant) -> control.QuotaView:
     quota = tenant.quota if tenant.HasField("quota") else None
     return control.QuotaView(tenant=tenant.meta.name, quota=quota, used=usage_of(held.of(tenant.meta.name)))

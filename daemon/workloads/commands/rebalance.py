@@ -54,7 +54,7 @@ def plan_rebalance(
     reply.settings.CopyFrom(after.rebalance)
     reply.state.CopyFrom(after.rebalancing)
     if after != before and not request.plan_only:
-        draft.needs(WORKLOADS_LEVEL)
+        draft.require_feature_level(WORKLOADS_LEVEL)
         draft.update(after)
     return reply
 

@@ -68,7 +68,7 @@ def _restart_service(draft: Draft, service: objects.Service) -> control.RestartR
             f"give up the new version first: `fairway service rollback {name}`",
             Kind.NOT_POSSIBLE,
         )
-    draft.needs(WORKLOADS_LEVEL)
+    draft.require_feature_level(WORKLOADS_LEVEL)
     after = _restarted(store, service, RESTARTED, draft.now_unix_ms)
     draft.update(after)
     of_app = store.table(objects.Service).by("app", (service.meta.tenant, service.app))

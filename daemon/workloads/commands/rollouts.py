@@ -24,7 +24,7 @@ def plan_steer(
     name = f"{service.app}/{service.meta.name}"
     if service.removing:
         raise Refused(f"{name} is being removed; deploy its app again to have it back", Kind.NOT_POSSIBLE)
-    draft.needs(WORKLOADS_LEVEL)
+    draft.require_feature_level(WORKLOADS_LEVEL)
     if request.action in (Request.ROLL_BACK, Request.ABORT):
         if request.action == Request.ABORT and (not _under_way(service) or service.rollout.back_to):
             raise Refused(

@@ -54,7 +54,7 @@ class AppFiles:
         """Sets the versions in a spec, in place. Raises Refused: NOT_FOUND for a file that is not in the cluster,
         CONFLICT for a name that has another owner."""
         if all_files(spec):
-            self.draft.needs(WORKLOADS_LEVEL)
+            self.draft.require_feature_level(WORKLOADS_LEVEL)
         for mount in all_files(spec):
             version = self._version(mount)
             mount.file_id, mount.version = version.meta.id, version.version

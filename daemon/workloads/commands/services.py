@@ -15,9 +15,9 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import caller_view
+from spec.formatting import names_text
 from spec.placement import REPLICAS_MAX
 from spec.single_task import tasks_max
-from spec.words import names_text
 
 
 def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects.Service:

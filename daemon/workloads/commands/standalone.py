@@ -71,7 +71,7 @@ def _create_volume(draft: Draft, tenant: str, asked: StandalonePart) -> None:
     if asked.node:
         bind(draft, volume, find_node(draft.store, asked.node))
     if asked.HasField("storage"):
-        draft.needs(STORAGE_LEVEL)
+        draft.require_feature_level(STORAGE_LEVEL)
 
 
 def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:

@@ -14,7 +14,7 @@ from daemon.state.volumes import key_in_file
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.objects_pb2 import Service, Volume
 from proto.rules.levels import RECOVERY_LEVEL
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import check_policy, retention_words
 from spec.volumes.storage import Can, capabilities, full_name, volume_and_slots
 
@@ -25,7 +25,7 @@ def check_schedule(draft: Draft, volume: Volume, policy: BackupPolicy) -> None:
         raise Refused(f"volume {full_name(volume)} holds no files, and cannot be backed up", Kind.NOT_POSSIBLE)
     if not policy.target:
         raise Refused(f"volume {full_name(volume)} has no backup target yet; name one with --to")
-    check_policy(policy, at := At(Findings()))
+    check_policy(policy, at := KeyPath(Diagnostics()))
     if at.findings.problems:
         raise Refused("; ".join(map(str, at.findings.problems)))
     find_target(draft.store, policy.target, tenant_of(volume))

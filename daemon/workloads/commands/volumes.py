@@ -26,6 +26,7 @@ from proto.rules.levels import DATA_LEVEL, STORAGE_LEVEL
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest, VolumeFind, VolumeSnapshot
 from raft.store import Store
 from spec.app import part_name_problem
+from spec.formatting import bytes_text, duration_text
 from spec.volumes.storage import (
     IMAGE,
     SIZE_BYTES_MAX,
@@ -39,7 +40,6 @@ from spec.volumes.storage import (
     snapshot_id,
     state_words,
 )
-from spec.words import bytes_text, duration_text
 
 
 def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
@@ -86,7 +86,7 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
             volume = adopt(draft, volume, find_node(store, request.adopt))
         case _:
             raise Refused("the request names no change")
-    draft.needs(level)
+    draft.require_feature_level(level)
     return volume.meta.id
 
 

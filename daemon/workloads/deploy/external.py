@@ -12,7 +12,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import caller_view
-from spec.words import names_text
+from spec.formatting import names_text
 
 NAMES_SHOWN_MAX = 10
 AnyPart = TypeVar("AnyPart", objects.Network, objects.Volume)

@@ -19,9 +19,9 @@ from daemon.state.permissions import (
     LOG_RECEIVER,
     HostAccess,
     Requester,
+    denied_on_node,
     is_strict,
     permissions_of,
-    refused_on,
     required_access,
 )
 from daemon.state.task_spec import spec_of
@@ -55,7 +55,7 @@ class Lacking:
 def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacking]:
     """Returns the implied permissions that are missing on any host that may run the service."""
     tenant = isolated_tenant(store, app.tenant)
-    asked = implied_asks(store, tenant, app.services[name], app.services)
+    asked = implied_access(store, tenant, app.services[name], app.services)
     if not asked:
         return []
     asker, permissions = Requester.deploying(store, app.tenant, app.name, name), permissions_of(store)
@@ -70,12 +70,12 @@ def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacki
             node
             for node in nodes
             if constraints.first_refusal(wanted, node) is None
-            and not refused_on(node, own, replace(asker, service=each), permissions)
+            and not denied_on_node(node, own, replace(asker, service=each), permissions)
         ] or nodes
-    lacking = {ask for node in nodes for ask in refused_on(node, asked, asker, permissions)}
+    lacking = {ask for node in nodes for ask in denied_on_node(node, asked, asker, permissions)}
     deployed = deployed_specs(store, asker)
     tolerant = name in deployed and not is_strict(store) and not asker.is_strict
-    had = implied_asks(store, tenant, deployed[name], deployed) if tolerant else []
+    had = implied_access(store, tenant, deployed[name], deployed) if tolerant else []
     return [Lacking(ask, ask in had) for ask in asked if ask in lacking]
 
 
@@ -95,7 +95,7 @@ def check_debug(store: Store, task: objects.Task) -> None:
     if owner.host_processes and not container.privileged:
         asked.append(HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
     node = store.get(objects.Node, task.node_id) or objects.Node()
-    if lacking := refused_on(node, asked, asker, permissions_of(store)):
+    if lacking := denied_on_node(node, asked, asker, permissions_of(store)):
         words = " or ".join(f"{ask.words} (`{ask.command(asker)}`)" for ask in dict.fromkeys(lacking))
         raise Refused(f"the task's host does not let a container for debugging {words}", Kind.DENIED)
 
@@ -105,7 +105,7 @@ def deployed_specs(store: Store, asker: Requester) -> Specs:
     return {each.meta.name: each.spec for each in services if not each.removing}
 
 
-def implied_asks(
+def implied_access(
     store: Store, tenant: objects.Tenant | None, spec: objects.ServiceSpec, others: Specs
 ) -> list[HostAccess]:
     """Returns the distinct implied permissions, without the explicit ones. `tenant` is None unless it is isolated."""

@@ -19,8 +19,8 @@ from daemon.state.permissions import (
     applies,
     confines,
     covers,
+    denied_on_node,
     permissions_of,
-    refused_on,
     required_access,
 )
 from daemon.state.tenants import Strictness, host_refusal
@@ -102,7 +102,7 @@ def _best(
     possible = [node for node in nodes if constraints.first_refusal(wanted, node) is None] or nodes
     found = []
     for node in possible:
-        lacking = refused_on(node, asked, asker, permissions)
+        lacking = denied_on_node(node, asked, asker, permissions)
         if not lacking:
             return "", []
         found.append((node.meta.name, lacking))

@@ -43,7 +43,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
 from spec.http.files import all_files
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.volumes.options import settle_volume_options
 from spec.volumes.storage import settled, volume_and_slots
 
@@ -76,7 +76,7 @@ def plan_deploy(
     written, app = app, resolve_port_ranges(store, asked, app.tenant or DEFAULT_TENANT)
     if not checked or app is not written:
         check_app(app)
-    app = settle_volume_options(app, At(Findings()))
+    app = settle_volume_options(app, KeyPath(Diagnostics()))
     app = resolved_app(store, app, app.tenant or DEFAULT_TENANT)
     check_floating(store, app, app.tenant or DEFAULT_TENANT)
     check_fixed_addresses(store, app)

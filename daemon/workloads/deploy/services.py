@@ -51,7 +51,7 @@ class ServiceChanges:
         self._ports = PortLeases(self.store, self.draft.leases)
 
     def plan(self) -> None:
-        self.draft.needs(max([WORKLOADS_LEVEL, *(level for level, _ in levels_needed(self.app))]))
+        self.draft.require_feature_level(max([WORKLOADS_LEVEL, *(level for level, _ in levels_needed(self.app))]))
         stored = self.store.table(objects.Service).by("app", key_of(self.stored_app))
         known = {service.meta.name: service for service in stored}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]

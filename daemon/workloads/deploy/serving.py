@@ -14,9 +14,9 @@ from proto.http_pb2 import Certificate
 from proto.rules.faults import fault_message
 from raft.store import Store
 from raft.view import unfiltered
+from spec.formatting import names_text
 from spec.http.routes import CLUSTER_ISSUER
 from spec.http.service import INGRESS_LABEL
-from spec.words import names_text
 
 
 def needs_other_hosts(service: objects.Service) -> bool:

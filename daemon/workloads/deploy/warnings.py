@@ -16,8 +16,8 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
+from spec.formatting import bytes_text, cpu_text, names_text
 from spec.volumes.storage import MEMORY, fails_over
-from spec.words import bytes_text, cpu_text, names_text
 
 SERVICES_SHOWN_MAX = 6
 

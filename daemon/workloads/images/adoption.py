@@ -34,4 +34,4 @@ def adopt_images(draft: Draft, tenant: str) -> None:
             copy = deepcopy(image)
             copy.meta.CopyFrom(objects.Meta(id=draft.new_id(), name=name, tenant=tenant, format=1))
             draft.create(copy)
-            draft.needs(ACCESS_LEVEL)
+            draft.require_feature_level(ACCESS_LEVEL)

@@ -101,7 +101,7 @@ class _Naming:
         importer, scopes = self._importer, self._importer.scopes
         if is_project_files(name) or content.operating_system == shipped_files.OPERATING_SYSTEM:
             _check_project_files(name, content)
-            self._draft.needs(COMPOSE_LEVEL)  # an older host could not take it, and would try for ever
+            self._draft.require_feature_level(COMPOSE_LEVEL)  # an older host could not take it, and would try for ever
             if importer.untrusted and scopes == (SHARED,):  # those are the admins', and hold the packages of upgrades
                 scopes = (ImageScope(importer.tenant),)
         else:
@@ -132,7 +132,7 @@ class _Naming:
         self._given.add((scope, content.manifest_digest))
         if scope != SHARED:
             after.origin = origin_of(content)
-            self._draft.needs(ACCESS_LEVEL)
+            self._draft.require_feature_level(ACCESS_LEVEL)
         if known is None:
             after.meta.CopyFrom(objects.Meta(id=self._draft.new_id(), name=name, tenant=scope.tenant, format=1))
             self._draft.create(after)

@@ -90,9 +90,9 @@ def plan_update(draft: Draft, tenant: str, request: control.UpdateRegistryReques
     after.meta.tenant = tenant_scope(draft.store, tenant).tenant
     says_nothing = not (after.user or any(admin_settings(after)))
     if after.credential_helper:
-        draft.needs(DATA_LEVEL)  # an older leader would pull without it
+        draft.require_feature_level(DATA_LEVEL)  # an older leader would pull without it
     if after.meta.tenant or after.allow_internal:
-        draft.needs(ACCESS_LEVEL)
+        draft.require_feature_level(ACCESS_LEVEL)
     if known is None and says_nothing:
         return after
     if known is None:

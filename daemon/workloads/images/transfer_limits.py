@@ -17,7 +17,7 @@ from daemon.state.quota import quota_of
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from raft.store import Store
-from spec.words import bytes_text
+from spec.formatting import bytes_text
 
 WAITING_MAX = 100  # for a slot
 ARCHIVE_OVERHEAD_BYTES = 1 << 20  # an archive is a little larger than its images

@@ -16,7 +16,7 @@ from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from proto.rules.deploy_outcome import settle_s, tries_max
 from raft.store import Store
-from spec.words import duration_text
+from spec.formatting import duration_text
 
 PROGRESS_MS_MAX = 600_000  # for which a new task may stay as it is without being ready, besides its start period
 RECOVERY_MS = 60_000  # for which a task that has failed too often must stay ready

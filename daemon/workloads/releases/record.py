@@ -44,7 +44,7 @@ def plan_release(
     networks = _networks_of(draft, app, services, earlier=False)
     if releases and not changed and not release.back_to and _is_unchanged(releases, stored, networks):
         return
-    draft.needs(RELEASES_LEVEL)
+    draft.require_feature_level(RELEASES_LEVEL)
     if not releases and stored and changed:
         releases = [_record_earlier_state(draft, app, stored, cipher)]
     elif releases:

@@ -19,7 +19,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from proto.rules.levels import RELEASES_LEVEL
-from spec.words import names_text
+from spec.formatting import names_text
 
 
 @dataclass(frozen=True)

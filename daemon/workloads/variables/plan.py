@@ -34,7 +34,7 @@ def plan_upgrade(draft: Draft, cipher: VariableCipher) -> None:
     """Seals the next batch. After the last one, it has every voter erase earlier states from its files."""
     if not has_clear_variables(draft.store):
         return
-    draft.needs(RELEASES_LEVEL)
+    draft.require_feature_level(RELEASES_LEVEL)
     plan_sealing(draft, cipher, without_quotes=True)
     if not draft.change_count:
         cluster = draft.edit(cluster_of(draft.store))

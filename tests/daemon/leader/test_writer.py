@@ -206,7 +206,7 @@ def test_a_change_that_older_hosts_would_not_understand_is_not_proposed() -> Non
     log = Log()
 
     def later(draft: Draft) -> str:
-        draft.needs(FEATURE_LEVEL + 1)
+        draft.require_feature_level(FEATURE_LEVEL + 1)
         return tenant("later", "later")(draft)
 
     got = together(log, tenant("first", "first"), later, tenant("c", "c"))

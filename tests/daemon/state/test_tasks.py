@@ -7,7 +7,7 @@ import pytest
 from daemon.state.dependencies import waits_for
 from daemon.state.tasks import backoff_ms, next_restart
 from proto import objects_pb2 as objects
-from spec.words import bytes_text, cpu_text, duration_text, names_text
+from spec.formatting import bytes_text, cpu_text, duration_text, names_text
 
 POLICY = objects.RestartPolicy
 EXITED, FAILED, LOST = objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED, objects.TASK_STATE_LOST

@@ -11,7 +11,7 @@ import pytest
 from net.conntrack import connections
 from net.conntrack.entries import listing, read_entries
 from net.netlink.namespaces import within_namespace
-from net.netlink.socket import PROTOCOL_NETFILTER, Netlink
+from net.netlink.socket import NETLINK_NETFILTER, Netlink
 from tests.net.held_namespaces import HeldNamespaces
 
 pytestmark = pytest.mark.root
@@ -35,7 +35,7 @@ def connect(address: str, held: contextlib.ExitStack) -> None:
 
 
 def left_after_forgetting() -> set[tuple[str, int]]:
-    with contextlib.ExitStack() as held, Netlink(PROTOCOL_NETFILTER) as netlink:
+    with contextlib.ExitStack() as held, Netlink(NETLINK_NETFILTER) as netlink:
         for address in WITHDRAWN + GONE + OTHERS:
             connect(address, held)
         assert len(netlink.dump(listing())) == 12

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from net.errors import KernelRefused
+from net.errors import KernelError
 from net.firewall.faults import QUARANTINE, FirewallFaults
 from net.firewall.rules import RulesetPlan
 from net.model import DesiredNetwork, LocalTask, Port
@@ -61,7 +61,7 @@ def test_a_service_loses_only_the_part_that_fails() -> None:
 def test_services_are_quarantined_where_the_kernel_takes_no_policy_at_all() -> None:
     def check(ruleset: Ruleset) -> None:
         if ruleset.counters:
-            raise KernelRefused("make a counter", errno.ENOENT)
+            raise KernelError("make a counter", errno.ENOENT)
 
     faults = searched(desired := with_policy(GOOD), check)
     usable = faults.usable(desired)
@@ -74,7 +74,7 @@ def test_services_are_quarantined_where_the_kernel_takes_no_policy_at_all() -> N
 def test_a_lack_of_memory_is_no_object_s_fault() -> None:
     def check(ruleset: Ruleset) -> None:
         if ruleset.elements["backends"]:
-            raise KernelRefused("add elements", errno.ENOMEM)
+            raise KernelError("add elements", errno.ENOMEM)
 
     assert not searched(DESIRED, check).faults
 

@@ -19,7 +19,7 @@ from net.neighbours.filters import other_filters
 from net.neighbours.networks import host_networks
 from net.neighbours.programs import Program, other_programs
 from net.netlink.namespaces import within_namespace
-from net.netlink.socket import PROTOCOL_ROUTE, Netlink
+from net.netlink.socket import NETLINK_ROUTE, Netlink
 from net.overlay.address_conflict import interface_of, who_else_has
 from net.tasks.listeners import listeners
 from net.tasks.route_lookup import Decision, look_up
@@ -57,7 +57,7 @@ def space() -> Iterator[Space]:
 
 def route_to(space: Space, address: str, *came_by: str) -> Decision:
     def work() -> Decision:
-        with Netlink(PROTOCOL_ROUTE) as netlink:
+        with Netlink(NETLINK_ROUTE) as netlink:
             return look_up(netlink, address, *came_by)
 
     return space.look(work)

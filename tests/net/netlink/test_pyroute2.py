@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 from net.netlink.rules import GOTO, LOOKUP, NOP, Rule, new_rule, read_rule
-from net.netlink.socket import Answer
+from net.netlink.socket import Reply
 from net.netlink.tunnels import new_vxlan, read_link
 from tests.net.world import ROOT
 
@@ -35,12 +35,12 @@ def test_rules_come_back_as_they_are_written() -> None:
         Rule(9002, 0, 0, NOP, 0, 0),
     ):
         request = new_rule(rule)
-        assert read_rule(Answer(request.kind, request.body)) == rule
+        assert read_rule(Reply(request.kind, request.body)) == rule
 
 
 def test_a_vxlan_device_comes_back_as_it_is_asked_for() -> None:
     request = new_vxlan("fwx0", 4077, 8472, "192.0.2.1", "02:66:77:00:00:09", 1450)
-    link = read_link(Answer(request.kind, request.body))
+    link = read_link(Reply(request.kind, request.body))
     assert (link.name, link.mac, link.mtu_bytes, link.kind) == ("fwx0", "02:66:77:00:00:09", 1450, "vxlan")
     assert (link.vxlan_id, link.vxlan_port, link.vxlan_local, link.vxlan_learning) == (4077, 8472, "192.0.2.1", False)
     assert not link.up

@@ -17,7 +17,7 @@ import pytest
 
 from net.errors import NetworkError
 from net.model import DesiredNetwork, Encryption, Host
-from net.netlink.socket import Answer, attribute, nest
+from net.netlink.socket import Reply, attribute, nest
 from net.overlay import wireguard_kernel as netlink
 from net.overlay import wireguard_uapi as uapi
 from net.overlay.plan import overlay_of
@@ -93,8 +93,8 @@ def test_a_thousand_peers_fit_into_attributes_of_64_kilobytes(peers: int, messag
 
 
 def test_what_the_kernel_lists_is_read_back_also_in_pieces() -> None:
-    def answer(*parts: bytes) -> Answer:
-        return Answer(FAMILY, b"\x00\x01\x00\x00" + b"".join(parts))
+    def answer(*parts: bytes) -> Reply:
+        return Reply(FAMILY, b"\x00\x01\x00\x00" + b"".join(parts))
 
     both = [netlink.set_peers(FAMILY, "fww1", [peer], [])[0].body[16:] for peer in (PEER, PEER_IPV6)]
     first = answer(attribute(3, KEY), attribute(6, struct.pack("=H", 51871)), both[0])
@@ -109,7 +109,7 @@ def test_what_the_kernel_lists_is_read_back_also_in_pieces() -> None:
 
 def test_the_family_is_asked_for_by_name() -> None:
     assert netlink.find_family().body == b"\x03\x01\x00\x00" + b"\x0e\x00\x02\x00wireguard\x00\x00\x00"
-    assert netlink.read_family(Answer(0x10, b"\x01\x02\x00\x00" + attribute(1, struct.pack("=H", 33)))) == 33
+    assert netlink.read_family(Reply(0x10, b"\x01\x02\x00\x00" + attribute(1, struct.pack("=H", 33)))) == 33
 
 
 def test_the_text_of_a_user_space_device() -> None:

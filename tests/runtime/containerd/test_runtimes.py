@@ -57,7 +57,7 @@ def test_crun_runs_containers_as_runc_does(for_crun: RuntimeSettings, tmp_path: 
         assert (await runtime.run_check(request.id, ["sh", "-c", "exit 3"], 30_000))[0] == 3
         async with await runtime.exec(request.id, ["sh", "-c", "stty size && echo a terminal"], tty=True) as session:
             assert b"a terminal" in b"".join([data async for _, data in session.outputs()])
-        groups = runtime.groups.of(request.id)
+        groups = runtime.cgroups.of(request.id)
         assert any(
             str(process_id) in (group / "cgroup.procs").read_text().split() for group in groups if group.exists()
         )

@@ -108,7 +108,7 @@ def test_file_cache_in_use_is_not_unreclaimable_but_tmpfs_is(settings: RuntimeSe
 
     async def body(runtime: Runtime) -> None:
         def has_both() -> bool:
-            counters = read_counters(runtime.groups, request.id, 0) or Counters()
+            counters = read_counters(runtime.cgroups, request.id, 0) or Counters()
             return counters.memory_cache_bytes > 46 << 20 and 7 << 20 < counters.memory_unreclaimable_bytes < 20 << 20
 
         await runtime.create(request)

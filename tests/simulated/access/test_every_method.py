@@ -55,7 +55,7 @@ def test_the_table_keeps_what_the_roles_promise() -> None:
         assert METHODS[name].rule.verb not in ROLES["deployer"], name
     for name, method in METHODS.items():
         rule = method.rule
-        assert not (rule.changes and rule.verb is Verb.VIEW and rule.scope is not Scope.OWN), name
+        assert not (rule.mutates and rule.verb is Verb.VIEW and rule.scope is not Scope.OWN), name
 
 
 @pytest.fixture

@@ -122,12 +122,12 @@ def test_container_lifecycle(rig: Rig) -> None:
 
         assert await runtime.start(request.id) == seen.pid == await runtime.init_pid(request.id)
         assert (await listed(runtime, request)).state == "running"
-        assert usage.cpu_ns(runtime.groups, request.id) > 0 < usage.memory_bytes(runtime.groups, request.id)
-        counters = usage.read_counters(runtime.groups, request.id, seen.pid)
+        assert usage.cpu_ns(runtime.cgroups, request.id) > 0 < usage.memory_bytes(runtime.cgroups, request.id)
+        counters = usage.read_counters(runtime.cgroups, request.id, seen.pid)
         assert counters is not None and counters.network is not None
         assert counters.cpu_s > 0 < counters.memory_bytes and counters.processes >= 1
         assert (counters.oom_kills, counters.memory_limit_bytes) == (0, 0)
-        assert usage.read_counters(runtime.groups, "no-such-container", 0) is None
+        assert usage.read_counters(runtime.cgroups, "no-such-container", 0) is None
 
         await runtime.signal(request.id, "KILL")
         assert (await anext(events)).kind is EventKind.RESYNC

@@ -13,7 +13,7 @@ from daemon.server.api.control import views
 from daemon.state.stored_bytes import stored_bytes
 from proto import objects_pb2 as objects
 from proto.audit_pb2 import AuditRecord
-from spec.tenants import FIRST_STORE_BYTES
+from spec.tenants import INITIAL_STORE_BYTES
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.access.images import refusal
 from tests.simulated.tenants.teams import app, refused, tasks_of, team
@@ -82,7 +82,7 @@ def test_a_backup_has_the_revisions(cluster: Cluster, tmp_path: Path, passphrase
 
 def test_a_deploy_beyond_the_quota_is_refused_at_once(cluster: Cluster, tmp_path: Path) -> None:
     red = team(cluster, "red")
-    assert int(cluster.json("quota", "show", "red")["quota"]["store_bytes"]) == FIRST_STORE_BYTES
+    assert int(cluster.json("quota", "show", "red")["quota"]["store_bytes"]) == INITIAL_STORE_BYTES
     cluster.fairway("quota", "set", "red", "--store", "2560k")
     red.deploy(fat(1), "-d")
     wait_tasks(cluster, 1)

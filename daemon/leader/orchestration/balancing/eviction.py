@@ -53,7 +53,7 @@ def plan_eviction(draft: Draft, boundary: FaultBoundary = NO_BOUNDARY) -> None:
     for source in leaving:
         if _move_one(draft, source, nodes, scheduler):
             draft.edit(cluster).rebalancing.moved_unix_ms = draft.now_unix_ms
-            draft.needs(WORKLOADS_LEVEL)
+            draft.require_feature_level(WORKLOADS_LEVEL)
             return
     draft.discard()
 

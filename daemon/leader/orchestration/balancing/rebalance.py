@@ -312,7 +312,7 @@ def plan_rebalancing(
     """Starts the next move if one is due, and ends a requested rebalance when a whole round finds nothing to move.
     Once `out_of_time` is true, the rest is left to the next poll."""
     draft.boundary = boundary
-    draft.needs(WORKLOADS_LEVEL)
+    draft.require_feature_level(WORKLOADS_LEVEL)
     for cluster in draft.store.table(objects.Cluster):
         if is_rebalancing_enabled(cluster):
             return RebalanceResult(*_poll(draft, cluster, round_, out_of_time, boundary.end_round))

@@ -21,9 +21,9 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import assigned, gone, kept, named_volumes, resumable, serving, wanted
 from daemon.state.volumes import bind, leave_host, volume_of, without_lost_hosts
 from proto import objects_pb2 as objects
+from spec.formatting import names_text
 from spec.rehearsal import HELD_BACK
 from spec.volumes.storage import CSI
-from spec.words import names_text
 
 
 def resolve_image(draft: Draft, service: objects.Service) -> objects.Service:

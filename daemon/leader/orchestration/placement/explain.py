@@ -24,7 +24,7 @@ from proto import objects_pb2 as objects
 from proto import why_pb2
 from raft.store import Store
 from raft.view import unfiltered
-from spec.words import duration_text, names_text
+from spec.formatting import duration_text, names_text
 
 PENDING_EXAMINED_MAX = 50  # tasks per request; the rest are only counted
 HOSTS_SHOWN_MAX = 200  # per task; those with the fewest refusals first

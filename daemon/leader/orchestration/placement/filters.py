@@ -20,7 +20,7 @@ from daemon.state import constraints
 from daemon.state.allocator import HostPort, port_text
 from daemon.state.host_listeners import listens
 from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, Obstacles, Refusal, pool_refusal, state_refusal
-from daemon.state.permissions import ANY_SCOPE, TENANT_SCOPE, Requester, refused_on, required_access
+from daemon.state.permissions import ANY_SCOPE, TENANT_SCOPE, Requester, denied_on_node, required_access
 from daemon.state.task_spec import spec_of
 from daemon.state.tenants import host_refusal, name_for
 from net.features import HOST_NETWORK, SCTP
@@ -28,7 +28,7 @@ from proto import objects_pb2 as objects
 from proto.rules.container_rules import RUNC, UNCONFINED
 from proto.rules.device_rules import request_words
 from runtime.features import APPARMOR, USER_NAMESPACES
-from spec.words import bytes_text, cpu_text, names_text
+from spec.formatting import bytes_text, cpu_text, names_text
 
 NAMES_SHOWN_MAX = 3
 # The order in which refusals are reported; conditions and missing features come last.
@@ -338,7 +338,7 @@ def permission_filters(
         return
     asker = replace(Requester.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
     key = (*asked, asker, *(each.SerializeToString(deterministic=True) for each in permissions))
-    column, lacking = hosts.column(key, lambda node: frozenset(refused_on(node, asked, asker, permissions)))
+    column, lacking = hosts.column(key, lambda node: frozenset(denied_on_node(node, asked, asker, permissions)))
     for ask in dict.fromkeys(ask for refused in lacking for ask in asked if ask in refused):
         refuses = np.array([ask in refused for refused in lacking], dtype=np.bool_)[column]
         words = f"let it {ask.words}"

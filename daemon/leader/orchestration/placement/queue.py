@@ -32,8 +32,8 @@ from daemon.state.task_steps import stop_task
 from daemon.state.tasks import assigned, ended, gone, serving, wanted
 from daemon.state.tenants import name_for
 from proto import objects_pb2 as objects
+from spec.formatting import names_text
 from spec.placement import GROUP_TASKS_MAX
-from spec.words import names_text
 
 STARTING_A_HOST_MAX = 50  # however many hosts are lost at once, those that are left are not overrun
 STARTING_SHARE_MIN = 0.1  # of that, which a tenant gets however many tasks the others are starting

@@ -44,7 +44,7 @@ from daemon.state.pending_reasons import Obstacles, Refusal
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import ended, gone, resumable, wanted
 from proto import objects_pb2 as objects
-from spec.words import names_text
+from spec.formatting import names_text
 
 FAILURE_WINDOW_MS = 300_000
 

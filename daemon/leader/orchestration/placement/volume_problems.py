@@ -22,8 +22,8 @@ from proto.objects_pb2 import Node, Volume
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from proto.storage_pb2 import Claim, VolumeProblem
 from raft.store import Store
+from spec.formatting import bytes_text, duration_text
 from spec.volumes.storage import DEFAULT_POOL, IMAGE, INTERVAL_MS_DEFAULT, LOCAL, driver_of, full_name, lag_ms
-from spec.words import bytes_text, duration_text
 
 NOTE, WARNING, ERROR = VolumeProblem.LEVEL_NOTE, VolumeProblem.LEVEL_WARNING, VolumeProblem.LEVEL_ERROR
 LAG_INTERVALS_MAX = 1.5  # the problem begins above this lag and ends within one interval, so it does not flap

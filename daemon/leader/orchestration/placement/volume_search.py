@@ -18,8 +18,8 @@ from daemon.state.tasks import alive
 from daemon.state.volumes import uses
 from proto.objects_pb2 import Node, Task, Volume
 from proto.storage_pb2 import VolumeFind
+from spec.formatting import names_text
 from spec.volumes.storage import full_name, kind_words
-from spec.words import names_text
 
 
 def follow_search(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> None:

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 
 from daemon.leader.orchestration.services.autoscale_loads import Load
 from proto import objects_pb2 as objects
-from spec.words import duration_text
+from spec.formatting import duration_text
 
 TOLERANCE = 0.1
 GROWTH_FACTOR = 2

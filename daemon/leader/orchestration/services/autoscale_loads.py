@@ -16,7 +16,7 @@ from daemon.state.services import gets_traffic
 from daemon.state.tasks import alive, serving
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskLoad
-from spec.words import bytes_text, cpu_text
+from spec.formatting import bytes_text, cpu_text
 
 SMOOTHING_S = 8.0
 Read = Callable[[TaskLoad], float | None]

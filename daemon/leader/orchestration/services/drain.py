@@ -22,8 +22,8 @@ from daemon.state.tasks import age_key, alive, assigned, has_local_data, named_v
 from daemon.state.tenants import isolated_tenant
 from daemon.state.volumes import uses
 from proto import objects_pb2 as objects
+from spec.formatting import duration_text
 from spec.tenants import drain_wait_ms
-from spec.words import duration_text
 
 
 def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:

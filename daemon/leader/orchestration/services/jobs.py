@@ -22,7 +22,7 @@ from daemon.state.services import has_own_volumes, is_global, slots_of
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX, create_task, mark_lost_tasks, stop_task
 from daemon.state.tasks import age_key, alive, ended, gone, resumable, wanted
 from proto import objects_pb2 as objects
-from spec.words import duration_text
+from spec.formatting import duration_text
 
 REPLACED = "another run takes its place"
 ONCE_KEPT_MS = 600_000  # a job of `fairway run` is removed so long after its end, if nobody has done so

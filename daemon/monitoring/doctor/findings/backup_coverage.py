@@ -17,9 +17,9 @@ from daemon.state.volumes import key_in_file
 from proto.data_backups_pb2 import BackupTarget
 from proto.doctor_pb2 import Finding
 from proto.objects_pb2 import Mount, Service, Task, Volume
+from spec.formatting import in_tenant
 from spec.volumes.backup_recipes import has_dump
 from spec.volumes.storage import IMAGE, MEMORY, Can, capabilities, full_name
-from spec.words import in_tenant
 
 CHECK = "backups"
 FINDINGS_MAX = 200

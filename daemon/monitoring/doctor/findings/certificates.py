@@ -10,8 +10,8 @@ from daemon.monitoring.doctor.findings.host import CERTIFICATE_LEFT_MS_WARN
 from daemon.state.tenants import advice_on
 from proto.doctor_pb2 import Finding
 from proto.http_pb2 import Certificate
+from spec.formatting import utc_text
 from spec.pages import Page
-from spec.words import utc_text
 
 LIFETIME_LEFT_MIN = 0.05  # of a certificate; it is renewed long before
 

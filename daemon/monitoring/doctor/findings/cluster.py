@@ -43,10 +43,10 @@ from proto.http_pb2 import Certificate
 from proto.maintenance_pb2 import Maintenance
 from proto.storage_pb2 import VolumeProblem
 from proto.webhooks_pb2 import Webhook
+from spec.formatting import in_tenant, names_text, plural
 from spec.http.service import WEB_PAGE_CONDITION
 from spec.pages import Page
 from spec.volumes.storage import full_name
-from spec.words import in_tenant, names_text, plural
 
 _SENT_TO = {Webhook.TYPE_JSON: "events", Webhook.TYPE_HEARTBEAT: "heartbeats"}
 CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000

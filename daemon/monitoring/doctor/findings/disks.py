@@ -9,8 +9,8 @@ from daemon.monitoring.doctor.findings.cluster import CLUSTER
 from daemon.state.disk_use import written_bytes, written_bytes_max
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
-from spec.tenants import FIRST_WRITTEN_BYTES
-from spec.words import bytes_text
+from spec.formatting import bytes_text
+from spec.tenants import INITIAL_WRITTEN_BYTES
 
 NEAR_SHARE = 0.8
 
@@ -25,7 +25,7 @@ def _findings(tenants: Iterable[objects.Tenant]) -> Iterator[Finding]:
     for tenant in tenants:
         name, used, limit = tenant.meta.name, written_bytes(tenant), written_bytes_max(tenant)
         has = f"tenant {name} keeps {bytes_text(used)} outside sized volumes"
-        if limit is None and used > FIRST_WRITTEN_BYTES:
+        if limit is None and used > INITIAL_WRITTEN_BYTES:
             yield warning("disk", f"{has}, and has no limit", f"set one: `fairway quota set {name} --written SIZE`")
         elif limit is not None and used > NEAR_SHARE * limit:
             message = f"{has}; beyond {bytes_text(limit)}, its tasks that keep growing are stopped"

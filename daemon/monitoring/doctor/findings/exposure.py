@@ -9,7 +9,7 @@ from daemon.state.exposure import ENCRYPT_ADVICE, hosts_in_the_clear
 from daemon.state.permissions import is_strict
 from proto.doctor_pb2 import Finding
 from raft.store import Store
-from spec.words import names_text
+from spec.formatting import names_text
 
 
 def exposure_findings(store: Store) -> Iterator[Finding]:

@@ -14,8 +14,8 @@ from daemon.node.host.other_programs import OtherPrograms
 from net.differences import DEVICE, DNS, Difference
 from proto.doctor_pb2 import Finding
 from proto.nodes_pb2 import Overload
+from spec.formatting import advice_in, bytes_text, duration_text, in_tenant
 from spec.overload import overload_texts
-from spec.words import advice_in, bytes_text, duration_text, in_tenant
 
 DISK_FREE_FRACTION_WARN, DISK_FREE_FRACTION_ERROR = 0.10, 0.03
 INODES_FREE_FRACTION_WARN, INODES_FREE_FRACTION_ERROR = 0.10, 0.03

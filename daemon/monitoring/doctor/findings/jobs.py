@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from daemon.leader.orchestration.services.job_runs import going, schedule_of
 from daemon.state.tasks import alive, assigned
 from proto import objects_pb2 as objects
-from spec.words import utc_text
+from spec.formatting import utc_text
 
 LATE_MS_MIN = 180_000
 DEPENDENCY_WAIT_MS_MAX = 900_000

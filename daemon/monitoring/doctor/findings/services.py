@@ -26,7 +26,7 @@ from daemon.state.tasks import (
 )
 from daemon.state.tenants import advice_on, tenant_of
 from proto import objects_pb2 as objects
-from spec.words import duration_text, plural
+from spec.formatting import duration_text, plural
 
 RECENT_MS = 600_000  # for how long a crash counts
 LOOP_WINDOW_MS = 3_600_000  # for how long it counts towards a loop, if a recent one has followed it

@@ -11,7 +11,7 @@ from net.ipv6_support import IPV6_MTU_BYTES_MIN
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
 from proto.rules.paths import AUTOMATIC, SITE_PORT, Path, path_between, public_place, read_public_place, zone_of
-from spec.words import names_text
+from spec.formatting import names_text
 
 CHECK = "sites"
 

@@ -10,8 +10,8 @@ from daemon.state.permissions import is_strict
 from proto.http_pb2 import OwnCertificate, RouteTls
 from proto.rules.levels import MONITORING_LEVEL
 from raft.store import Store
+from spec.formatting import utc_text
 from spec.http.certificates import bundle_in, is_in_order
-from spec.words import utc_text
 
 LEFT_MS_WARN, LIFETIME_LEFT_WARN = 14 * 86_400_000, 0.2  # whichever is less
 CLOCK_SKEW_MS_MAX = 300_000

@@ -15,11 +15,11 @@ from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate, Fault, Issuer, OwnCertificate, RetryCertificateRequest, RouteTls
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
+from spec.formatting import utc_text
 from spec.http.faults import ends_unix_ms
 from spec.http.issuers import LETS_ENCRYPT_DIRECTORY
 from spec.http.routes import CLUSTER_ISSUER, LETS_ENCRYPT
 from spec.rehearsal import HELD_BACK
-from spec.words import utc_text
 
 DAY_MS = 86_400_000
 RETRY_MS_MIN, RETRY_MS_MAX = 60_000, 3_600_000  # tripling: Let's Encrypt allows five failures an hour

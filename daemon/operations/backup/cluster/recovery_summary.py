@@ -18,9 +18,9 @@ from proto.backup_pb2 import BackupHeader
 from proto.storage_pb2 import VolumeSearch
 from raft.recovery import StoredMember
 from raft.store import Store
+from spec.formatting import names_text
 from spec.rehearsal import END_COMMAND, HELD_THINGS
 from spec.volumes.storage import IMAGE, LOCAL, driver_of
-from spec.words import names_text
 
 NAMES_MAX = 10
 _ACCESS_STEPS = (

@@ -19,9 +19,9 @@ from proto.data_backups_pb2 import BackupResult, BackupSnapshot
 from proto.objects_pb2 import Volume
 from proto.process import clock
 from proto.storage_pb2 import VolumeSnapshot
+from spec.formatting import bytes_text
 from spec.volumes.backups import DUMP, FILES, LIVE, SNAPSHOT, STOPPED
 from spec.volumes.storage import IMAGE, Can, capabilities, full_name
-from spec.words import bytes_text
 from storage import population, volume_import
 from storage.errors import StorageFailure
 from storage.mount_sources import checked_folder

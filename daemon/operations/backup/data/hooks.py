@@ -16,7 +16,7 @@ from proto.data_backups_pb2 import BackupHooks
 from runtime.errors import RuntimeFailure
 from runtime.logs.choice import LogChoice
 from runtime.runtime import Runtime
-from spec.words import duration_text
+from spec.formatting import duration_text
 from storage.errors import StorageFailure
 from storage.restic.process import Feed, Write
 

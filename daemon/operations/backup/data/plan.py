@@ -31,7 +31,7 @@ from proto.objects_pb2 import Volume
 from proto.process.backoff import delay_after
 from proto.rules.cron import parse
 from raft.store import Store
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import DUMP, check_policy
 from spec.volumes.storage import Can, full_name, volume_and_slots
 
@@ -259,7 +259,7 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
 
 def plan_cluster_backup(draft: Draft, request: BackUpClusterRequest) -> StartedBackups:
     """Starts or stops backups of the state. Omitted settings keep their value or get the default. Raises Refused."""
-    check_policy(request.policy, at := At(Findings()))
+    check_policy(request.policy, at := KeyPath(Diagnostics()))
     if at.findings.problems:
         raise Refused("; ".join(map(str, at.findings.problems)))
     target = draft.edit(find_target(draft.store, request.policy.target))

@@ -33,9 +33,9 @@ from proto.rules.levels import RECOVERY_LEVEL
 from proto.volume_data_pb2 import VolumeTarget
 from raft.cluster_level import feature_level_of
 from raft.store import Store
+from spec.formatting import bytes_text, names_text, utc_text
 from spec.volumes.backups import DUMP, ID_CHARACTERS, is_relative_path
 from spec.volumes.storage import Can, capabilities, full_name
-from spec.words import bytes_text, names_text, utc_text
 
 PATH_BYTES_MAX = 4096
 

@@ -42,8 +42,8 @@ from proto.objects_pb2 import Image
 from proto.process import clock
 from runtime.errors import RuntimeFailure
 from runtime.images.store import ImageStore
+from spec.formatting import names_text
 from spec.volumes.backups import IMAGE, STATE, unreadable_words
-from spec.words import names_text
 from storage.restic.process import ResticFailure, Write
 from storage.restic.repository import Repository
 

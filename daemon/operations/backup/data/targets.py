@@ -23,10 +23,10 @@ from proto.data_backups_pb2 import BackupAccess, BackupTarget, SetBackupTargetRe
 from proto.objects_pb2 import Meta, Tenant, Volume
 from proto.rules.levels import SITES_LEVEL
 from raft.store import Store
+from spec.formatting import names_text
 from spec.forms import NAME
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import access_problems
-from spec.words import names_text
 from storage.restic.process import ResticFailure
 from storage.restic.repository import Repository
 
@@ -97,7 +97,7 @@ def check_request(store: Store, request: SetBackupTargetRequest) -> BackupTarget
     """Validates the request and returns the target that it replaces, if any. Raises Refused."""
     require_level(store, SITES_LEVEL, "backup targets")
     refuse_in_rehearsal(store, TARGET_WRITES)
-    NAME.check(request.name or "?", at := At(Findings()))
+    NAME.check(request.name or "?", at := KeyPath(Diagnostics()))
     if at.findings.problems:
         raise Refused(f"backup target: {at.findings.problems[0]}")
     checked_access(request.access)

@@ -15,8 +15,8 @@ from daemon.state.tenants import isolated_tenant, tenant_of
 from proto.data_backups_pb2 import BackupResult, BackupTarget
 from proto.objects_pb2 import Volume
 from raft.store import Store
+from spec.formatting import bytes_text, duration_text
 from spec.volumes.storage import full_name
-from spec.words import bytes_text, duration_text
 
 COMMANDS_MS_MAX = 86_400_000  # of an isolated tenant's backup that runs commands; it holds up the target's retention
 

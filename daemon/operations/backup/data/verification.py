@@ -16,9 +16,9 @@ from daemon.state.tenants import name_in_cluster, tenant_of
 from proto.data_backups_pb2 import BackupSnapshot, BackupTarget, BackupVerification, VerifyBackupsReply
 from proto.objects_pb2 import Volume
 from raft.store import Store
+from spec.formatting import bytes_text, in_tenant, plural
 from spec.volumes.backups import ID_CHARACTERS, IMAGE, STATE
 from spec.volumes.storage import full_name
-from spec.words import bytes_text, in_tenant, plural
 from storage.restic.process import ResticFailure, ignore
 from storage.restic.repository import IDS_AT_ONCE_MAX, Repository
 

@@ -23,7 +23,7 @@ class ControlAccounts:
     async def list_accounts(self, request: api.ListAccountsRequest, call: Call) -> api.ListAccountsReply:
         store = await call.current_store()
         found = (
-            [accounts.public(accounts.find_account(store, request.name))] if request.name else accounts.listed(store)
+            [accounts.redacted(accounts.find_account(store, request.name))] if request.name else accounts.listed(store)
         )
         return api.ListAccountsReply(accounts=found, now_unix_ms=clock.unix_ms())
 

@@ -119,11 +119,11 @@ class ControlCluster:
         def plan(draft: Draft) -> None:
             draft.create(token)
             if token.uses_max or token.labels:
-                draft.needs(COMPOSE_LEVEL)  # an older leader would let any number join, without the labels
+                draft.require_feature_level(COMPOSE_LEVEL)  # older versions ignore both
             if token.remove_after_ms:
-                draft.needs(SITES_LEVEL)
+                draft.require_feature_level(SITES_LEVEL)
             if token.replaces_node_id:
-                draft.needs(RECOVERY_LEVEL)
+                draft.require_feature_level(RECOVERY_LEVEL)
 
         await call.commit(plan)
         return control.CreateTokenReply(token=token, text=text, valid_ms=token.expires_unix_ms - now)

@@ -35,9 +35,9 @@ from proto.objects_pb2 import NODE_STATE_READY, Meta, Node, Tenant, Volume
 from proto.rules.levels import RECOVERY_LEVEL
 from raft.schema import without_secrets
 from raft.view import unfiltered
+from spec.formatting import names_text
 from spec.volumes.backups import IMAGE, STATE, is_folder, unreadable_words
 from spec.volumes.storage import full_name
-from spec.words import names_text
 from storage.restic.process import ResticFailure
 
 WAIT_S = 1.0

@@ -12,7 +12,7 @@ from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
 from proto.host_pb2_grpc import HostStub
 from proto.process.grpc_trio import call as answered
-from spec.words import in_tenant
+from spec.formatting import in_tenant
 
 SPACE_S_MAX = 20.0
 COLLECT_S_MAX = 300.0

@@ -79,7 +79,7 @@ def plan_create(draft: Draft, row: Stored, made: Any) -> None:
             raise Refused(f"{made.service} has no routes and takes no calls in the mesh", Kind.NOT_POSSIBLE)
         made.service_id, made.app = service.meta.id, service.app
         if made.meta.tenant != DEFAULT_TENANT:  # older builds derive another unique key
-            draft.needs(ACCESS_LEVEL)
+            draft.require_feature_level(ACCESS_LEVEL)
             draft.create(made)
             return
     draft.create(made)

@@ -22,7 +22,7 @@ from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.rules.metadata import ALL_TENANTS
 from raft.store import Store
-from spec.words import duration_text
+from spec.formatting import duration_text
 
 TASKS_SIGNALLED_MAX = 1_000
 USAGE_S_MAX = 10.0

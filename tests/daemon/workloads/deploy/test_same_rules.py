@@ -20,7 +20,7 @@ from proto import objects_pb2 as objects
 from proto.objects_pb2 import Permission
 from raft.transaction import TransactionBuilder
 from spec.app import check_app, read_app
-from spec.problems import Findings
+from spec.problems import Diagnostics
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.plans import run_plan
 from tests.spec.reading import cases
@@ -141,7 +141,7 @@ def cluster() -> ClusterModel:
 def test_client_and_leader_refuse_the_same_apps(cluster: ClusterModel, seed: int) -> None:
     choose, accepted = random.Random(seed), 0
     for number in range(APPS):
-        data, findings = some_app(choose), Findings()
+        data, findings = some_app(choose), Diagnostics()
         app = read_app({"name": "shop", **data}, findings, {("secrets", "key"): "x"})
         if findings.problems:
             continue  # nothing that could be sent

@@ -337,9 +337,9 @@ class SimulatedRuntime(Runtime):
         self._settings = settings
         self._containerd = containerd
         self._process = process
-        self.groups = SimulatedGroups(CgroupHost("v2", NEEDED_CONTROLLERS, True), settings.cgroup_parent, containerd)
+        self.cgroups = SimulatedGroups(CgroupHost("v2", NEEDED_CONTROLLERS, True), settings.cgroup_parent, containerd)
         self._connection = SimulatedConnection(settings, containerd, process)
-        self._containers = Containers(self._connection, settings, self.groups)
+        self._containers = Containers(self._connection, settings, self.cgroups)
         self.cdi = CdiFolders([each for each in settings.cdi_folders if each.is_relative_to(containerd.host.folder)])
         self.images = SimulatedImageStore(self._connection, settings, containerd)
         self.spaces = ImageSpaces(self._connection, self.images, settings.snapshotter)
@@ -350,7 +350,7 @@ class SimulatedRuntime(Runtime):
         self._making, self._out_of_memory, self._started_ms = set(), set(), OrderedDict()
         self._accounts = Accounts(self.images)
         self._host = oci_spec.HostFacts(
-            host_architecture(), self.groups.host, settings.cgroup_parent, seccomp=False, init_path=settings.init_path
+            host_architecture(), self.cgroups.host, settings.cgroup_parent, seccomp=False, init_path=settings.init_path
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

@@ -11,7 +11,7 @@ import trio
 from daemon.network.addresses.hooks.runner import HookFailed, run_hook
 from proto.cluster_address_pb2 import ClusterAddress
 from spec.cluster_address import ADDRESS
-from spec.problems import At, Findings
+from spec.problems import Diagnostics, KeyPath
 
 
 def script(folder: Path, text: str, mode: int = 0o755) -> str:
@@ -70,8 +70,8 @@ def test_a_cancelled_hook_ends_with_its_children(tmp_path: Path) -> None:
     ],
 )
 def test_bad_options_are_refused(given: dict[str, object], problem: str) -> None:
-    made, findings = ClusterAddress(), Findings()
-    ADDRESS.read({"name": "front", **given}, made, At(findings))
+    made, findings = ClusterAddress(), Diagnostics()
+    ADDRESS.read({"name": "front", **given}, made, KeyPath(findings))
     said = "; ".join(map(str, findings.problems or ADDRESS.problems(made)))
     assert problem in said
     assert "hunter2" not in said
