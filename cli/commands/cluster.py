@@ -35,8 +35,9 @@ SESSION_SECONDS_MAX, SESSION_POLL_SECONDS = 30.0, 0.25
 TOKEN_CHARACTERS_MAX = 4096
 _NO_SESSION = (
     "the host was admitted as {0}, but does not reach the leader: {1}.\n"
-    "It keeps trying. Check that it reaches the voters at the addresses in `fairway node ls`, on TCP port 7443. "
-    "To undo the join, run `fairway leave --force` on it, and `fairway node rm {0}` in the cluster"
+    "It keeps trying. Run `fairway check` on it, and see that it reaches TCP port 7443 at the voters' addresses in "
+    "`fairway node ls`. To undo the join, run `fairway leave --force` on it, and `fairway node rm {0}` in the "
+    "cluster"
 )
 
 

@@ -134,7 +134,7 @@ def test_what_cannot_work_is_refused(empty: Cluster) -> None:
     ):
         assert words in join(empty, host, role, *options, ok=False).stderr
     host.kernel.wireguard_problem = "this kernel has no WireGuard"
-    join(empty, host, "worker")
+    assert "does not reach the leader" in join(empty, host, "worker", ok=False).stderr
     assert "reaches no other site: this kernel has no WireGuard" in empty.fairway("check", host=host, ok=False).stdout
     assert (
         "only host with a public address" in empty.fairway("node", "public-address", "host-1", "none", ok=False).stderr

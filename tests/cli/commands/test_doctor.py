@@ -130,6 +130,7 @@ def test_check_names_other_programs_and_init_and_join_say_what_needs_care(
     server.on("CheckHost", doctor.DoctorReply(findings=other_program_findings(seen, ["ufw"], in_cluster=False)))
     server.on("Initialise", control.InitialiseReply())
     server.on("Join", control.JoinClusterReply())
+    server.on("Status", control.LocalStatusReply())
     checked = fairway("check")
     assert (checked.code, checked.out.count("other programs:")) == (5, len(Program))
     for ended in (
