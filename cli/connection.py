@@ -87,7 +87,7 @@ def connect_local(options: argparse.Namespace) -> Cluster:
             context = contexts.read(contexts.folder_of(os.environ)).find(named)
             if context.is_ssh:
                 return Cluster(Target(addresses=context.addresses[:1], context=named))
-    return Cluster(Target(socket=options.socket or path or SOCKET_DEFAULT))
+    return Cluster(Target(socket=options.socket or path or SOCKET_DEFAULT, for_one_host=True))
 
 
 @dataclass(frozen=True)
@@ -361,7 +361,7 @@ class Cluster:
         self._has_alternatives = True
         for place, address, error in race_records(places, _probe, records_of):
             if error is not None:
-                reasons[place] = why_unreachable(place, error)
+                reasons[place] = why_unreachable(place, error, for_one_host=target.for_one_host)
                 continue
             channel = _open(target, address)
             try:
@@ -397,7 +397,11 @@ class Cluster:
         for place, address in without_leader + failing:
             return place, _open(target, address)
         message = "; ".join(reasons[each] for each in places if each in reasons) or "the context has no address"
-        raise CommandFailed(operation, _blame_context(target, message) if refused_by_tls else message, EXIT_UNREACHABLE)
+        if refused_by_tls:
+            message = _blame_context(target, message)
+        elif target.folder is not None:
+            message += f". If the hosts have new addresses: fairway context update {target.context} --add-address HOST"
+        raise CommandFailed(operation, message, EXIT_UNREACHABLE)
 
 
 def _get_context(target: Target, place: str, channel: grpc.Channel) -> GetContextReply:

@@ -337,6 +337,7 @@ class LocalStatusReply(_message.Message):
     CLUSTER_FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     AUTO_JOIN_FIELD_NUMBER: _builtins.int
     IDENTITY_LOST_FIELD_NUMBER: _builtins.int
+    IS_COPY_FIELD_NUMBER: _builtins.int
     NOT_WORKING_FIELD_NUMBER: _builtins.int
     phase: _builtins.str
     """"new", "starting" (a member), "member", "removed" """
@@ -361,6 +362,8 @@ class LocalStatusReply(_message.Message):
     """it is in no cluster and has `[join] addresses`; `message` says why it is not in"""
     identity_lost: _builtins.bool
     """it was in a cluster, and its identity is damaged or gone; `message` has the way back"""
+    is_copy: _builtins.bool
+    """another machine has this host's key; `message` says what to do"""
     @_builtins.property
     def not_working(self) -> _containers.RepeatedScalarFieldContainer[Global___LocalStatusReply.Part.ValueType]:
         """of a member; an upgrade judges the new daemon by it"""
@@ -384,11 +387,12 @@ class LocalStatusReply(_message.Message):
         cluster_feature_level: _builtins.int = ...,
         auto_join: _builtins.bool = ...,
         identity_lost: _builtins.bool = ...,
+        is_copy: _builtins.bool = ...,
         not_working: _abc.Iterable[Global___LocalStatusReply.Part.ValueType] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auto_join", b"auto_join", "cluster_feature_level", b"cluster_feature_level", "cluster_id", b"cluster_id", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "identity_lost", b"identity_lost", "leader_id", b"leader_id", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "not_working", b"not_working", "phase", b"phase", "quorum", b"quorum", "raft_role", b"raft_role", "revision", b"revision", "task_count", b"task_count", "uptime_ms", b"uptime_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auto_join", b"auto_join", "cluster_feature_level", b"cluster_feature_level", "cluster_id", b"cluster_id", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "identity_lost", b"identity_lost", "is_copy", b"is_copy", "leader_id", b"leader_id", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "not_working", b"not_working", "phase", b"phase", "quorum", b"quorum", "raft_role", b"raft_role", "revision", b"revision", "task_count", b"task_count", "uptime_ms", b"uptime_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

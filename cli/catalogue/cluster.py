@@ -110,7 +110,7 @@ CLUSTER: tuple[Command, ...] = (
         "cli.commands.reconnect:run",
         "Tell this host the new addresses of other hosts, after all of them have moved. Needs no leader.",
         ("fairway reconnect 192.0.2.12 192.0.2.13",),
-        (option("addresses", metavar="ADDRESS[:PORT]", nargs="+", help="IP address of another host"), OUTPUT),
+        (option("addresses", metavar="ADDRESS[:PORT]", nargs="+", help="address or name of another host"), OUTPUT),
     ),
     Command(
         "leave",

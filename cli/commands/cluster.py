@@ -34,9 +34,9 @@ MEMBERSHIP_SECONDS_MAX = 120.0
 SESSION_SECONDS_MAX, SESSION_POLL_SECONDS = 30.0, 0.25
 TOKEN_CHARACTERS_MAX = 4096
 _NO_SESSION = (
-    "the host was admitted as {0}, but does not reach the leader: {1}.\n"
+    "the host is the node {0}, but does not reach the leader: {1}.\n"
     "It keeps trying. Run `fairway check` on it, and see that it reaches TCP port 7443 at the voters' addresses in "
-    "`fairway node ls`. To undo the join, run `fairway leave --force` on it, and `fairway node rm {0}` in the "
+    "`fairway node ls`. To take it out, run `fairway leave --force` on it, and `fairway node rm {0}` in the "
     "cluster"
 )
 
@@ -179,6 +179,8 @@ def wait_for_leader(host: Cluster, operation: str) -> None:
     """Waits until a host that has just joined has a session, since the join port may be all that it reaches."""
     for _ in range(round(SESSION_SECONDS_MAX / SESSION_POLL_SECONDS)):
         status = host.ask_local(operation).Status(control_pb2.LocalStatusRequest())
+        if status.is_copy:
+            raise CommandFailed(operation, status.message)
         if status.PART_LEADER_SESSION not in status.not_working:
             return
         time.sleep(SESSION_POLL_SECONDS)

@@ -7,15 +7,18 @@ import argparse
 from cli.connection import connect_local
 from cli.failure import EXIT_TIMED_OUT, CommandFailed
 from cli.printing import output
+from cli.transport.addresses import records_of
 from cli.transport.call_errors import is_unimplemented
 from proto.control_pb2 import ReconnectRequest
+from proto.rules.addresses import split_place
 
 _OPERATION = "reconnect"
 
 
 def run(options: argparse.Namespace) -> int:
+    request = ReconnectRequest(addresses=[each for given in options.addresses for each in _resolve(given)])
     try:
-        reply = connect_local(options).ask_local(_OPERATION).Reconnect(ReconnectRequest(addresses=options.addresses))
+        reply = connect_local(options).ask_local(_OPERATION).Reconnect(request)
     except CommandFailed as failure:
         if is_unimplemented(failure.__cause__):
             raise CommandFailed(_OPERATION, "this host's fairwayd is too old for it") from None
@@ -29,3 +32,12 @@ def run(options: argparse.Namespace) -> int:
         problem = f"reached {', '.join(reply.answered)}, but no leader yet; it keeps trying. See: fairway status"
         raise CommandFailed(_OPERATION, problem, EXIT_TIMED_OUT)
     return output.print_result(options, reply, f"Reached {', '.join(reply.answered)}. See: fairway status")
+
+
+def _resolve(given: str) -> list[str]:
+    """Returns the addresses of a host name, with a port only if one was given."""
+    try:
+        port = split_place(given, 0)[1]
+        return [each if port else split_place(each, 0)[0] for each in records_of(given)]
+    except (OSError, ValueError) as error:
+        raise CommandFailed(_OPERATION, f"{given}: {getattr(error, 'strerror', error)}") from None

@@ -97,7 +97,8 @@ def records_of(place: str) -> list[str]:
     return list(dict.fromkeys(host_port_text(str(each[4][0]), port) for each in found))[:RECORDS_MAX]
 
 
-def why_unreachable(place: str, error: OSError) -> str:
+def why_unreachable(place: str, error: OSError, *, for_one_host: bool = False) -> str:
+    """Returns a message with advice. `for_one_host` says that the command ignores the current context."""
     if not place.startswith("/"):
         return f"{place} does not answer ({error.strerror or error})"
     if isinstance(error, PermissionError):
@@ -105,8 +106,8 @@ def why_unreachable(place: str, error: OSError) -> str:
     if isinstance(error, FileNotFoundError | ConnectionRefusedError):
         has_systemd = os.path.isdir("/run/systemd/system")  # noqa: PTH112
         start = "systemctl start fairwayd" if has_systemd else "containerd first, then fairwayd"
-        return (
-            f"no fairwayd listens on {place}; start it ({start}), "
-            "or choose a cluster with --context, --socket or 'fairway context use'"
-        )
+        other = "choose a cluster with --context, --socket or 'fairway context use'"
+        if for_one_host:
+            other = "run the command on a host, such as with --context ssh://root@HOST"
+        return f"no fairwayd listens on {place}; start it ({start}), or {other}"
     return f"{place}: {error.strerror or error}"

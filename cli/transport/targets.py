@@ -33,6 +33,7 @@ class Target:
     addresses: list[str] = field(default_factory=list)
     pem: dict[str, bytes] = field(default_factory=dict, repr=False)
     context: str = ""
+    for_one_host: bool = False  # the command ignores the current context
     folder: Path | None = None  # where the context is stored, and kept current
     refresh: Callable[[Target], Target] | None = None  # called before each new connection
     recover: Callable[[Target], Target] | None = None  # called where the cluster no longer takes its certificate

@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from daemon.state.draft import Draft
+from daemon.state.site_rules import same_address
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
 from spec.formatting import names_text
@@ -71,10 +72,16 @@ def plan_copies_gone(draft: Draft) -> None:
     """Stops reporting copies that are gone, and forgets those known only by an address, which the host may get."""
     for node in draft.store.table(objects.Node).where(has_running_copy):
         known = draft.edit(node).copies
-        for copy in [each for each in known if draft.now_unix_ms - each.seen_unix_ms > GONE_AFTER_MS]:
+        for copy in [each for each in known if _is_gone(draft, node, each)]:
             copy.seen_unix_ms = 0
             if not copy.machine_id:
                 known.remove(copy)
+
+
+def _is_gone(draft: Draft, node: objects.Node, copy: objects.NodeCopy) -> bool:
+    """Returns whether the copy has long been silent, or a new host has joined from its address since it was seen."""
+    successors = (each.meta.created_unix_ms for each in same_address(draft.store, node, copy.address))
+    return draft.now_unix_ms - copy.seen_unix_ms > GONE_AFTER_MS or max(successors, default=0) > copy.seen_unix_ms
 
 
 def copy_text(node: objects.Node) -> str:

@@ -23,6 +23,7 @@ from daemon.node.rpc.access import AccessContext, Gate
 from daemon.node.rpc.caller import Caller
 from daemon.node.rpc.service import CONTROL, HOST, LOCAL, Context, Method, Receive, Send, service_handler
 from daemon.operations.join.earlier_state import EarlierState
+from daemon.operations.join.voter_copy import voter_copy_problem
 from daemon.operations.upgrade.daemon_lifecycle import DaemonLifecycle
 from daemon.server.assembly.parts import Parts
 from daemon.server.cluster_host import ClusterHost, Running
@@ -81,6 +82,9 @@ class Fairwayd:
         local = self._local
         async with trio.open_nursery() as nursery:
             self._nursery, self._portal = nursery, self._machine.portal(nursery)
+            if identity is not None and not self.copy_problem:
+                peers = self._machine.peers(NodeTls(identity))
+                self.copy_problem = await voter_copy_problem(self._config, identity, self._machine.sockets, peers)
             handlers = [
                 service_handler(LOCAL, local, self._portal),
                 service_handler(CONTROL, _Control(self), self._portal, self._redirect),
@@ -95,7 +99,7 @@ class Fairwayd:
                     self._belongs = True
                     with self._start_under_way():
                         await self.enter(identity, None)
-                if self._config.join.addresses and not self.copy_problem:
+                if self._config.join.addresses:
                     nursery.start_soon(keep_running, "automatic joining", local.keep_joining)
                 logger.info("fairwayd is ready (%s)", self.phase)
                 task_status.started()

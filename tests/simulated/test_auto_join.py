@@ -157,6 +157,8 @@ def test_copies_of_an_image_never_share_a_node(single: Cluster) -> None:
     assert single.node(original).address == original.address
     restart(single, original, lambda: (original.config.identity_folder / "machine").write_text("an earlier mainboard"))
     single.wait_steady()
+    single.fairway("leave", host=late)
+    wait_in(single, late)
 
 
 def test_a_namesake_gets_in_when_the_host_before_it_is_forgotten(single: Cluster) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 from collections.abc import Callable, Mapping
 
@@ -170,6 +171,46 @@ def test_a_copy_of_a_host_starts_nothing_and_can_leave(make_cluster: Callable[..
     wait_mended(cluster)
     copy.cut_power()
     cluster.simulation.sleep(GONE_AFTER_MS / 1000 + 125)
+    assert "another machine" not in cluster.fairway("doctor", ok=False).stdout
+
+
+@pytest.mark.parametrize("voters", [1, 3])
+def test_a_copy_of_a_voter_stays_out_and_can_leave(make_cluster: Callable[..., Cluster], voters: int) -> None:
+    cluster = make_cluster(hosts=voters, workers=1)
+    cluster.load_image()
+    cluster.deploy(APP)
+    original = cluster.hosts[0]
+    reboot_at({original: fresh(0)})
+    wait_mended(cluster)
+    cluster.sleep(35)  # until it has saved its view
+    copy = copy_of(original, 99)
+    cluster.sleep(5)
+    assert f"copy of the voter host-1, which was running at {fresh(0)}" in copy.wires.run_cli("status").stdout
+    assert "is a copy" in copy.wires.run_cli("init", "--no-context").stderr
+
+    for host in (original, copy):
+        host.cut_power()
+    copy.power_on()
+    cluster.sleep(30)
+    original.power_on()
+    wait_mended(cluster)
+    assert not copy.containerd.containers
+    assert "stays in the cluster" in copy.wires.run_cli("leave").stdout
+    assert copy.wires.run_cli("init", "--no-context").returncode == 0
+    wait_mended(cluster)
+
+
+def test_a_copy_that_has_joined_as_a_new_host_is_no_longer_reported(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    leader, original = cluster.hosts
+    copy = copy_of(original, 99)
+    cluster.wait(lambda: cluster.node(original).copies, "a copy is noticed")
+    cluster.sleep(1)
+    assert json.loads(copy.wires.run_cli("status", "-o", "json").stdout)["host"]["is_copy"]
+    token = cluster.fairway("token", "create", "--role", "worker", "-q").stdout.strip()
+    for command in (["leave"], ["join", leader.address, "--token", token, "--name", "new"]):
+        assert copy.wires.run_cli(*command).returncode == 0
+    cluster.sleep(65)
     assert "another machine" not in cluster.fairway("doctor", ok=False).stdout
 
 
@@ -358,7 +399,7 @@ def test_a_join_fails_if_the_host_reaches_only_the_join_port(make_cluster: Calla
     home = placed(cluster, Site("home", "203.0.113.2", inbound=False), "192.168.1.11")
     done = cluster.fairway("join", "203.0.113.1", "--token", token, host=home, ok=False)
     assert (done.returncode, done.stdout) == (4, "")
-    assert f"admitted as {home.name}, but does not reach the leader" in done.stderr
+    assert f"is the node {home.name}, but does not reach the leader" in done.stderr
     cluster.fairway("leave", "--force", host=home)
     cluster.fairway("node", "rm", home.name, host=server)
 

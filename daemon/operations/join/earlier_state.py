@@ -65,7 +65,7 @@ class EarlierState:
             return ""
         return (
             f"its disk is a copy of that of {identity.membership.node_name}: the machine and the address are not those "
-            f"that joined. To join as a new host, stop fairwayd, empty {self._folder} (its volumes too) and start it. "
+            f"that joined. To join as a new host, run `fairway leave` on it. "
             f"If this is {identity.membership.node_name} itself, delete {self._machine} and restart fairwayd"
         )
 

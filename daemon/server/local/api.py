@@ -32,7 +32,7 @@ from daemon.operations.upgrade.daemon_lifecycle import DaemonLifecycle
 from daemon.server.api.admin_contexts import create_context
 from daemon.server.assembly.parts import Parts
 from daemon.server.local.disaster import LocalDisaster, set_aside
-from daemon.server.local.leaving import ask_to_leave
+from daemon.server.local.leaving import WAS_A_COPY, ask_to_leave
 from daemon.server.local.lost_identity import LostIdentity
 from daemon.server.local.lost_state import Repairs, lacks_state
 from daemon.server.local.own_images import own_images
@@ -57,6 +57,8 @@ from raft.features import level
 class Membership(Protocol):
     """Declares what this API needs from the daemon (fairwayd.py)."""
 
+    copy_problem: str
+
     @property
     def parts(self) -> Parts | None: ...
 
@@ -74,9 +76,6 @@ class Membership(Protocol):
 
     @property
     def lost_identity(self) -> LostIdentity: ...
-
-    @property
-    def copy_problem(self) -> str: ...
 
     async def wait_started(self) -> None:
         """Waits until no cluster membership is being started from the files on disk."""
@@ -165,7 +164,7 @@ class LocalApi:
             await trio.sleep(POLL_INTERVAL_S)
 
     def _obstacle(self) -> str:
-        return self._lost.damage or self._membership.earlier.obstacle()
+        return self._membership.copy_problem or self._lost.damage or self._membership.earlier.obstacle()
 
     async def _join_automatically(self, request: control.JoinClusterRequest) -> None:
         async with self._changing:
@@ -266,6 +265,10 @@ class LocalApi:
 
     async def leave(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
         async with self._changing:
+            if self._membership.copy_problem:
+                await trio.to_thread.run_sync(self._lost.give_up)
+                self._membership.copy_problem = ""
+                return leaving.LeaveReply(message=WAS_A_COPY)
             await self._require_settled("leave")
             parts = self._membership.parts
             if parts is None:
@@ -400,7 +403,7 @@ class LocalApi:
         if parts is not None:
             _describe_member(reply, parts)
         elif reply.phase not in _MEMBER_PHASES and (self._config.join.addresses or self._membership.copy_problem):
-            reply.auto_join = True
+            reply.auto_join, reply.is_copy = True, bool(self._membership.copy_problem)
             reply.message = (
                 f"This host has not joined a cluster: {self._membership.copy_problem or self._auto_join.problem}"
             )
@@ -462,7 +465,7 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
     view = parts.agent.view
     reply.revision = view.revision
     reply.task_count = sum(task.status.state == objects.TASK_STATE_RUNNING for task in view.tasks)
-    reply.quorum = parts.link.connection.connected
+    reply.quorum, reply.is_copy = parts.link.connection.connected, parts.link.connection.is_copy
     if view.cluster is not None:
         reply.cluster_feature_level = level(view.cluster.feature_level)
     if parts.voter is not None:

@@ -31,6 +31,7 @@ ATTEMPT_S_MAX = 8.0  # the removal of a voter is a change of its own
 SESSION_S_MAX = 5.0
 REMOVED_S_MAX = 15.0  # until the leader's notice of the removal arrives
 _PAUSE_S = 0.2
+WAS_A_COPY = "It was a copy of another host, which stays in the cluster."
 
 
 async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
@@ -48,7 +49,7 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
         while True:
             if await _is_copy(parts.link.connection):  # the leader would remove the other machine
                 parts.agent.removed()
-                return "It was a copy of another host, which stays in the cluster."
+                return WAS_A_COPY
             if voter is not None and voter.leadership.current is not None:
                 await _transfer_leadership(voter)
             try:

@@ -52,9 +52,10 @@ _SENT_TO = {Webhook.TYPE_JSON: "events", Webhook.TYPE_HEARTBEAT: "heartbeats"}
 CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000
 CA_LEFT_MS_WARN = 90 * 86_400_000
 SERVICES_MAX = 20
+MOVED_ADVICE = "if it and the voters have new addresses, run `fairway reconnect ITS-ADDRESS` on a voter"
 DOWN_ADVICE = (
-    "look at its power and its network, and at `systemctl status fairwayd` and `fairway status` there; only if it is "
-    "lost with its volumes: `fairway node rm --force`"
+    "look at its power and its network, and at `systemctl status fairwayd` and `fairway status` there; "
+    f"{MOVED_ADVICE}; only if it is lost with its volumes: `fairway node rm --force`"
 )
 SILENT_ADVICE = "look at `systemctl status fairwayd`, `fairway status` and `journalctl -u fairwayd` there"
 KEPT_ADVICE = "look at the link to its site; if the host is lost, `fairway node drain` replaces the tasks that it keeps"
@@ -246,7 +247,7 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
                 "hosts",
                 f"the host {why}: {waiting[node.meta.id]} of its tasks wait for it, "
                 f"and start elsewhere in {left_ms // 1000 + 1} s",
-                "switch it on; if it is lost, `fairway node rm --force` ends the wait "
+                f"switch it on; {MOVED_ADVICE}; if it is lost, `fairway node rm --force` ends the wait "
                 f"(`timing.{'host_hold_s' if node.held else 'host_return_s'}` in fairwayd.toml)",
             )
         elif node.state == objects.NODE_STATE_DOWN:
