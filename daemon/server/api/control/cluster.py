@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from copy import deepcopy
 
+import trio
+
 from daemon.access.call import Call
 from daemon.leader.context import VoterContext
 from daemon.leader.writer import Author
@@ -13,6 +15,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity import tokens
 from daemon.node.identity.certificates import load_certificate
 from daemon.node.ids import new_id
+from daemon.operations.maintenance.controller import voter_health
 from daemon.server.api.control import views
 from daemon.state import lookup
 from daemon.state.draft import Draft
@@ -26,6 +29,9 @@ from proto.process.fault_boundary import FaultBoundary
 from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from raft.errors import NotServed
 from raft.schema import without_secrets
+from spec.formatting import names_text
+
+VOTERS_WAIT_S_MAX, VOTERS_POLL_S = 3.0, 0.1
 
 
 async def remove_node(
@@ -34,6 +40,7 @@ async def remove_node(
     """Removes a node, on the leader. Raises Refused; to remove itself, the leader hands over and raises UNAVAILABLE."""
     leading = context.leading()
     node = lookup.find_node(await context.current_store(), request.node)
+    await _require_majority_without(context, node)
     if node.meta.id == context.identity.node_id:
         await hand_over(context)
         raise Refused(f"{node.meta.name} led the cluster and has handed over; try again to remove it", Kind.UNAVAILABLE)
@@ -46,6 +53,25 @@ async def remove_node(
     leading.sessions.end(node.meta.id)
     await context.peers.forget(node.meta.id)
     return control.RemoveNodeReply(message=message)
+
+
+async def _require_majority_without(context: VoterContext, node: objects.Node) -> None:
+    """Refuses the removal of a running voter that the majority depends on, since a removed host stops at once."""
+    until_s = trio.current_time() + VOTERS_WAIT_S_MAX  # a new leader has yet to hear the others
+    while node.meta.id in (health := voter_health(context.member.status())).healthy:
+        others = health.voters - {node.meta.id}
+        if not others or 2 * len(health.healthy & others) > len(others):
+            return
+        if trio.current_time() >= until_s:
+            nodes = (context.store.get(objects.Node, each) for each in others - health.healthy)
+            down = names_text(sorted(each.meta.name for each in nodes if each is not None), "voters")
+            raise Refused(
+                f"the cluster would lose its majority without {node.meta.name}, because of {down}; nothing was "
+                "changed. First bring back the voters that are down, or remove them with `fairway node rm`",
+                Kind.NOT_POSSIBLE,
+            )
+        await trio.sleep(VOTERS_POLL_S)
+        context.leading()
 
 
 class ControlCluster:
