@@ -7,7 +7,7 @@ from typing import Any
 from daemon.state.draft import Draft
 from daemon.state.endpoints import endpoint_of
 from daemon.state.task_spec import spec_of
-from daemon.workloads.commands.rollouts import plan_steer
+from daemon.workloads.releases.rollouts import plan_steer
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel

@@ -19,9 +19,9 @@ from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
 from daemon.workloads.commands.jobs import plan_trigger
 from daemon.workloads.commands.nodes import plan_update_node
-from daemon.workloads.commands.rollouts import plan_steer
 from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
 from daemon.workloads.deploy.plan import plan_deploy
+from daemon.workloads.releases.rollouts import plan_steer
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.transaction import TransactionBuilder

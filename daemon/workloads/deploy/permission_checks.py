@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace
 
@@ -39,14 +39,26 @@ SHOWN_MAX = 50
 HOST_CAPABILITIES = (ALL_CAPABILITIES, "SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "DAC_READ_SEARCH", "BPF")
 
 
-def check_permissions(store: Store, app: control.AppSpec) -> None:
-    """Raises Refused (DENIED) with all that is missing for all services, each with the command that allows it."""
+def check_earlier_versions(store: Store, app: control.AppSpec, running: Mapping[str, objects.Service]) -> None:
+    """Checks the services of a rollback that need host access which their running versions do not have."""
+
+    def needs_more(name: str) -> bool:
+        has = required_access(running[name].spec.container) if name in running else ()
+        return any(each not in has for each in required_access(app.services[name].container))
+
+    check_permissions(store, app, list(filter(needs_more, app.services)), "roll back")
+
+
+def check_permissions(
+    store: Store, app: control.AppSpec, names: Collection[str] | None = None, command: str = "deploy"
+) -> None:
+    """Raises Refused (DENIED) with all that is missing for the services, each with the command that allows it."""
     nodes = list(store.table(objects.Node))
     permissions = permissions_of(store)
     missing: list[str] = []
     allowing: list[tuple[HostAccess, Requester, str]] = []
     of_app = Requester.deploying(store, app.tenant, app.name, "")
-    for name in sorted(app.services):
+    for name in sorted(app.services if names is None else names):
         spec, asker = app.services[name], replace(of_app, service=name)
         node, lacking = _best(nodes, spec, asker, permissions)
         for ask in lacking:
@@ -67,7 +79,7 @@ def check_permissions(store: Store, app: control.AppSpec) -> None:
     if len(missing) > SHOWN_MAX:
         lines.append(f"  and {len(missing) - SHOWN_MAX} more")
     lines += [
-        "to allow this, run the following and deploy again:",
+        f"to allow this, run the following and {command} again:",
         *(f"  {each}" for each in list(dict.fromkeys(commands))[:SHOWN_MAX]),
     ]
     raise Refused("\n".join(lines), Kind.DENIED)

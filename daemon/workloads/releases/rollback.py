@@ -34,6 +34,7 @@ from daemon.workloads.deploy.diff import spec_changes
 from daemon.workloads.deploy.exports import check_exports
 from daemon.workloads.deploy.external_addresses import check_fixed_addresses, check_floating
 from daemon.workloads.deploy.networks import plan_networks
+from daemon.workloads.deploy.permission_checks import check_earlier_versions
 from daemon.workloads.deploy.services import ServiceChanges
 from daemon.workloads.deploy.spec_resolution import resolve_replicas
 from daemon.workloads.deploy.zones import settle_slots
@@ -215,6 +216,7 @@ def _check(store: Store, app: control.AppSpec, target: Release, running: Mapping
                 f"{', '.join(missing)}; deploy the older files instead",
                 Kind.NOT_POSSIBLE,
             )
+    check_earlier_versions(store, app, running)
     check_routes(store, app.tenant, app.name, app.services)
     check_address_grants(store, app.tenant, app.services)
     check_floating(store, app, app.tenant)

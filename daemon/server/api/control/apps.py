@@ -13,12 +13,12 @@ from daemon.state import lookup
 from daemon.state.data_changes import service_data_warnings
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
-from daemon.workloads.commands.rollouts import plan_steer, promotion_warnings
 from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale, removal_warnings
 from daemon.workloads.deploy.project_files import check_held
 from daemon.workloads.deploy.repeated import original_reply
 from daemon.workloads.releases.listing import unproven_services
 from daemon.workloads.releases.request import Deployer, plan_request
+from daemon.workloads.releases.rollouts import plan_steer, promotion_warnings
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import clock

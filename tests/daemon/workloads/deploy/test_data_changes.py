@@ -6,9 +6,9 @@ import pytest
 
 from daemon.state.data_changes import service_data_warnings
 from daemon.state.draft import Draft
-from daemon.workloads.commands.rollouts import plan_steer
 from daemon.workloads.commands.services import plan_remove_app, plan_scale
 from daemon.workloads.commands.standalone import plan_create_part
+from daemon.workloads.releases.rollouts import plan_steer
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.standalone_pb2 import StandalonePart

@@ -15,8 +15,8 @@ from daemon.server.api.control.views import wanted_and_running
 from daemon.state.draft import Draft
 from daemon.state.tasks import ended, gone
 from daemon.workloads.commands.restart import plan_restart
-from daemon.workloads.commands.rollouts import plan_steer
 from daemon.workloads.commands.services import plan_remove_app, plan_scale
+from daemon.workloads.releases.rollouts import plan_steer
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding

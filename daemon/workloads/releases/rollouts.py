@@ -7,6 +7,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.allocator import LeasePool
 from daemon.state.draft import Draft
 from daemon.state.images import digests_of, image_of_digest, project_file_digests, scopes_for
+from daemon.workloads.deploy.permission_checks import check_earlier_versions
 from daemon.workloads.images.allowed_registries import check_origin, origin_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -33,6 +34,10 @@ def plan_steer(
             )
         revision = find_revision(service, request.to_revision)
         _check_origins(draft.store, service, revision)
+        if request.action == Request.ROLL_BACK:
+            earlier = {service.meta.name: revision.spec}
+            app = control.AppSpec(name=service.app, tenant=service.meta.tenant, services=earlier)
+            check_earlier_versions(draft.store, app, {service.meta.name: service})
         why = "aborted" if request.action == Request.ABORT else ""
         after, changes = plan_revert(draft.store, LeasePool(draft.store), service, revision, draft.now_unix_ms, why)
         changes.into(draft)
