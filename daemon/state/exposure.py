@@ -42,3 +42,10 @@ def _is_on_internet(node: objects.Node) -> bool:
 def encrypts_for(cluster: objects.Cluster, address: str) -> bool:
     """Returns whether a host at this address turns encryption on: in a strict cluster, unless somebody has chosen."""
     return cluster.strict and not cluster.network.encryption and is_on_internet(address)
+
+
+def is_encryption_blocked(store: Store, cluster: objects.Cluster) -> bool:
+    """Returns whether hosts still send in the clear against the operator's wish, because of a host or a closed port."""
+    if cluster.network.encryption != objects.ENCRYPTION_WIREGUARD or cluster.encryption.sending:
+        return False
+    return any(node.network.encryption_problem or node.network.closed_port for node in store.table(objects.Node))

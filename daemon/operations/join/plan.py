@@ -24,7 +24,7 @@ from daemon.node.known_peers import has_voter_role
 from daemon.operations.join.node_replacement import predecessor, transfer_node
 from daemon.state import site_rules as rules
 from daemon.state.draft import Draft
-from daemon.state.exposure import ENCRYPT_ADVICE, encrypts_for, exposed_address
+from daemon.state.exposure import ENCRYPT_ADVICE, encrypts_for, exposed_address, is_encryption_blocked
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from proto.rules.addresses import is_on_internet
@@ -160,6 +160,12 @@ def _check_not_in_the_clear(store: Store, cluster: objects.Cluster, node: object
         raise Refused(
             f"{address} is a public address, and the cluster's traffic is not encrypted. First {ENCRYPT_ADVICE}; "
             "or accept it with `fairway net encryption set none`",
+            Kind.NOT_POSSIBLE,
+        )
+    if address and is_encryption_blocked(store, cluster):
+        raise Refused(
+            f"{address} is a public address, and encryption is wanted but not yet on; `fairway net encryption status` "
+            "says what it waits for. To accept traffic in the clear, run `fairway net encryption set none`",
             Kind.NOT_POSSIBLE,
         )
 

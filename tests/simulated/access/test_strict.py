@@ -85,18 +85,28 @@ def test_an_admin_decides_where_hosts_talk_already(make_cluster: Callable[..., C
     assert "traffic is not encrypted" in join(cluster, public)
 
 
+def test_no_public_host_joins_while_encryption_cannot_start(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=0)
+    cluster.fairway("init", "--no-context", "--strict", host=host_in(cluster, "10.1.0.0"))
+    join(cluster, lacking := host_in(cluster, "10.1.0.0"))
+    lacking.kernel.wireguard_problem = "this kernel has no WireGuard"
+    cluster.fairway("net", "encryption", "set", "wireguard", "--timeout", "10s", ok=False)
+    assert "wanted but not yet on" in join(cluster, host_in(cluster, "203.0.113.0"), ok=False)
+
+
 def test_a_public_host_needs_no_choice_while_it_is_alone_in_its_site(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=0)
     first = host_in(cluster, "10.1.0.0")
     cluster.fairway(
         "init", "--no-context", "--strict", "--public-address", "198.51.100.1", "--label", "zone=office", host=first
     )
-    steps = (("office", "10.1.0.0", True), ("rented", "203.0.113.0", True), ("rented", "10.2.0.0", False))
-    for zone, network, admitted in steps:
+    steps = (("office", "10.1.0.0", 0), ("rented", "203.0.113.0", 4), ("rented", "10.2.0.0", 1))
+    for zone, network, code in steps:  # the second is admitted, but no machine has the office's public address
         token = ("token", "create", "--role", "worker", "--label", f"zone={zone}", "-q")
         text = cluster.fairway(*token, host=first).stdout.strip()
-        done = cluster.fairway("join", first.address, "--token", text, host=host_in(cluster, network), ok=admitted)
-        assert ("net encryption set wireguard" in done.stderr) != admitted
+        done = cluster.fairway("join", first.address, "--token", text, host=host_in(cluster, network), ok=False)
+        assert done.returncode == code
+        assert ("net encryption set wireguard" in done.stderr) == (code == 1)
 
 
 def test_another_cluster_warns_and_the_doctor_says_what_is_open(single: Cluster) -> None:
@@ -132,6 +142,18 @@ def test_a_running_cluster_becomes_strict_and_its_services_go_on(make_cluster: C
     assert "not strict" not in cluster.fairway("doctor", ok=False).stdout
     again = cluster.fairway("strict").stdout
     assert "strict already" in again and "can pose as the API" in again
+
+
+def test_a_rollback_to_what_is_no_longer_allowed_names_the_permission(single: Cluster) -> None:
+    single.load_image()
+    single.deploy(APP % "vpn")
+    single.deploy((APP % "vpn").replace("NET_ADMIN", ""))
+    single.fairway("strict")
+    for command in (("rollback", "vpn"), ("service", "rollback", "vpn/web")):
+        advice = single.fairway(*command, ok=False).stderr.splitlines()[-1]
+        assert "fairway allow capability NET_ADMIN" in advice
+    single.fairway(*advice.split()[1:])
+    single.fairway("rollback", "vpn")
 
 
 def test_a_log_receiver_with_a_name_is_kept(single: Cluster) -> None:
