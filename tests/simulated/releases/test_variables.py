@@ -173,6 +173,22 @@ def test_a_generated_secret_lives_as_long_as_the_volumes(cluster: Cluster) -> No
     cluster.wait_stored(lambda: not len(cluster.store.table(TaskFile)), "it goes with the last volume")
 
 
+def test_an_app_moves_into_a_tenant_and_its_generated_secret_is_not_lost(cluster: Cluster) -> None:
+    file = str(cluster.folder / "compose.yaml")
+    cluster.deploy(from_secret({"x-fairway": {"generate": True}}))
+    first = password(cluster)
+    cluster.fairway("tenant", "create", "docs")
+    cluster.fairway("down", file)
+    cluster.fairway("deploy", file, "--detach", "--pull", "never", "--tenant", "docs")
+    cluster.fairway("down", file, "--tenant", "docs")  # its volume stays
+    cluster.fairway("volume", "rm", "shop/data")
+    cluster.simulation.sleep(60)
+    cluster.deploy(from_secret({"external": True, "name": "shop_db"}))
+    assert password(cluster) == first
+    cluster.fairway("down", file)
+    cluster.fairway("secret", "rm", "shop_db")
+
+
 def test_a_secret_that_is_generated_from_now_on_keeps_its_value(cluster: Cluster) -> None:
     (cluster.folder / "db.txt").write_text("known to the database")
     cluster.deploy(from_secret({"file": "db.txt"}))

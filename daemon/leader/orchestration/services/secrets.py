@@ -12,6 +12,7 @@ from daemon.state.tasks import gone
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from raft.store import Store
+from spec.app import DEFAULT_TENANT
 from spec.http.files import all_files
 
 
@@ -54,6 +55,8 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
         mounted = (_mounted(now) for each in tasks if (now := draft.get(objects.Task, each.meta.id)))
         if draft.full or any(mounted) or _unlocks_data(draft, file):
             staying.add(identifier)
+        elif _may_have_moved(store, file):
+            draft.edit(file).outlives_app = True
         else:
             draft.delete(file)
 
@@ -69,6 +72,14 @@ def files_of(service: objects.Service) -> set[str]:
 
 def files_of_release(release: Release) -> set[str]:
     return _ids(mount for each in release.services.values() for mount in all_files(each.spec))
+
+
+def _may_have_moved(store: Store, file: objects.TaskFile) -> bool:
+    """Returns whether a generated secret may unlock data that were copied from the default tenant into another."""
+    if not file.generated or file.meta.tenant != DEFAULT_TENANT or _replaced(store, file):
+        return False
+    others = (each.meta.name for each in store.table(objects.Tenant) if each.isolated)
+    return any(store.table(objects.Volume).ids_by("app", (tenant, file.app)) for tenant in others)
 
 
 def _unlocks_data(draft: Draft, file: objects.TaskFile) -> bool:
