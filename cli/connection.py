@@ -26,7 +26,7 @@ from cli.transport import ssh
 from cli.transport.addresses import SOCKET_DEFAULT, host_port, race_records, records_of, why_unreachable
 from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refusal_code
 from cli.transport.interrupts import close_channel, interruptible
-from cli.transport.targets import Target, choose_target, stored_target
+from cli.transport.targets import Target, choose_target, holds_join_token, stored_target
 from proto import control_pb2, control_pb2_grpc
 from proto.contexts_pb2 import GetContextReply
 from proto.rules.addresses import API_NAME, host_port_text
@@ -62,6 +62,8 @@ def connect(options: argparse.Namespace, *, prompts: bool = True, all_tenants: b
     for_people = getattr(options, "output", "json") != "json"
     tenant = ALL_TENANTS if all_tenants else chosen_tenant(options)
     target = choose_target(options.context, options.socket, os.environ)
+    if prompts and holds_join_token(os.environ):
+        print("warning: FAIRWAY_TOKEN holds a join token for hosts, so this command does not use it", file=sys.stderr)
     return Cluster(target, for_people=for_people, tenant=tenant, prompts=prompts)
 
 

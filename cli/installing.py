@@ -17,6 +17,7 @@ from cli.shipping.own_wheel import own_wheel, version_of
 from cli.transport import ssh
 from cli.transport.addresses import SOCKET_DEFAULT
 from proto.formats.packages import BUILD_SCRIPT, BUILT_ON_HOST, DEB_MAGIC
+from proto.rules.addresses import address_in
 from proto.rules.apt_repository import COMPONENT, KEY_FILE, SUITE
 from proto.rules.levels import FEATURE_LEVEL
 
@@ -164,6 +165,9 @@ def _fetch(url: str) -> bytes:
 
 def url_of(host: str) -> str:
     """The ssh:// URL of [USER@]HOST[:PORT]."""
+    user, at, name = host.rpartition("@")
+    if ":" in name and address_in(name) is not None:  # ssh takes an IPv6 address without brackets
+        host = f"{user}{at}[{name}]"
     url = host if ssh.is_url(host) else f"{ssh.SCHEME}{host}"
     with contextlib.suppress(CommandFailed):
         if not ssh.Destination.parse(url).socket:

@@ -131,6 +131,7 @@ class Account(_message.Message):
     ISSUED_ON_FIELD_NUMBER: _builtins.int
     ISSUED_UNIX_MS_FIELD_NUMBER: _builtins.int
     RENEWED_KEYS_SHA256_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
     OLD_SECRET_FIELD_NUMBER: _builtins.int
     kind: Global___Account.Kind.ValueType
     expires_unix_ms: _builtins.int
@@ -161,6 +162,10 @@ class Account(_message.Message):
         """of a user or an operator: its latest keys, since a context may have copies"""
 
     @_builtins.property
+    def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """of a token: each VoterAddress that was given for it, which a renewal keeps"""
+
+    @_builtins.property
     def old_secret(self) -> Global___OldSecret:
         """of a token that was renewed; see daemon/access/token_renewal.py"""
 
@@ -180,11 +185,12 @@ class Account(_message.Message):
         issued_on: _builtins.str = ...,
         issued_unix_ms: _builtins.int = ...,
         renewed_keys_sha256: _abc.Iterable[_builtins.bytes] | None = ...,
+        addresses: _abc.Iterable[_builtins.bytes] | None = ...,
         old_secret: Global___OldSecret | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "oidc", b"oidc", "old_secret", b"old_secret"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_by", b"created_by", "expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "invitation_expires_unix_ms", b"invitation_expires_unix_ms", "issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "old_secret", b"old_secret", "public_key_sha256", b"public_key_sha256", "renewed_keys_sha256", b"renewed_keys_sha256", "revoked_unix_ms", b"revoked_unix_ms", "secret_sha256", b"secret_sha256"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "created_by", b"created_by", "expires_unix_ms", b"expires_unix_ms", "grants", b"grants", "invitation_expires_unix_ms", b"invitation_expires_unix_ms", "issued_on", b"issued_on", "issued_unix_ms", b"issued_unix_ms", "kind", b"kind", "meta", b"meta", "oidc", b"oidc", "old_secret", b"old_secret", "public_key_sha256", b"public_key_sha256", "renewed_keys_sha256", b"renewed_keys_sha256", "revoked_unix_ms", b"revoked_unix_ms", "secret_sha256", b"secret_sha256"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

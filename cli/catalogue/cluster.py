@@ -320,7 +320,7 @@ CLUSTER: tuple[Command, ...] = (
                 metavar="N",
                 type=int,
                 default=0,
-                help="maximum number of hosts that may join with the token (default: unlimited)",
+                help="maximum number of hosts that may join with it (default: one if strict, else unlimited)",
             ),
             option(
                 "--label",

@@ -27,12 +27,15 @@ from cli.feature_level import require_level, require_public_addresses
 from cli.printing import output
 from cli.transport import ssh
 from cli.transport.addresses import API_PORT_DEFAULT, host_port
+from cli.transport.call_errors import refusal_code
 from cli.transport.targets import Target, stored_target
 from proto import control_pb2, objects_pb2
+from proto.accounts_api_pb2 import GetCallerRequest
 from proto.contexts_pb2 import CreateContextRequest
 from proto.formats.keys import certificate_request_pem, new_private_key, private_key_pem
 from proto.rules.addresses import host_port_text
 from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL
+from proto.rules.metadata import EXPIRED, REVOKED
 
 VOTERS_BY_DEFAULT_MAX = 5
 TOKEN_VALID_MS = 10 * 60_000
@@ -160,16 +163,30 @@ def _cluster_of(host: Cluster, operation: str) -> control_pb2.LocalStatusReply:
 
 
 def _context_of(host: Cluster, name: str, cluster_id: str) -> str:
-    """The stored one, or else a new admin's: an earlier run may have ended before it stored any."""
+    """Returns a stored context that is not revoked, or else creates one for a new admin."""
     known = contexts.read(contexts.folder_of(os.environ))
     for context in known.known.values():
-        if context.cluster_id == cluster_id and not context.is_ssh:
+        if context.cluster_id == cluster_id and not context.is_ssh and not _is_revoked(context.name):
             return context.name
     key = new_private_key()
     request = CreateContextRequest(request_pem=certificate_request_pem(key))
     reply = host.ask_local("create a context").CreateContext(request)
+    output.warn(f"this machine had no valid context, so it is now the new admin {reply.admin}; see `fairway auth ls`")
     pem = {"certificate": reply.certificate_pem, "key": private_key_pem(key), "ca": reply.ca_pem}
     return contexts.add(known, name, list(reply.voter_addresses), pem, cluster_id, reply.voter_addresses)
+
+
+def _is_revoked(context: str) -> bool:
+    try:
+        with _api_of(context) as api:
+            api.read("").GetCaller(GetCallerRequest())
+    except CommandFailed as failure:
+        return refusal_code(failure.__cause__) in (REVOKED, EXPIRED)
+    return False
+
+
+def _api_of(context: str) -> contextlib.closing[Cluster]:
+    return contextlib.closing(Cluster(stored_target(contexts.read(contexts.folder_of(os.environ)), context)))
 
 
 def _use(context: str, voters: Sequence[installing.Server], *, may_use_ssh: bool) -> str:
@@ -208,7 +225,7 @@ def _use(context: str, voters: Sequence[installing.Server], *, may_use_ssh: bool
 def _why_unreachable(context: str) -> str:
     """Connects, which also teaches the context the addresses of all voters. Returns "" if that works."""
     try:
-        with contextlib.closing(Cluster(stored_target(contexts.read(contexts.folder_of(os.environ)), context))) as api:
+        with _api_of(context) as api:
             api.open("this machine cannot reach the cluster's API")
     except CommandFailed as failure:
         return str(failure)

@@ -127,6 +127,8 @@ def _warn(options: argparse.Namespace, token: objects_pb2.JoinToken) -> None:
             "without --role this is a token for voters, and a voter gets the cluster's key, which opens all secrets. "
             "Use --role worker for hosts that only run tasks"
         )
+    if options.cloud_init and token.uses_max and not options.uses:
+        output.warn("only one host can join with this file, since the token is strict; for more, add --uses N")
     if options.cloud_init and options.package is None:
         output.warn("the file does not install Fairway: use an image that has it, or add --package URL")
     if token.remove_after_ms and not token.strict and INGRESS_LABEL not in token.labels:

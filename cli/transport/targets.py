@@ -64,10 +64,13 @@ def choose_target(context: str | None, socket_path: str | None, environment: Map
     return stored_target(known, name) if name else Target(socket=SOCKET_DEFAULT)
 
 
+def holds_join_token(environment: Mapping[str, str]) -> bool:
+    """Returns whether FAIRWAY_TOKEN holds a join token, which scripts may keep under that name."""
+    return environment.get("FAIRWAY_TOKEN", "").strip().startswith(("fairway-voter-", "fairway-worker-"))
+
+
 def _has_token(environment: Mapping[str, str]) -> bool:
-    """Scripts may keep a join token under this name."""
-    token = environment.get("FAIRWAY_TOKEN")
-    return token is not None and not token.strip().startswith(("fairway-voter-", "fairway-worker-"))
+    return "FAIRWAY_TOKEN" in environment and not holds_join_token(environment)
 
 
 def _token_target(environment: Mapping[str, str]) -> Target:

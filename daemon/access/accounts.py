@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from copy import deepcopy
 
 from daemon.access.leftovers import is_by, leftover_warnings
@@ -179,9 +179,11 @@ def plan_create(
     return reply
 
 
-def issue_secret(store: Store, account: Account, actor: str, addresses: Iterable[api.VoterAddress]) -> str:
+def issue_secret(store: Store, account: Account, actor: str, addresses: Sequence[api.VoterAddress]) -> str:
     """Gives a new user or token its secret, and returns the text of the invitation or token."""
     ticket = cluster_ticket(store, addresses)
+    if account.kind == Account.KIND_TOKEN:
+        account.addresses[:] = [each.SerializeToString() for each in addresses]
     ticket.account_id, ticket.secret = account.meta.id, secrets.token_bytes(tickets.SECRET_BYTES)
     account.secret_sha256, account.created_by = tickets.digest(ticket.secret), actor
     return tickets.encode(tickets.INVITATION if account.kind == Account.KIND_USER else tickets.TOKEN, ticket)
@@ -328,6 +330,10 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
     ]:
         names = names_text(sorted(usable), "accounts", NAMES_SHOWN_MAX)
         reply.warnings.append(f"{actor_of(account)} created {names}, which this does not revoke")
+    operators = (each for each in store.table(Account) if each.kind == account.kind == Account.KIND_OPERATOR)
+    if active := sorted(each.meta.name for each in operators if each != before and not each.revoked_unix_ms):
+        names = names_text(active, "admins", NAMES_SHOWN_MAX)
+        reply.warnings.append(f"root on a voter also created {names}; check that the same person does not hold them")
     reply.warnings.extend(leftover_warnings(store, actor_of(account), draft.now_unix_ms))
     return reply
 

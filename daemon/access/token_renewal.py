@@ -27,7 +27,7 @@ from daemon.node.known_peers import has_voter_role
 from daemon.state.draft import Draft
 from daemon.state.level import require_build_feature
 from proto import objects_pb2 as objects
-from proto.accounts_api_pb2 import RenewTokenReply, RenewTokenRequest
+from proto.accounts_api_pb2 import RenewTokenReply, RenewTokenRequest, VoterAddress
 from proto.accounts_pb2 import Account
 from proto.rules.account_states import State, state_of
 from spec.formatting import utc_text
@@ -42,7 +42,8 @@ def plan_renew(draft: Draft, request: RenewTokenRequest, actor: str, revocation_
     _check(token, request)
     valid_ms = request.valid_ms if request.HasField("valid_ms") else _lifetime_ms(token)
     renewed = new_account(token.meta.name, Account.KIND_TOKEN, token.grants, valid_ms and now_unix_ms + valid_ms)
-    reply = RenewTokenReply(text=issue_secret(store, renewed, actor, request.addresses))
+    addresses = request.addresses or [VoterAddress.FromString(each) for each in token.addresses]
+    reply = RenewTokenReply(text=issue_secret(store, renewed, actor, addresses))
     end_unix_ms = now_unix_ms + min(request.overlap_ms, valid_ms or request.overlap_ms)
     kept = []
     for old in (*old_secrets_of(store, token), token):

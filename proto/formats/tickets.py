@@ -18,7 +18,7 @@ ADDRESSES_MAX = 9
 TEXT_CHARACTERS_MAX = 8192
 
 _CHECKSUM_BYTES = 4
-_OTHER_KINDS = {
+KIND_ADVICE = {
     TOKEN: "this is a token; set FAIRWAY_TOKEN to use it",
     INVITATION: "this is an invitation; pass it to `fairway auth accept`",
     LOGIN: "this is a login link; pass it to `fairway auth login`, or set FAIRWAY_LOGIN in a pipeline",
@@ -38,7 +38,7 @@ def decode(kind: str, text: str) -> Ticket:
     found, body = _split(text)
     word = "token" if kind == REGION else kind
     if found != kind:
-        raise ValueError(_OTHER_KINDS.get(found, f"this is not a valid {word}: it must begin with 'fairway-{kind}-'"))
+        raise ValueError(KIND_ADVICE.get(found, f"this is not a valid {word}: it must begin with 'fairway-{kind}-'"))
     try:
         raw = base64.b32decode(body + "=" * (-len(body) % 8), casefold=True)
         data = raw[:-_CHECKSUM_BYTES]

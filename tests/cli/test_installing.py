@@ -44,6 +44,11 @@ def test_bad_arguments_are_refused_before_ssh(
     assert words in said and "secret" not in said
 
 
+@pytest.mark.parametrize("host", ["root@2001:db8::11", "root@[2001:db8::11]", "ssh://root@[2001:db8::11]"])
+def test_an_ipv6_address_needs_no_brackets(host: str) -> None:
+    assert installing.url_of(host) == "ssh://root@[2001:db8::11]"
+
+
 def test_a_key_saved_on_windows_is_taken(tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(b"\xef\xbb\xbf" + KEY.replace(b"\n", b"\r\n"))
     source = installing.source_of("http://127.0.0.1/apt/", str(tmp_path / "key"))

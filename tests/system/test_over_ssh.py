@@ -36,6 +36,10 @@ def test_a_reinstalled_first_host_makes_no_second_cluster_and_gets_its_node_back
         cluster.wait_steady()
         assert len(cluster.json("node", "ls")) == 3
 
+        laptop.type("auth", "revoke", "admin")
+        assert "the new admin admin-host-1-" in laptop.type("init", *hosts).stderr
+        laptop.type("node", "ls")
+
 
 def test_hosts_use_the_address_that_ssh_used_and_the_context_works_with_a_closed_api(tmp_path: Path) -> None:
     with make_lab(2, form=False) as lab:

@@ -16,6 +16,7 @@ from daemon.node.errors import Refused
 from daemon.node.identity import base32
 from daemon.node.ids import ALPHABET, LENGTH
 from proto import objects_pb2 as objects
+from proto.formats import tickets
 from proto.rules.join_tokens import is_used_up
 
 SECRET_BYTES = 20
@@ -64,6 +65,8 @@ def parse(text: str) -> ParsedToken:
     parts = text.strip().lower().split("-") if len(text) <= TEXT_CHARACTERS_MAX else []
     if not parts or parts[0] != "fairway":
         raise Refused("this is not a join token: one begins with 'fairway-'; `fairway token create` makes one")
+    if (kind := tickets.kind_of(text)) not in _ROLE_WORDS and kind in tickets.KIND_ADVICE:
+        raise Refused(f"hosts need a token from `fairway token create`; {tickets.KIND_ADVICE[kind]}")
     if len(parts) != 5 or parts[1] not in _ROLE_WORDS:
         raise Refused("the join token is not complete: it reads fairway-(voter|worker)-ID-SECRET-CA; copy all of it")
     _, role, token_id, secret_text, fingerprint_text = parts
@@ -101,5 +104,5 @@ def check(token: objects.JoinToken | None, secret: bytes, now_unix_ms: int, node
         return "the join token has expired; make another with `fairway token create`"
     if is_used_up(token) and node_id not in token.used_by:
         hosts = f"{token.uses_max} hosts have" if token.uses_max > 1 else "a host has"
-        return f"the join token is used up: {hosts} joined with it; make another with `fairway token create`"
+        return f"the join token is used up: {hosts} joined with it; make another with `fairway token create --uses N`"
     return None

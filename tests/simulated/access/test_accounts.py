@@ -337,7 +337,8 @@ def test_an_operator_is_revoked_by_name_and_stays_so(single: Cluster) -> None:
     assert "there is no account" in refusal(single, "auth", "show", "operator/bob")
     assert "check the spelling" in single.fairway("auth", "revoke", "operator/bob").stderr
     assert "exists already" in refusal(single, "auth", "invite", "admin", "--role", "viewer")
-    single.fairway("auth", "revoke", "admin")
+    single.fairway("context", "create", "second")
+    assert "also created admin-host-1-" in single.fairway("auth", "revoke", "admin").stderr
     single.fairway(*invite(single, "admin"))
     for name in ("admin", "bob"):
         with pytest.raises(Refused, match="was revoked"):

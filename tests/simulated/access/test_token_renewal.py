@@ -168,3 +168,12 @@ def test_an_overlap_needs_a_build_that_knows_it_on_every_voter(cluster):
     run_older_build(cluster, cluster["host-3"])
     assert "fairway on host-3 is too old" in cluster.fairway(*RENEW, "ci", ok=False).stderr
     assert works(cluster, renew(cluster, "--overlap", "0")) and not works(cluster, old)
+
+
+def test_a_renewed_token_keeps_the_addresses_that_it_was_given(single):
+    def hosts(token: str) -> list[str]:
+        return [each.host for each in tickets.decode(tickets.TOKEN, token).addresses]
+
+    create_token(single, "ci", "--role", "viewer", "--address", "api.example.test")
+    assert hosts(renew(single)) == ["api.example.test"]
+    assert hosts(renew(single, "--address", "new.example.test")) == hosts(renew(single)) == ["new.example.test"]
