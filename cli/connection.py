@@ -402,7 +402,7 @@ class Cluster:
         if refused_by_tls:
             message = _blame_context(target, message)
         elif target.folder is not None:
-            message += f". If the hosts have new addresses: fairway context update {target.context} --add-address HOST"
+            message += f"\nIf the hosts have new addresses: fairway context update {target.context} --add-address HOST"
         raise CommandFailed(operation, message, EXIT_UNREACHABLE)
 
 

@@ -6,8 +6,8 @@ out; a member that knows less stops its part in consensus before it, for its sta
 the others. Fields that are only data need no level: protobuf keeps what a build does not know.
 
 To add a table, a kind of command or a rule that changes what applying one does: raise FEATURE_LEVEL in
-proto/rules/levels.py by one, give the kind that `level` in raft/schema.py (or the transaction, by `Draft.needs`), and
-propose it only where `feature_level_of(store)` has reached it.
+proto/rules/levels.py by one, give the kind that `level` in raft/schema.py (or the transaction, by
+`Draft.require_feature_level`), and propose it only where `feature_level_of(store)` has reached it.
 """
 
 from __future__ import annotations

@@ -35,10 +35,10 @@ SESSION_SECONDS_MAX, SESSION_POLL_SECONDS = 30.0, 0.25
 TOKEN_CHARACTERS_MAX = 4096
 _NO_SESSION = (
     "the host is the node {0}, but does not reach the leader: {1}.\n"
-    "It keeps trying. Run `fairway check` on it, and see that it reaches TCP port 7443 at the voters' addresses in "
-    "`fairway node ls`. To take it out, run `fairway leave --force` on it, and `fairway node rm {0}` in the "
-    "cluster"
+    "It keeps trying; see `fairway check` on it. It must reach TCP 7443 at the voters' addresses in `fairway node ls` "
+    "or, from another site, UDP 51873 at their public addresses"
 )
+_REMOVE_WORKER = ". To take it out, run `fairway leave --force` on it, and `fairway node rm {0}` in the cluster"
 
 
 def initialise_request(
@@ -179,12 +179,13 @@ def wait_for_leader(host: Cluster, operation: str) -> None:
     """Waits until a host that has just joined has a session, since the join port may be all that it reaches."""
     for _ in range(round(SESSION_SECONDS_MAX / SESSION_POLL_SECONDS)):
         status = host.ask_local(operation).Status(control_pb2.LocalStatusRequest())
-        if status.is_copy:
-            raise CommandFailed(operation, status.message)
-        if status.PART_LEADER_SESSION not in status.not_working:
+        if status.is_copy or status.phase == "removed":
+            raise CommandFailed(operation, status.message or "the host was removed from the cluster")
+        if status.phase != "starting" and status.PART_LEADER_SESSION not in status.not_working:
             return
         time.sleep(SESSION_POLL_SECONDS)
-    raise CommandFailed(operation, _NO_SESSION.format(status.node_name, status.message), EXIT_TIMED_OUT)
+    problem = _NO_SESSION + _REMOVE_WORKER * (status.raft_role == "none")
+    raise CommandFailed(operation, problem.format(status.node_name, status.message), EXIT_TIMED_OUT)
 
 
 def leave(options: argparse.Namespace) -> int:

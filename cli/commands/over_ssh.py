@@ -228,7 +228,7 @@ def _why_unreachable(context: str) -> str:
         with _api_of(context) as api:
             api.open("this machine cannot reach the cluster's API")
     except CommandFailed as failure:
-        return str(failure)
+        return str(failure).partition("\n")[0]  # without the advice
     return ""
 
 

@@ -10,7 +10,7 @@ from cli.printing import output
 from cli.transport.addresses import records_of
 from cli.transport.call_errors import is_unimplemented
 from proto.control_pb2 import ReconnectRequest
-from proto.rules.addresses import split_place
+from proto.rules.addresses import address_in, split_place
 
 _OPERATION = "reconnect"
 
@@ -37,7 +37,9 @@ def run(options: argparse.Namespace) -> int:
 def _resolve(given: str) -> list[str]:
     """Returns the addresses of a host name, with a port only if one was given."""
     try:
-        port = split_place(given, 0)[1]
+        host, port = split_place(given, 0)
+        if address_in(host) is not None:
+            return [given]
         return [each if port else split_place(each, 0)[0] for each in records_of(given)]
     except (OSError, ValueError) as error:
         raise CommandFailed(_OPERATION, f"{given}: {getattr(error, 'strerror', error)}") from None

@@ -67,7 +67,7 @@ def test_one_more_host_among_a_thousand_is_one_send(tmp_path: Path, monkeypatch:
 
     within(tmp_path, in_namespace)
     assert len(sent) == 1
-    asked = sorted(each.asked for each in requests)
+    asked = sorted(each.description for each in requests)
     assert sum("FDB entry" in each for each in asked) == 1
     # For each family: its neighbour, its block's route, and the way back of what came in by it (a table and its rule).
     assert len(asked) == 1 + 2 * 4, asked

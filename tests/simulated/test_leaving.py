@@ -21,3 +21,11 @@ def test_a_voter_that_the_majority_needs_stays(cluster: Cluster, leads: bool) ->
     cluster.fairway("node", "rm", down.name, host=staying)
     assert going.wires.run_cli("leave", "--force").returncode == 0
     assert len(cluster.json("node", "ls", host=staying)) == 1
+
+
+def test_two_voters_that_leave_at_once_leave_a_leader_behind(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    followers = [each for each in cluster.hosts if each is not leader]
+    commands = [each.wires.start_cli("leave", "--force") for each in followers]
+    cluster.wait(lambda: all(each.done for each in commands), "both commands end", 60)
+    assert len(cluster.json("node", "ls", host=leader)) == 1

@@ -113,6 +113,8 @@ def plan_join(
         node.network.CopyFrom(host_network(replaced.network.block, replaced.network.ordinal, tunnel_mac(node_id)))
         node.state_since_unix_ms = draft.now_unix_ms
         stretched = transfer_node(draft, stretched, replaced, node)
+    if before is None:
+        _check_encryption_started(store, stretched, node)
     if before is None and len(store.table(objects.Node)) > 1:
         _check_not_in_the_clear(store, stretched, node)
     elif before is None and encrypts_for(cluster, node.address):
@@ -162,7 +164,10 @@ def _check_not_in_the_clear(store: Store, cluster: objects.Cluster, node: object
             "or accept it with `fairway net encryption set none`",
             Kind.NOT_POSSIBLE,
         )
-    if address and is_encryption_blocked(store, cluster):
+
+
+def _check_encryption_started(store: Store, cluster: objects.Cluster, node: objects.Node) -> None:
+    if is_encryption_blocked(store, cluster) and (address := exposed_address(store, cluster, node)):
         raise Refused(
             f"{address} is a public address, and encryption is wanted but not yet on; `fairway net encryption status` "
             "says what it waits for. To accept traffic in the clear, run `fairway net encryption set none`",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import fnmatch
 import re
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES
@@ -70,29 +70,32 @@ def create_run(
     for old in [run for run in runs if has_ended(run)][:-ENDED_RUNS_KEPT_MAX]:
         draft.delete(old)
     number = runs[-1].number + 1 if runs else 1
-    hosts = [MaintenanceHost(node_id=node.meta.id, name=node.meta.name) for node in nodes]
-    if spec.HasField("package"):
-        _supersede_upgrades(draft, {host.node_id for host in hosts}, f"superseded by run-{number}")
-    return draft.create(
+    run = draft.create(
         Maintenance(
             meta=objects.Meta(id=run_id, name=f"run-{number}", tenant="default", format=1),
             number=number,
             spec=spec,
-            hosts=hosts,
+            hosts=[MaintenanceHost(node_id=node.meta.id, name=node.meta.name) for node in nodes],
             started_by=started_by,
         )
     )
+    for earlier in open_runs(draft.store):
+        _supersede(draft, earlier, run)
+    return run
 
 
-def _supersede_upgrades(draft: Draft, node_ids: Collection[str], why: str) -> None:
-    """Takes the hosts out of earlier upgrades, which would install their own package over the new one if resumed."""
-    for run in [draft.edit(each) for each in open_runs(draft.store) if each.spec.HasField("package")]:
-        pending = hosts_in(run, MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_FAILED)
-        taken = [host for host in pending if host.node_id in node_ids]
-        for host in taken:
-            end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, why)
-        if taken and not hosts_in(run, *OPEN):
-            end_run(draft, run, Maintenance.STATE_ABORTED, why)
+def _supersede(draft: Draft, earlier: Maintenance, later: Maintenance) -> None:
+    """Takes the hosts of an upgrade out of an earlier one, which would install its own package over the new one."""
+    if later.number <= earlier.number or not (earlier.spec.HasField("package") and later.spec.HasField("package")):
+        return
+    run, why = draft.edit(earlier), f"superseded by {later.meta.name}"
+    node_ids = {host.node_id for host in hosts_in(later, MaintenanceHost.STATE_DONE, *OPEN)}
+    pending = hosts_in(run, MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_FAILED)
+    taken = [host for host in pending if host.node_id in node_ids]
+    for host in taken:
+        end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, why)
+    if taken and not hosts_in(run, *OPEN):
+        end_run(draft, run, Maintenance.STATE_ABORTED, why)
 
 
 def release(draft: Draft, run: Maintenance, host: MaintenanceHost) -> None:
@@ -141,6 +144,8 @@ def steer(draft: Draft, request: SteerMaintenanceRequest, actor: str) -> Mainten
             for host in hosts_in(run, MaintenanceHost.STATE_FAILED):
                 host.state, host.message = MaintenanceHost.STATE_WAITING, ""
             run.state, run.message, run.paused_by_operator = Maintenance.STATE_RUNNING, "", False
+            for later in draft.store.table(Maintenance):  # a host may have been in progress when that one began
+                _supersede(draft, stored, later)
         case SteerMaintenanceRequest.VERB_SKIP:
             _skip(draft, run, request.host, actor)
         case SteerMaintenanceRequest.VERB_ABORT:

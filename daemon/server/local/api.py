@@ -47,7 +47,7 @@ from proto import garbage_pb2 as garbage
 from proto import leaving_pb2 as leaving
 from proto import objects_pb2 as objects
 from proto.formats.authorities import all_fingerprints, fingerprints
-from proto.process import background_loops, clock
+from proto.process import background_loops, clock, damaged
 from proto.rules.addresses import split_place
 from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction
@@ -266,6 +266,7 @@ class LocalApi:
     async def leave(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
         async with self._changing:
             if self._membership.copy_problem:
+                await trio.to_thread.run_sync(damaged.set_aside, self._config.host.state_folder / "raft")
                 await trio.to_thread.run_sync(self._lost.give_up)
                 self._membership.copy_problem = ""
                 return leaving.LeaveReply(message=WAS_A_COPY)

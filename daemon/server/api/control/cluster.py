@@ -29,6 +29,7 @@ from proto.process.fault_boundary import FaultBoundary
 from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from raft.errors import NotServed
 from raft.schema import without_secrets
+from raft.store import Store
 from spec.formatting import names_text
 
 VOTERS_WAIT_S_MAX, VOTERS_POLL_S = 3.0, 0.1
@@ -40,11 +41,22 @@ async def remove_node(
     """Removes a node, on the leader. Raises Refused; to remove itself, the leader hands over and raises UNAVAILABLE."""
     leading = context.leading()
     node = lookup.find_node(await context.current_store(), request.node)
-    await _require_majority_without(context, node)
+    with trio.move_on_after(VOTERS_WAIT_S_MAX):  # a new leader has yet to hear the others
+        while _voters_lacking(context, context.store, node.meta.id):  # noqa: ASYNC110 Raft has no event for it
+            await trio.sleep(VOTERS_POLL_S)
+    _require_majority_without(context, context.store, node)
     if node.meta.id == context.identity.node_id:
         await hand_over(context)
         raise Refused(f"{node.meta.name} led the cluster and has handed over; try again to remove it", Kind.UNAVAILABLE)
-    message = await leading.writer.commit(lambda draft: plan_remove_node(draft, request), actor)
+
+    def plan(draft: Draft) -> str:
+        _require_majority_without(context, draft.store, node)
+        if node.meta.id in (voters := context.member.status().voters):  # two removals at once must conflict
+            for other in filter(None, (draft.store.get(objects.Node, each) for each in voters if each != node.meta.id)):
+                draft.check(other)
+        return plan_remove_node(draft, request)
+
+    message = await leading.writer.commit(plan, actor)
     if node.meta.id in context.member.status().voters:
         try:
             await context.member.remove_voter(node.meta.id)
@@ -55,23 +67,25 @@ async def remove_node(
     return control.RemoveNodeReply(message=message)
 
 
-async def _require_majority_without(context: VoterContext, node: objects.Node) -> None:
+def _voters_lacking(context: VoterContext, store: Store, node_id: str) -> frozenset[str]:
+    """Returns the voters that are down or being removed, if the majority therefore depends on this node."""
+    health = voter_health(context.member.status())
+    others = health.voters - {node_id}
+    staying = {each for each in health.healthy & others if each in store.table(objects.Node)}
+    return others - staying if node_id in health.healthy and 2 * len(staying) <= len(others) else frozenset()
+
+
+def _require_majority_without(context: VoterContext, store: Store, node: objects.Node) -> None:
     """Refuses the removal of a running voter that the majority depends on, since a removed host stops at once."""
-    until_s = trio.current_time() + VOTERS_WAIT_S_MAX  # a new leader has yet to hear the others
-    while node.meta.id in (health := voter_health(context.member.status())).healthy:
-        others = health.voters - {node.meta.id}
-        if not others or 2 * len(health.healthy & others) > len(others):
-            return
-        if trio.current_time() >= until_s:
-            nodes = (context.store.get(objects.Node, each) for each in others - health.healthy)
-            down = names_text(sorted(each.meta.name for each in nodes if each is not None), "voters")
-            raise Refused(
-                f"the cluster would lose its majority without {node.meta.name}, because of {down}; nothing was "
-                "changed. First bring back the voters that are down, or remove them with `fairway node rm`",
-                Kind.NOT_POSSIBLE,
-            )
-        await trio.sleep(VOTERS_POLL_S)
-        context.leading()
+    lacking = [store.get(objects.Node, each) for each in _voters_lacking(context, store, node.meta.id)]
+    if None in lacking:
+        raise Refused("another voter is being removed; nothing was changed: try again in a moment", Kind.UNAVAILABLE)
+    if names := sorted(each.meta.name for each in lacking if each is not None):
+        raise Refused(
+            f"the cluster would lose its majority without {node.meta.name}, because of {names_text(names, 'voters')}; "
+            "nothing was changed. First bring back the voters that are down, or remove them with `fairway node rm`",
+            Kind.NOT_POSSIBLE,
+        )
 
 
 class ControlCluster:

@@ -13,13 +13,13 @@ from daemon.node.errors import Refused
 from daemon.operations.maintenance import steps
 from daemon.operations.maintenance.forecast import Forecast, Forecaster
 from daemon.operations.maintenance.plan import in_progress
-from daemon.operations.maintenance.runs import chosen_nodes, open_runs
+from daemon.operations.maintenance.runs import chosen_nodes, open_runs, steer
 from daemon.state.draft import Draft
 from daemon.state.tasks import alive, gone
 from daemon.workloads.commands.rebalance import plan_rebalance
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.maintenance_pb2 import Maintenance, MaintenanceSpec, MaintenanceStep
+from proto.maintenance_pb2 import Maintenance, MaintenanceSpec, MaintenanceStep, SteerMaintenanceRequest
 from spec.maintenance.runs import step_text
 from tests.daemon.cluster_model import GIB, app_spec, service_spec, with_volume
 from tests.daemon.operations.maintenance.model import DOWN, READY, Maintained
@@ -369,3 +369,15 @@ def test_a_new_upgrade_takes_its_hosts_from_an_earlier_one() -> None:
     model.start(package={"name": "new.deb"}, no_drain=True)
     assert [run.meta.name for run in open_runs(model.store)] == ["run-3", "run-4"]
     assert model.store.get(Maintenance, first).message == "superseded by run-4"
+
+
+def test_a_host_that_fails_after_a_new_upgrade_began_is_not_resumed() -> None:
+    model = cluster_with()
+    model.exit_codes["host-2", "action"] = 1
+    model.start(package={"name": "old.deb"}, no_drain=True, hosts=["host-2"])
+    model.until(lambda: model.ran)
+    first = model.run.meta.id
+    model.start(package={"name": "new.deb"}, no_drain=True)
+    model.until(lambda: model.store.get(Maintenance, first).state == PAUSED)
+    model.change(lambda draft: steer(draft, SteerMaintenanceRequest(run=first, verb="VERB_RESUME"), "ann"))
+    assert model.store.get(Maintenance, first).message == "superseded by run-2"
