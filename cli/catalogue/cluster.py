@@ -359,7 +359,7 @@ CLUSTER: tuple[Command, ...] = (
         "cli.commands.tokens:revoke",
         "Revoke a join token.",
         ("fairway token revoke TOKEN-ID",),
-        (option("token", metavar="TOKEN", help="token name or ID"), OUTPUT),
+        (option("token", metavar="TOKEN", help="name, ID or text of the token"), OUTPUT),
     ),
     Command(
         "context ls",

@@ -20,6 +20,7 @@ from cli.commands.cluster import (
 )
 from cli.commands.cluster import init as init_here
 from cli.commands.doctor import warn_about_host
+from cli.commands.setup_checks import cluster_differences, node_differences, wait_for_votes
 from cli.commands.tokens import ROLES, join_addresses
 from cli.connection import Cluster, connect, feature_level_of
 from cli.failure import EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
@@ -36,12 +37,14 @@ from proto.formats.keys import certificate_request_pem, new_private_key, private
 from proto.rules.addresses import host_port_text
 from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL
 from proto.rules.metadata import EXPIRED, REVOKED
+from proto.rules.voters import COUNTS
 
-VOTERS_BY_DEFAULT_MAX = 5
+VOTERS_BY_DEFAULT_MAX = max(COUNTS)
 TOKEN_VALID_MS = 10 * 60_000
 _IN_ANOTHER_CLUSTER = (
     "it is the node {} of another cluster ({}), which may need it. Check with `fairway context ls` that you are "
-    "using the right context. To move the host, drain and remove it in that cluster first"
+    "using the right context. To move the host, drain and remove it in that cluster first. If that cluster is gone, "
+    "run `fairway leave --force` on the host"
 )
 _OTHER_NETWORK = (
     "If the host is on another network than the voters, give each voter an address that it reaches with "
@@ -82,6 +85,8 @@ def init(options: argparse.Namespace) -> int:
                 template = control_pb2.JoinClusterRequest(labels=request.labels)
                 result["nodes"].append(_add(host, each, daemon, template, options))
                 members.append(each)
+            if further:
+                wait_for_votes(host)
         finally:
             if result["context"]:
                 current = _use(result["context"], members[:VOTERS_BY_DEFAULT_MAX], may_use_ssh=is_new_form)
@@ -131,16 +136,18 @@ def _create(
         reached = f"Other hosts reach it at {host_port(reply.address)[0]}."
         _say(options, f"The cluster {options.name} is up on {given}. {reached}", *say_choices(options, request, reply))
     else:
-        name = host.read(operation).GetCluster(control_pb2.GetClusterRequest()).cluster.meta.name
-        if name != options.name:
+        cluster = host.read(operation).GetCluster(control_pb2.GetClusterRequest()).cluster
+        if (name := cluster.meta.name) != options.name:
             raise CommandFailed(operation, f"it is in the cluster {name}; for a context of that one, add --name {name}")
         context = "" if options.no_context else _context_of(host, name, cluster_id)
         _say(options, f"{given} is already in the cluster {options.name}; its settings were not changed.")
+        for difference in cluster_differences(cluster, initialise_request(options)):
+            output.warn(difference)
     return {"cluster_id": cluster_id, "context": context, "created": created}
 
 
 def _warn_of_earlier_cluster(given: str, address: str) -> None:
-    """A reinstalled host knows nothing of its cluster, but a context with other hosts may still name it."""
+    """Warns if a context names the host, which may have been reinstalled or lack the disk with its state."""
     with contextlib.suppress(CommandFailed):
         for context in contexts.read(contexts.folder_of(os.environ)).known.values():
             if address in context.addresses and len(context.addresses) > 1:
@@ -148,6 +155,12 @@ def _warn_of_earlier_cluster(given: str, address: str) -> None:
                     f"this is a new cluster, though the context {context.name} names the same host. To return the host "
                     f"to that cluster, run `fairway leave` on {given}, and then "
                     f"`fairway context use {context.name}` and `fairway node add {given} --replace NODE`"
+                )
+            elif address in context.addresses:
+                output.warn(
+                    f"this is a new cluster, though the context {context.name} had another one on this host. If the "
+                    f"disk with its state is not mounted, stop fairwayd, mount it, start fairwayd, and run "
+                    f"`fairway context use {context.name}`"
                 )
 
 
@@ -254,6 +267,8 @@ def add(options: argparse.Namespace) -> int:
         for server in map(installer.install, options.hosts):
             with _connection(server) as host:
                 results.append(_add(cluster, server, host, request, options))
+    if options.role != "worker":
+        wait_for_votes(cluster)
     if options.output == "json":
         output.print_json(results)
     return EXIT_OK
@@ -285,8 +300,10 @@ def _join(
     if status.cluster_id:
         if status.cluster_id != state.cluster.meta.id:
             raise CommandFailed(operation, _IN_ANOTHER_CLUSTER.format(status.node_name, status.cluster_id))
-        if all(node.meta.id != status.node_id for node in state.nodes):
+        if (known := next((node for node in state.nodes if node.meta.id == status.node_id), None)) is None:
             raise CommandFailed(operation, "it was removed from this cluster; run 'fairway leave --force' on it first")
+        for difference in node_differences(known, role, template.labels):
+            output.warn(difference)
         wait_for_leader(host, operation)
         return status.node_id, ""
     voters = [node for node in state.nodes if node.role == objects_pb2.NODE_ROLE_VOTER]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
+import re
 import time
 from collections.abc import Iterable
 
@@ -19,10 +21,12 @@ from proto.rules.join_addresses import entries_error
 from proto.rules.join_tokens import is_used_up
 from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from proto.rules.paths import ZONE_LABEL, address_from, is_stretched, zone_of
+from spec.formatting import names_text
 from spec.http.service import INGRESS_LABEL
 
 _OPERATION = "create a token"
 _VALID_MS_OF_OLD_DAEMONS = 24 * 3_600_000
+_TOKEN_TEXT = re.compile(r"fairway-(?:voter|worker)-([0-9a-z]+)-[0-9a-z]{20}")
 ROLES = {"voter": objects_pb2.NODE_ROLE_VOTER, "worker": objects_pb2.NODE_ROLE_WORKER}
 
 
@@ -169,8 +173,17 @@ def state_words(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
 
 
 def revoke(options: argparse.Namespace) -> int:
-    request = control_pb2.RevokeTokenRequest(token=options.token)
-    connect(options).ask(f"revoke the token {options.token}").RevokeToken(request)
-    return output.print_result(
-        options, {"revoked": options.token}, f"Revoked {options.token}; no host can join with it."
-    )
+    name = found[1] if (found := _TOKEN_TEXT.search(options.token)) else options.token  # never sends or shows a secret
+    cluster, operation = connect(options), f"revoke the token {name}"
+    cluster.ask(operation).RevokeToken(control_pb2.RevokeTokenRequest(token=name))
+    with contextlib.suppress(CommandFailed):  # it is revoked in any case
+        _warn_of_hosts(cluster, operation, name)
+    return output.print_result(options, {"revoked": name}, f"Revoked {name}; no host can join with it.")
+
+
+def _warn_of_hosts(cluster: Cluster, operation: str, name: str) -> None:
+    for token in cluster.read(operation).ListTokens(control_pb2.ListTokensRequest()).tokens:
+        if (token.meta.id.startswith(name) or token.meta.name == name) and token.used_count:
+            nodes = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()).nodes
+            names = names_text(sorted(node.meta.name for node in nodes if node.meta.id in token.used_by), "hosts", 20)
+            output.warn(f"the hosts that joined with it stay in the cluster: {names or 'see `fairway node ls`'}")

@@ -34,7 +34,6 @@ from daemon.leader.variable_keys import OpenVariables
 from daemon.leader.volume_leases import VolumeLeases
 from daemon.leader.volume_problems import VolumeProblems
 from daemon.leader.voters.controller import VoterController
-from daemon.leader.voters.plan import wanted_count
 from daemon.leader.writer import WAITERS_MAX, Check, Writer
 from daemon.node.clock import TICK_S, ProcessClock
 from daemon.node.config.sections import TimingConfig
@@ -48,6 +47,7 @@ from proto.process.fault_boundary import RoundFaultBoundary
 from proto.process.signals import Signal
 from proto.process.sockets import Sockets
 from proto.rules.paths import AddressOf, as_given
+from proto.rules.voters import wanted_count
 from raft.errors import NotServed
 from raft.member import Member
 

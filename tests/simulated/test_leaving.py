@@ -29,3 +29,26 @@ def test_two_voters_that_leave_at_once_leave_a_leader_behind(cluster: Cluster) -
     commands = [each.wires.start_cli("leave", "--force") for each in followers]
     cluster.wait(lambda: all(each.done for each in commands), "both commands end", 60)
     assert len(cluster.json("node", "ls", host=leader)) == 1
+
+
+def test_the_second_of_two_hosts_can_leave_when_the_first_is_lost(cluster: Cluster) -> None:
+    first = cluster.leader()
+    second, third = (each for each in cluster.hosts if each is not first)
+    cluster.fairway("node", "rm", "--force", third.name, host=first)
+    cluster.wait(lambda: not cluster.node(second).voter, "only one votes")
+    cluster.sleep(2)
+    first.cut_power()
+    cluster.sleep(10)
+    assert "fairway leave --force" in second.wires.run_cli("recover", "--yes").stderr
+    assert "No leader answered" in second.wires.run_cli("leave", "--force").stdout
+
+
+def test_a_leaked_token_is_revoked_by_its_text_and_its_voter_removed(cluster: Cluster) -> None:
+    text = cluster.fairway("token", "create", "--role", "voter", "--uses", "5", "-q").stdout.strip()
+    stranger = cluster.new_host()
+    cluster.sleep(1)
+    cluster.fairway("join", cluster.hosts[0].address, "--token", text, host=stranger)
+    refused, done = cluster.fairway("auth", "revoke", text, ok=False), cluster.fairway("token", "revoke", text)
+    assert f"stay in the cluster: {stranger.name}" in done.stderr and "token revoke" in refused.stderr
+    assert text.split("-")[3] not in done.stdout + done.stderr + refused.stderr
+    assert "has the cluster's keys" in cluster.fairway("node", "rm", "--force", stranger.name).stdout

@@ -25,9 +25,9 @@ from dataclasses import dataclass
 from daemon.leader.feature_level.plan import supported_level
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
+from proto.rules.voters import wanted_count
 from raft.store import Store
 
-COUNTS = (5, 3, 1)
 ZONE_LABEL = "zone"
 
 
@@ -39,11 +39,6 @@ class VoterStep:
     add: objects.Node | None = None
     remove: str = ""  # node id
     hand_over: str = ""  # node id
-
-
-def wanted_count(candidates: int) -> int:
-    """Returns how many of `candidates` hosts should vote: 5, 3, 1 or 0."""
-    return next((count for count in COUNTS if candidates >= count), 0)
 
 
 def plan_voters(

@@ -64,12 +64,13 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
                 parts.agent.removed()
                 return message
             await trio.sleep(_PAUSE_S)
-    if voter is None and request.force:
+    has_vote = voter is not None and voter.has_vote
+    if not has_vote and request.force:
         parts.agent.removed()
         name = parts.identity.membership.node_name
         return f"No leader answered. If the cluster still lists the host, run `fairway node rm {name}` there."
     remedy = "To leave without telling the cluster, add --force"
-    if voter is not None:
+    if has_vote:
         remedy = (
             "If the others are gone for good, `fairway recover` makes this host a cluster of its own, which can be left"
         )

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from daemon.leader.variable_keys import variable_cipher
-from daemon.leader.voters.plan import wanted_count
 from daemon.node.errors import Refused
 from daemon.node.identity.variable_sealing import NO_CIPHER, M, is_sealed
 from daemon.state.task_spec import with_spec
@@ -19,6 +18,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.control_pb2_grpc import ControlStub, LocalStub
 from proto.releases_pb2 import Release
+from proto.rules.voters import wanted_count
 from raft.store import Store
 from tests.simulated.judge import Judge
 from tests.simulated.judge.plans import compared_with_full_passes

@@ -179,7 +179,12 @@ def _require_disaster(
     voters: set[str], own_id: str, answers: Mapping[str, host.RaftMember], names: Mapping[str, str]
 ) -> None:
     if own_id not in voters:
-        raise Refused("cannot recover: this host had no vote; recover on one that had", Kind.NOT_POSSIBLE)
+        raise Refused(
+            "cannot recover: this host had no vote; recover on one that had. If all of those are lost, run `fairway "
+            "leave --force` here, and then `fairway restore` or, without a backup, `fairway init` and `fairway volume "
+            "adopt`",
+            Kind.NOT_POSSIBLE,
+        )
     if len(voters) == 1:
         raise Refused("cannot recover: this host is the only voter already; nothing is lost", Kind.NOT_POSSIBLE)
     up = {own_id, *(node_id for node_id, answer in answers.items() if answer.role not in ("stopped", "none"))} & voters

@@ -23,6 +23,7 @@ from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node
 from daemon.workloads.commands.tokens import token_terms
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Account
 from proto.formats.authorities import ca_fingerprint
 from proto.process import clock
 from proto.process.fault_boundary import FaultBoundary
@@ -62,9 +63,19 @@ async def remove_node(
             await context.member.remove_voter(node.meta.id)
         except NotServed as error:
             message += f" It still has a vote, which the cluster takes away by itself: {error}."
+    if node.role == objects.NODE_ROLE_VOTER and request.force:
+        message += _theft_note(context.store, node)
     leading.sessions.end(node.meta.id)
     await context.peers.forget(node.meta.id)
     return control.RemoveNodeReply(message=message)
+
+
+def _theft_note(store: Store, node: objects.Node) -> str:
+    """Returns what a removed voter's holder still has."""
+    issued = (each for each in store.table(Account) if each.issued_on == node.meta.name and not each.revoked_unix_ms)
+    admins = names_text(sorted(each.meta.name for each in issued), "admins", 10)
+    more = f", and root there created {admins}" if admins else ""
+    return f' Its disk has the cluster\'s keys{more}; if others have it, follow "After a theft" in rotation.md.'
 
 
 def _voters_lacking(context: VoterContext, store: Store, node_id: str) -> frozenset[str]:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.leader.voters.plan import VoterStep, plan_voters, wanted_count
+from daemon.leader.voters.plan import VoterStep, plan_voters
 from proto import objects_pb2 as objects
+from proto.rules.voters import wanted_count
 
 NOW = 10_000_000
 LIMIT = 300_000

@@ -1,0 +1,63 @@
+"""Compares what `init HOST` and `node add` were asked for with what the cluster has."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+
+from cli.commands.encryption import ENCRYPTIONS
+from cli.commands.tokens import ROLES
+from cli.connection import Cluster
+from cli.failure import EXIT_TIMED_OUT, CommandFailed
+from cli.printing import output
+from proto import control_pb2, objects_pb2
+from proto.rules.voters import wanted_count
+from spec.formatting import names_text
+
+VOTES_SECONDS_MAX, VOTES_POLL_SECONDS = 60.0, 0.25
+
+
+def wait_for_votes(cluster: Cluster) -> None:
+    """Waits until as many hosts vote as should, since a host can join without being reachable for consensus."""
+    operation, deadline_s = "give the new hosts their votes", time.monotonic() + VOTES_SECONDS_MAX
+    while True:
+        state = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
+        up = (node for node in state.nodes if node.state != objects_pb2.NODE_STATE_DOWN)
+        candidates = [node for node in up if node.role == objects_pb2.NODE_ROLE_VOTER]
+        without = [node for node in candidates if node.meta.id not in state.voters]
+        if not without or len(state.voters) >= wanted_count(len(candidates)):
+            break
+        if time.monotonic() > deadline_s:
+            names = names_text([node.meta.name for node in without], "hosts")
+            problem = f"the leader does not reach TCP port {without[0].raft_port} of {names}, or the state is large"
+            raise CommandFailed(operation, f"{problem}. It keeps trying; see `fairway raft status`", EXIT_TIMED_OUT)
+        time.sleep(VOTES_POLL_SECONDS)
+    if without and len(state.voters) == 1:
+        output.warn(
+            f"of two hosts only one votes: {without[0].meta.name} has no copy of the cluster's state and cannot take "
+            "over. Add a third host, or keep backups (`fairway backup create`)"
+        )
+
+
+def cluster_differences(cluster: objects_pb2.Cluster, asked: control_pb2.InitialiseRequest) -> Iterator[str]:
+    """Yields a message for each option of a repeated `init` that the existing cluster does not have. Pure."""
+    if asked.strict and not cluster.strict:
+        yield "the cluster is not strict; `fairway strict` changes that"
+    if asked.network.encryption == ENCRYPTIONS["wireguard"] != cluster.network.encryption:
+        yield "the cluster does not encrypt; `fairway net encryption set wireguard` changes that"
+    for option, field in (("address-pool", "host_pool"), ("vip-pool", "vip_pool"), ("vxlan-port", "vxlan_port")):
+        if (wanted := getattr(asked.network, field)) and wanted != (has := getattr(cluster.network, field)):
+            yield (
+                f"the cluster keeps --{option} {has}. If it holds nothing that you need, end it with "
+                "`fairway leave --force` on each host, the first one last, and run this command again"
+            )
+
+
+def node_differences(node: objects_pb2.Node, role: str | None, labels: Mapping[str, str]) -> Iterator[str]:
+    """Yields a message for each option of a repeated `node add` that the existing node does not have. Pure."""
+    name = node.meta.name
+    if role and ROLES[role] != node.role:
+        remedy = f"`fairway node promote {name}` changes that" if role == "voter" else "remove it and add it again"
+        yield f"{name} is not a {role}; {remedy}"
+    if lacking := [f"{key}={value}" for key, value in sorted(labels.items()) if node.meta.labels.get(key) != value]:
+        yield f"{name} keeps its labels; to set these, run `fairway node label {name} {' '.join(lacking)}`"
