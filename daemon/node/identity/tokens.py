@@ -104,5 +104,6 @@ def check(token: objects.JoinToken | None, secret: bytes, now_unix_ms: int, node
         return "the join token has expired; make another with `fairway token create`"
     if is_used_up(token) and node_id not in token.used_by:
         hosts = f"{token.uses_max} hosts have" if token.uses_max > 1 else "a host has"
-        return f"the join token is used up: {hosts} joined with it; make another with `fairway token create --uses N`"
+        advice = "make another with `fairway token create`, and --uses for several hosts"
+        return f"the join token is used up: {hosts} joined with it; {advice}"
     return None
