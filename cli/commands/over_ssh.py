@@ -128,7 +128,7 @@ def _create(
 ) -> dict[str, Any]:
     """Creates the cluster unless the host is in it already."""
     operation = f"make a cluster on {given}"
-    cluster_id = _cluster_of(host, operation).cluster_id
+    cluster_id = (status := _cluster_of(host, operation)).cluster_id
     if created := not cluster_id:
         reply = make_cluster(host, request)
         _warn_of_earlier_cluster(given, reply.address)
@@ -136,12 +136,15 @@ def _create(
         reached = f"Other hosts reach it at {host_port(reply.address)[0]}."
         _say(options, f"The cluster {options.name} is up on {given}. {reached}", *say_choices(options, request, reply))
     else:
-        cluster = host.read(operation).GetCluster(control_pb2.GetClusterRequest()).cluster
-        if (name := cluster.meta.name) != options.name:
+        state = host.read(operation).GetCluster(control_pb2.GetClusterRequest())
+        if (name := state.cluster.meta.name) != options.name:
             raise CommandFailed(operation, f"it is in the cluster {name}; for a context of that one, add --name {name}")
         context = "" if options.no_context else _context_of(host, name, cluster_id)
         _say(options, f"{given} is already in the cluster {options.name}; its settings were not changed.")
-        for difference in cluster_differences(cluster, initialise_request(options)):
+        differences = list(cluster_differences(state.cluster, initialise_request(options)))
+        for node in (each for each in state.nodes if each.meta.id == status.node_id):
+            differences += node_differences(node, None, request.labels)
+        for difference in differences:
             output.warn(difference)
     return {"cluster_id": cluster_id, "context": context, "created": created}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import time
 from collections.abc import Iterator, Mapping
 
@@ -25,18 +26,21 @@ def wait_for_votes(cluster: Cluster) -> None:
         up = (node for node in state.nodes if node.state != objects_pb2.NODE_STATE_DOWN)
         candidates = [node for node in up if node.role == objects_pb2.NODE_ROLE_VOTER]
         without = [node for node in candidates if node.meta.id not in state.voters]
-        if not without or len(state.voters) >= wanted_count(len(candidates)):
+        votes = sum(node.meta.id in state.voters for node in state.nodes)
+        if not without or votes >= wanted_count(len(candidates)):
             break
         if time.monotonic() > deadline_s:
             names = names_text([node.meta.name for node in without], "hosts")
-            problem = f"the leader does not reach TCP port {without[0].raft_port} of {names}, or the state is large"
+            problem = f"no vote yet for {names}; the leader must reach TCP port {without[0].raft_port} of each"
             raise CommandFailed(operation, f"{problem}. It keeps trying; see `fairway raft status`", EXIT_TIMED_OUT)
         time.sleep(VOTES_POLL_SECONDS)
-    if without and len(state.voters) == 1:
+    if without and votes == 1:
         output.warn(
-            f"of two hosts only one votes: {without[0].meta.name} has no copy of the cluster's state and cannot take "
-            "over. Add a third host, or keep backups (`fairway backup create`)"
+            f"of two voters only one votes: {without[0].meta.name} has no current copy of the cluster's state and "
+            "cannot take over. Add a third, or keep backups (`fairway backup create`)"
         )
+    elif without and votes > len(candidates) - len(without):
+        output.warn("a voter is down; another host gets its vote after some minutes, or once you remove it")
 
 
 def cluster_differences(cluster: objects_pb2.Cluster, asked: control_pb2.InitialiseRequest) -> Iterator[str]:
@@ -45,12 +49,24 @@ def cluster_differences(cluster: objects_pb2.Cluster, asked: control_pb2.Initial
         yield "the cluster is not strict; `fairway strict` changes that"
     if asked.network.encryption == ENCRYPTIONS["wireguard"] != cluster.network.encryption:
         yield "the cluster does not encrypt; `fairway net encryption set wireguard` changes that"
-    for option, field in (("address-pool", "host_pool"), ("vip-pool", "vip_pool"), ("vxlan-port", "vxlan_port")):
-        if (wanted := getattr(asked.network, field)) and wanted != (has := getattr(cluster.network, field)):
+    for option, field in (("address-pool", "host_pool"), ("vip-pool", "vip_pool")):
+        wanted, has = getattr(asked.network, field), getattr(cluster.network, field)
+        if not wanted or _contains(has, wanted):  # it may have grown since
+            continue
+        if _contains(wanted, has):
+            yield f"the cluster has --{option} {has}; `fairway net grow --{option} {wanted}` changes that"
+        else:
             yield (
                 f"the cluster keeps --{option} {has}. If it holds nothing that you need, end it with "
                 "`fairway leave --force` on each host, the first one last, and run this command again"
             )
+
+
+def _contains(outer: str, inner: str) -> bool:
+    try:
+        return ipaddress.IPv4Network(inner).subnet_of(ipaddress.IPv4Network(outer))
+    except ValueError:
+        return False
 
 
 def node_differences(node: objects_pb2.Node, role: str | None, labels: Mapping[str, str]) -> Iterator[str]:

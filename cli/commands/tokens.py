@@ -173,7 +173,7 @@ def state_words(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
 
 
 def revoke(options: argparse.Namespace) -> int:
-    name = found[1] if (found := _TOKEN_TEXT.search(options.token)) else options.token  # never sends or shows a secret
+    name = found[1] if (found := _TOKEN_TEXT.search(options.token.lower())) else options.token  # without the secret
     cluster, operation = connect(options), f"revoke the token {name}"
     cluster.ask(operation).RevokeToken(control_pb2.RevokeTokenRequest(token=name))
     with contextlib.suppress(CommandFailed):  # it is revoked in any case
@@ -186,4 +186,5 @@ def _warn_of_hosts(cluster: Cluster, operation: str, name: str) -> None:
         if (token.meta.id.startswith(name) or token.meta.name == name) and token.used_count:
             nodes = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()).nodes
             names = names_text(sorted(node.meta.name for node in nodes if node.meta.id in token.used_by), "hosts", 20)
-            output.warn(f"the hosts that joined with it stay in the cluster: {names or 'see `fairway node ls`'}")
+            if names or not token.used_by:  # a token without a limit does not record its hosts
+                output.warn(f"the hosts that joined with it stay in the cluster: {names or 'see `fairway node ls`'}")

@@ -52,3 +52,16 @@ def test_a_leaked_token_is_revoked_by_its_text_and_its_voter_removed(cluster: Cl
     assert f"stay in the cluster: {stranger.name}" in done.stderr and "token revoke" in refused.stderr
     assert text.split("-")[3] not in done.stdout + done.stderr + refused.stderr
     assert "has the cluster's keys" in cluster.fairway("node", "rm", "--force", stranger.name).stdout
+
+
+def test_a_voter_whose_consensus_has_stopped_does_not_leave_by_force(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    for host in cluster.hosts:
+        host.raft.disk.full = True
+    cluster.fairway("node", "label", leader.name, "a=b", host=leader, ok=False)
+    cluster.sleep(10)
+    assert not leader.daemon.parts.voter.member.status().voters
+    assert leader.wires.run_cli("leave", "--force").returncode
+    assert leader.daemon.phase == "member"
+    for host in cluster.hosts:
+        host.raft.disk.full = False

@@ -23,7 +23,7 @@ def test_a_reinstalled_first_host_makes_no_second_cluster_and_gets_its_node_back
         laptop.type("init", *hosts)
         assert len(cluster.json("status")["voters"]) == 3
         again = laptop.type("init", *hosts, "--encryption", "wireguard", "--label", "disk=ssd").stderr
-        assert "the cluster does not encrypt" in again and "fairway node label host-2 disk=ssd" in again
+        assert "the cluster does not encrypt" in again and "fairway node label host-1 disk=ssd" in again
         cluster.wait_steady()
         lab.kill("host-1")
         shutil.rmtree(state := lab.paths.host_state("host-1") / "fairway")
@@ -52,6 +52,6 @@ def test_hosts_use_the_address_that_ssh_used_and_the_context_works_with_a_closed
         lab.run_in(lab.client(), ["nft", closed])
         done = laptop.type("init", f"root@{second}", f"root@{lab.address('host-2')}")
         assert f"Other hosts reach it at {second}" in done.stdout and "commands go through ssh" in done.stderr
-        assert "of two hosts only one votes" in done.stderr
+        assert "of two voters only one votes" in done.stderr
         nodes = json.loads(laptop.type("node", "ls", "-o", "json").stdout)
         assert {view["node"]["address"] for view in nodes} == {second, lab.address("host-2")}

@@ -88,7 +88,7 @@ def check_routes(pools: Collection[str], reached: Collection[RoutedNetwork], wha
         raise Refused(
             f"cannot {what}: this host reaches {network_text(network)}, which lies in the pool {pool} and would be "
             "cut off. Give that network other addresses, or choose another pool at `fairway init` (--address-pool, "
-            "--vip-pool); a cluster that exists keeps its pools",
+            "--vip-pool); the pools of an existing cluster can only grow",
             Kind.CONFLICT,
         )
 

@@ -89,7 +89,9 @@ def _supersede(draft: Draft, earlier: Maintenance, later: Maintenance) -> None:
     if later.number <= earlier.number or not (earlier.spec.HasField("package") and later.spec.HasField("package")):
         return
     run, why = draft.edit(earlier), f"superseded by {later.meta.name}"
-    node_ids = {host.node_id for host in hosts_in(later, MaintenanceHost.STATE_DONE, *OPEN)}
+    node_ids = {
+        host.node_id for host in hosts_in(later, MaintenanceHost.STATE_DONE, *(() if has_ended(later) else OPEN))
+    }
     pending = hosts_in(run, MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_FAILED)
     taken = [host for host in pending if host.node_id in node_ids]
     for host in taken:

@@ -136,7 +136,8 @@ class LocalApi:
         async with self._changing:
             await self._require_settled("join")
             if await self._may_join_again(request):
-                parts = await self._membership.reenter(lambda: self._join_again(request))
+                name = self._require_member("join").identity.membership.node_name
+                parts = await self._membership.reenter(lambda: self._join_again(request, name))
                 return _joined(parts.identity, [])
             self._require_new("join")
             return await self._join_as_new(request)
@@ -206,8 +207,9 @@ class LocalApi:
         except Refused:
             return False
 
-    async def _join_again(self, request: control.JoinClusterRequest) -> None:
+    async def _join_again(self, request: control.JoinClusterRequest, name: str) -> None:
         """Rejoins with the host's existing key, so that it stays the same node. Containers keep running."""
+        request.node_name = request.node_name or name
         await self._join(request)
         await trio.to_thread.run_sync(set_aside, self._config.host.state_folder / "raft")
 

@@ -64,7 +64,8 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
                 parts.agent.removed()
                 return message
             await trio.sleep(_PAUSE_S)
-    has_vote = voter is not None and voter.has_vote
+    # Raft knows no voters once it has stopped, as on a full disk.
+    has_vote = voter is not None and (voter.has_vote or not voter.member.status().voters)
     if not has_vote and request.force:
         parts.agent.removed()
         name = parts.identity.membership.node_name

@@ -37,9 +37,12 @@ VOTERS_WAIT_S_MAX, VOTERS_POLL_S = 3.0, 0.1
 
 
 async def remove_node(
-    context: VoterContext, request: control.RemoveNodeRequest, actor: str | Author
+    context: VoterContext, request: control.RemoveNodeRequest, actor: str | Author, *, leaves: bool = False
 ) -> control.RemoveNodeReply:
-    """Removes a node, on the leader. Raises Refused; to remove itself, the leader hands over and raises UNAVAILABLE."""
+    """Removes a node, on the leader. `leaves` says that the host asks for it, and deletes its keys.
+
+    Raises Refused; to remove itself, the leader hands over and raises UNAVAILABLE.
+    """
     leading = context.leading()
     node = lookup.find_node(await context.current_store(), request.node)
     with trio.move_on_after(VOTERS_WAIT_S_MAX):  # a new leader has yet to hear the others
@@ -63,7 +66,7 @@ async def remove_node(
             await context.member.remove_voter(node.meta.id)
         except NotServed as error:
             message += f" It still has a vote, which the cluster takes away by itself: {error}."
-    if node.role == objects.NODE_ROLE_VOTER and request.force:
+    if node.role == objects.NODE_ROLE_VOTER and request.force and not leaves:
         message += _theft_note(context.store, node)
     leading.sessions.end(node.meta.id)
     await context.peers.forget(node.meta.id)
