@@ -97,8 +97,10 @@ class ClusterHost:
             logger.warning("this host was removed from the cluster; stopping its tasks")
             await parts.agent.stop_all()
             await parts.proxy.remove()
+            parts.link.connection.stop()  # it runs in another nursery, and would outlast the tunnel
             await parts.network_agent.remove()
             nursery.cancel_scope.cancel()
+        await peers.close()  # gRPC would keep dialling a host that it has failed to reach
         await tunnel.remove()  # last, or what the loops still send to other sites would leave in the clear
         await unmount_all(parts.host_volumes.host.holds)
         return True

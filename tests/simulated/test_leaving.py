@@ -65,3 +65,11 @@ def test_a_voter_whose_consensus_has_stopped_does_not_leave_by_force(cluster: Cl
     assert leader.daemon.phase == "member"
     for host in cluster.hosts:
         host.raft.disk.full = False
+
+
+def test_a_host_that_has_left_keeps_no_channel_to_the_cluster(cluster: Cluster) -> None:
+    going = next(each for each in cluster.hosts if each is not cluster.leader())
+    peers = going.daemon.parts.peers
+    assert peers._channels
+    assert going.wires.run_cli("leave", "--force").returncode == 0
+    assert not peers._channels

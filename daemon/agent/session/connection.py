@@ -121,6 +121,7 @@ class LeaderConnection:
         self.connected = False
         self.leader: Leader | None = None
         self.error = "not connected yet"
+        self._running = trio.CancelScope()
         self.is_copy = False  # the leader says that another machine has this host's key
         self._host = host
         self._node_id = node_id
@@ -150,7 +151,14 @@ class LeaderConnection:
         return heartbeat_ms if heartbeat_ms > self._configured_ms else 0
 
     async def run(self) -> None:
-        """Holds sessions, one after the other, until cancelled."""
+        """Holds sessions, one after the other, until cancelled or stopped."""
+        with self._running:
+            await self._hold_sessions()
+
+    def stop(self) -> None:
+        self._running.cancel()
+
+    async def _hold_sessions(self) -> None:
         failures = 0
         while True:
             if not self._heartbeat_assigned:

@@ -50,6 +50,8 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
             if await _is_copy(parts.link.connection):  # the leader would remove the other machine
                 parts.agent.removed()
                 return WAS_A_COPY
+            if parts.agent.removed_from_cluster.is_set():  # the notice came, but the reply was lost
+                return f"{parts.identity.membership.node_name} was removed."
             if voter is not None and voter.leadership.current is not None:
                 await _transfer_leadership(voter)
             try:
