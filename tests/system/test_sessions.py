@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import random
+import re
 import shlex
 import signal
 import socket
@@ -36,6 +37,7 @@ services:
     stop_grace_period: 100ms
 """
 ENDED_SECONDS_MAX = 60
+SUMMARIES_SECONDS_MAX = 150
 POOLS = ("Trio thread", "event_engine")  # of trio and gRPC, as large as they were busy
 IMAGE = ("--image", "static-web:1")
 
@@ -183,6 +185,8 @@ def test_clients_that_are_killed_leave_nothing(cluster: Cluster, app: str, tmp_p
     sleeping = ["sh", "-c", f"echo going; sleep 9{mark} & sleep 9{mark}; true"]
     with (tmp_path / "large").open("wb") as file:
         file.truncate(2 << 30)
+    # At the end of its first minute, a daemon connects to the others and opens the summaries of their history.
+    cluster.wait(lambda: all_hold_summaries(cluster), "the hosts have sent their summaries", SUMMARIES_SECONDS_MAX)
     for host in (there, elsewhere):  # whoever has asked before keeps connections between hosts
         cluster.json("top", box, host=host)
         cluster.json("top", shell, host=host)
@@ -274,7 +278,8 @@ def held(cluster: Cluster, host: str) -> Counter[str]:
     found: Counter[str] = Counter()
     for descriptor in (process / "fd").iterdir():
         with contextlib.suppress(FileNotFoundError):
-            found["descriptors"] += not str(descriptor.readlink()).startswith("/var/log/fairway/")
+            target = re.sub(r"\[\d+\]$|#\d+", "", str(descriptor.readlink()))  # without the number of an inode
+            found[target] += not target.startswith("/var/log/fairway/")
     for thread in (process / "task").iterdir():
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             if not (name := (thread / "comm").read_text().strip()).startswith(POOLS):
@@ -282,6 +287,12 @@ def held(cluster: Cluster, host: str) -> Counter[str]:
     made = "ls -d /run/fairway/containers/exec/* /run/fairway/containers/io/* /run/fairway-runc/*/*; true"
     found.update(f"file {name}" for name in cluster.lab.run_in(host, ["sh", "-c", made], check=False).stdout.split())
     return found
+
+
+def all_hold_summaries(cluster: Cluster) -> bool:
+    hosts = cluster.lab.hosts()
+    counts = (sum(bool(re.search(r"/summaries/\w+\.sqlite$", name)) for name in held(cluster, host)) for host in hosts)
+    return all(count == len(hosts) - 1 for count in counts)
 
 
 def is_within(now: Counter[str], before: Counter[str]) -> bool:
