@@ -31,6 +31,7 @@ class Change:
     withdrawn: list[str] = field(default_factory=list)  # addresses that get no new connections any more
     gone: list[str] = field(default_factory=list)  # addresses whose task is no more
     vanished: list[str] = field(default_factory=list)  # the same, but it was not withdrawn first
+    demoted: list[str] = field(default_factory=list)  # addresses whose task is no longer a primary
     taken: list[str] = field(default_factory=list)  # addresses that tasks of this host have now and had not before
 
     def __bool__(self) -> bool:
@@ -51,6 +52,7 @@ class Change:
             withdrawn=self.withdrawn + later.withdrawn,
             gone=self.gone + later.gone,
             vanished=self.vanished + later.vanished,
+            demoted=self.demoted + later.demoted,
             taken=self.taken + later.taken,
         )
 
@@ -128,6 +130,8 @@ class DesiredIndex:
                     (change.vanished if before.ready else change.gone).append(before.address)
                 elif before.ready and not after.ready:
                     change.withdrawn.append(before.address)
+                if before.primary and not (after is not None and after.primary):
+                    change.demoted.append(before.address)
             if after is not None:
                 self._count(after, +1, change)
                 self._by_service[after.service_id][after.task_id] = after

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from net.addresses import ipv6_of, site_interface, tunnel_interface
 from net.conntrack.connections import Connections
+from net.conntrack.demoted import reset_connections
 from net.conntrack.policy import cut_forbidden
 from net.conntrack.untranslated import forget_untranslated, publishes_datagrams
 from net.desired_changes import Change, DesiredIndex
@@ -82,6 +83,8 @@ class Kernel:
         if self._apply_ruleset(steps, generation) or publishes_datagrams(steps):
             words += forget_untranslated(desired)
         words += self._forget(change.withdrawn + change.vanished, [each for each in change.gone if each not in reused])
+        if change.demoted:
+            words += reset_connections(_of_both(self.overlay.ipv6_prefix, change.demoted))
         if self._plan.policies.changed:
             self._plan.policies.changed = False
             words += cut_forbidden(desired, index, self._plan.policies)

@@ -147,6 +147,8 @@ class Frontend:
     labels: tuple[tuple[str, str], ...] = ()  # what policies may select by
     policy: Policy | None = None  # of its own, beside those that are applied apart
     export: Export | None = None
+    follows_primary: bool = False  # it has the name standby.SERVICE
+    lost_members: tuple[tuple[int, str], ...] = ()  # (slot, address) of tasks that keep only their name
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,6 +165,8 @@ class Endpoint:
     weight: int = 1  # its share where the policy weighs
     zone: str = ""  # of its host
     hostname: str = ""  # that its service has given it
+    primary: bool = False  # it claims the role; when that ends, its balanced connections are reset
+    standby: bool = False  # not ready only because it is not the primary
 
 
 @dataclass(frozen=True, slots=True)

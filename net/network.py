@@ -14,7 +14,7 @@ from pathlib import Path
 import trio
 
 from net import ipv6_support
-from net.addresses import GATEWAY_ADDRESS
+from net.addresses import GATEWAY_ADDRESS, ipv6_of
 from net.check_loop import CheckLoop
 from net.conntrack.lingering import Lingering
 from net.conntrack.unanswered import UnansweredConnections
@@ -284,6 +284,12 @@ class Network:
     def serves(self, service_id: str) -> bool:
         """Whether a service has a ready endpoint."""
         return any(each.ready for each in self._index.endpoints_of(service_id))
+
+    async def reset_clients(self, service_id: str, address: str, process_id: int) -> None:
+        """Resets the connections to a task of this host, except those of its service's tasks. Raises NetworkError."""
+        members = {address, *(each.address for each in self._index.endpoints_of(service_id))}
+        prefix = self.desired.config.ipv6_prefix if self.desired else ""
+        await self.inside.reset_clients(process_id, members | {ipv6_of(prefix, each) for each in members if prefix})
 
     def mtu_bytes_to(self, node_id: str) -> int:
         """What a packet of the overlay to a host may have at most; 0 before the first `apply`."""

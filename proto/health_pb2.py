@@ -24,27 +24,27 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/health.proto\x12\nfairway.v1\"\x89\x01\n\x0bHealthcheck\x12\x0c\n\x04test\x18\x01 \x03(\t\x12\x13\n\x0binterval_ms\x18\x02 \x01(\x03\x12\x12\n\ntimeout_ms\x18\x03 \x01(\x03\x12\x0f\n\x07retries\x18\x04 \x01(\r\x12\x17\n\x0fstart_period_ms\x18\x05 \x01(\x03\x12\x19\n\x11start_interval_ms\x18\x06 \x01(\x03\"\x86\x01\n\x06Probes\x12 \n\x05start\x18\x01 \x01(\x0b\x32\x11.fairway.v1.Probe\x12\x1f\n\x04live\x18\x02 \x01(\x0b\x32\x11.fairway.v1.Probe\x12 \n\x05ready\x18\x03 \x01(\x0b\x32\x11.fairway.v1.Probe\x12\x17\n\x0ekeep_unhealthy\x18\xf5\x01 \x01(\x08\"\xd0\x01\n\x05Probe\x12#\n\x04http\x18\x01 \x01(\x0b\x32\x15.fairway.v1.HttpProbe\x12!\n\x03tcp\x18\x02 \x01(\x0b\x32\x14.fairway.v1.TcpProbe\x12#\n\x04grpc\x18\x03 \x01(\x0b\x32\x15.fairway.v1.GrpcProbe\x12\x0c\n\x04\x65xec\x18\x04 \x03(\t\x12\x13\n\x0binterval_ms\x18\x05 \x01(\x03\x12\x12\n\ntimeout_ms\x18\x06 \x01(\x03\x12\x10\n\x08\x66\x61ilures\x18\x07 \x01(\r\x12\x11\n\tsuccesses\x18\x08 \x01(\r\"\x85\x01\n\tHttpProbe\x12\x0c\n\x04port\x18\x01 \x01(\r\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\'\n\x07headers\x18\x03 \x03(\x0b\x32\x16.fairway.v1.HttpHeader\x12\x12\n\nstatus_min\x18\x04 \x01(\r\x12\x12\n\nstatus_max\x18\x05 \x01(\r\x12\x0b\n\x03tls\x18\x06 \x01(\x08\")\n\nHttpHeader\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\x18\n\x08TcpProbe\x12\x0c\n\x04port\x18\x01 \x01(\r\"7\n\tGrpcProbe\x12\x0c\n\x04port\x18\x01 \x01(\r\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x0b\n\x03tls\x18\x03 \x01(\x08*n\n\x06Health\x12\x0f\n\x0bHEALTH_NONE\x10\x00\x12\x13\n\x0fHEALTH_STARTING\x10\x01\x12\x12\n\x0eHEALTH_HEALTHY\x10\x02\x12\x14\n\x10HEALTH_UNHEALTHY\x10\x03\x12\x14\n\x10HEALTH_NOT_READY\x10\x04\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/health.proto\x12\nfairway.v1\"\x89\x01\n\x0bHealthcheck\x12\x0c\n\x04test\x18\x01 \x03(\t\x12\x13\n\x0binterval_ms\x18\x02 \x01(\x03\x12\x12\n\ntimeout_ms\x18\x03 \x01(\x03\x12\x0f\n\x07retries\x18\x04 \x01(\r\x12\x17\n\x0fstart_period_ms\x18\x05 \x01(\x03\x12\x19\n\x11start_interval_ms\x18\x06 \x01(\x03\"\xab\x01\n\x06Probes\x12 \n\x05start\x18\x01 \x01(\x0b\x32\x11.fairway.v1.Probe\x12\x1f\n\x04live\x18\x02 \x01(\x0b\x32\x11.fairway.v1.Probe\x12 \n\x05ready\x18\x03 \x01(\x0b\x32\x11.fairway.v1.Probe\x12\x17\n\x0ekeep_unhealthy\x18\xf5\x01 \x01(\x08\x12#\n\x07primary\x18\xbc\x05 \x01(\x0b\x32\x11.fairway.v1.Probe\"\xe4\x01\n\x05Probe\x12#\n\x04http\x18\x01 \x01(\x0b\x32\x15.fairway.v1.HttpProbe\x12!\n\x03tcp\x18\x02 \x01(\x0b\x32\x14.fairway.v1.TcpProbe\x12#\n\x04grpc\x18\x03 \x01(\x0b\x32\x15.fairway.v1.GrpcProbe\x12\x0c\n\x04\x65xec\x18\x04 \x03(\t\x12\x13\n\x0binterval_ms\x18\x05 \x01(\x03\x12\x12\n\ntimeout_ms\x18\x06 \x01(\x03\x12\x10\n\x08\x66\x61ilures\x18\x07 \x01(\r\x12\x11\n\tsuccesses\x18\x08 \x01(\r\x12\x12\n\thand_over\x18\xbc\x05 \x03(\t\"\x85\x01\n\tHttpProbe\x12\x0c\n\x04port\x18\x01 \x01(\r\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\'\n\x07headers\x18\x03 \x03(\x0b\x32\x16.fairway.v1.HttpHeader\x12\x12\n\nstatus_min\x18\x04 \x01(\r\x12\x12\n\nstatus_max\x18\x05 \x01(\r\x12\x0b\n\x03tls\x18\x06 \x01(\x08\")\n\nHttpHeader\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\x18\n\x08TcpProbe\x12\x0c\n\x04port\x18\x01 \x01(\r\"7\n\tGrpcProbe\x12\x0c\n\x04port\x18\x01 \x01(\r\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x0b\n\x03tls\x18\x03 \x01(\x08*n\n\x06Health\x12\x0f\n\x0bHEALTH_NONE\x10\x00\x12\x13\n\x0fHEALTH_STARTING\x10\x01\x12\x12\n\x0eHEALTH_HEALTHY\x10\x02\x12\x14\n\x10HEALTH_UNHEALTHY\x10\x03\x12\x14\n\x10HEALTH_NOT_READY\x10\x04\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.health_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_HEALTH']._serialized_start=784
-  _globals['_HEALTH']._serialized_end=894
+  _globals['_HEALTH']._serialized_start=841
+  _globals['_HEALTH']._serialized_end=951
   _globals['_HEALTHCHECK']._serialized_start=35
   _globals['_HEALTHCHECK']._serialized_end=172
   _globals['_PROBES']._serialized_start=175
-  _globals['_PROBES']._serialized_end=309
-  _globals['_PROBE']._serialized_start=312
-  _globals['_PROBE']._serialized_end=520
-  _globals['_HTTPPROBE']._serialized_start=523
-  _globals['_HTTPPROBE']._serialized_end=656
-  _globals['_HTTPHEADER']._serialized_start=658
-  _globals['_HTTPHEADER']._serialized_end=699
-  _globals['_TCPPROBE']._serialized_start=701
-  _globals['_TCPPROBE']._serialized_end=725
-  _globals['_GRPCPROBE']._serialized_start=727
-  _globals['_GRPCPROBE']._serialized_end=782
+  _globals['_PROBES']._serialized_end=346
+  _globals['_PROBE']._serialized_start=349
+  _globals['_PROBE']._serialized_end=577
+  _globals['_HTTPPROBE']._serialized_start=580
+  _globals['_HTTPPROBE']._serialized_end=713
+  _globals['_HTTPHEADER']._serialized_start=715
+  _globals['_HTTPHEADER']._serialized_end=756
+  _globals['_TCPPROBE']._serialized_start=758
+  _globals['_TCPPROBE']._serialized_end=782
+  _globals['_GRPCPROBE']._serialized_start=784
+  _globals['_GRPCPROBE']._serialized_end=839
 # @@protoc_insertion_point(module_scope)

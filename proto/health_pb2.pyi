@@ -91,6 +91,7 @@ class Probes(_message.Message):
     LIVE_FIELD_NUMBER: _builtins.int
     READY_FIELD_NUMBER: _builtins.int
     KEEP_UNHEALTHY_FIELD_NUMBER: _builtins.int
+    PRIMARY_FIELD_NUMBER: _builtins.int
     keep_unhealthy: _builtins.bool
     """a failing health check ends neither the task nor its traffic; needs feature level 8"""
     @_builtins.property
@@ -105,6 +106,10 @@ class Probes(_message.Message):
     def ready(self) -> Global___Probe:
         """failing: no traffic, until it passes again"""
 
+    @_builtins.property
+    def primary(self) -> Global___Probe:
+        """only the task that passes gets the clients of the service; needs feature level 11"""
+
     def __init__(
         self,
         *,
@@ -112,10 +117,11 @@ class Probes(_message.Message):
         live: Global___Probe | None = ...,
         ready: Global___Probe | None = ...,
         keep_unhealthy: _builtins.bool = ...,
+        primary: Global___Probe | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["live", b"live", "ready", b"ready", "start", b"start"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["live", b"live", "primary", b"primary", "ready", b"ready", "start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["keep_unhealthy", b"keep_unhealthy", "live", b"live", "ready", b"ready", "start", b"start"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keep_unhealthy", b"keep_unhealthy", "live", b"live", "primary", b"primary", "ready", b"ready", "start", b"start"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -135,6 +141,7 @@ class Probe(_message.Message):
     TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     FAILURES_FIELD_NUMBER: _builtins.int
     SUCCESSES_FIELD_NUMBER: _builtins.int
+    HAND_OVER_FIELD_NUMBER: _builtins.int
     interval_ms: _builtins.int
     """between probes; 0: the default of its kind"""
     timeout_ms: _builtins.int
@@ -153,6 +160,10 @@ class Probe(_message.Message):
     def exec(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """a command in the container; exit code 0 passes"""
 
+    @_builtins.property
+    def hand_over(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of a primary probe: a command in the container that moves the role to another task"""
+
     def __init__(
         self,
         *,
@@ -164,10 +175,11 @@ class Probe(_message.Message):
         timeout_ms: _builtins.int = ...,
         failures: _builtins.int = ...,
         successes: _builtins.int = ...,
+        hand_over: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["grpc", b"grpc", "http", b"http", "tcp", b"tcp"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["exec", b"exec", "failures", b"failures", "grpc", b"grpc", "http", b"http", "interval_ms", b"interval_ms", "successes", b"successes", "tcp", b"tcp", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exec", b"exec", "failures", b"failures", "grpc", b"grpc", "hand_over", b"hand_over", "http", b"http", "interval_ms", b"interval_ms", "successes", b"successes", "tcp", b"tcp", "timeout_ms", b"timeout_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

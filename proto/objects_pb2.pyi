@@ -2170,6 +2170,7 @@ class Task(_message.Message):
     ORDER_UNIX_MS_FIELD_NUMBER: _builtins.int
     PERMISSION_SCOPE_FIELD_NUMBER: _builtins.int
     ZONE_FIELD_NUMBER: _builtins.int
+    HAND_OVER_UNIX_MS_FIELD_NUMBER: _builtins.int
     REVISION_ID_FIELD_NUMBER: _builtins.int
     SPEC_REPLICAS_FIELD_NUMBER: _builtins.int
     SPEC_RESTARTED_FIELD_NUMBER: _builtins.int
@@ -2211,6 +2212,8 @@ class Task(_message.Message):
     """set with its host; needs feature level 6"""
     zone: _builtins.str
     """where its slot belongs, of a service with replicas for each zone"""
+    hand_over_unix_ms: _builtins.int
+    """when the leader asked it to hand its primary role over; 0: it is not asked"""
     revision_id: _builtins.str
     """Only in the store, from feature level 9. Replies and hosts get `spec` instead.
     of the TaskRevision that has its spec
@@ -2279,13 +2282,14 @@ class Task(_message.Message):
         order_unix_ms: _builtins.int = ...,
         permission_scope: _permissions_pb2.PermissionScope.ValueType = ...,
         zone: _builtins.str = ...,
+        hand_over_unix_ms: _builtins.int = ...,
         revision_id: _builtins.str = ...,
         spec_replicas: _builtins.int = ...,
         spec_restarted: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__interrupted: _TypeAlias = _typing.Literal["interrupted"]  # noqa: Y015
     _WhichOneofArgType__interrupted: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted"]  # noqa: Y015
@@ -2397,6 +2401,8 @@ class TaskStatus(_message.Message):
     HINDRANCES_FIELD_NUMBER: _builtins.int
     HOST_RESTARTS_FIELD_NUMBER: _builtins.int
     DISK_STOP_FIELD_NUMBER: _builtins.int
+    PRIMARY_FIELD_NUMBER: _builtins.int
+    HAND_OVER_PROBLEM_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     ready: _builtins.bool
     """may get traffic"""
@@ -2418,6 +2424,10 @@ class TaskStatus(_message.Message):
     """it has volumes without a name, by its spec or its image"""
     host_restarts: _builtins.int
     """how often its host has started it again by itself, without a leader"""
+    primary: _builtins.bool
+    """it passes its primary probe; of a lost task, it did"""
+    hand_over_problem: _builtins.str
+    """why its hand_over command has failed, while it is asked for"""
     @_builtins.property
     def hindrances(self) -> _containers.RepeatedScalarFieldContainer[Global___Hindrance.ValueType]:
         """of a pending task: what keeps hosts from it, as far as planners act on it"""
@@ -2446,10 +2456,12 @@ class TaskStatus(_message.Message):
         hindrances: _abc.Iterable[Global___Hindrance.ValueType] | None = ...,
         host_restarts: _builtins.int = ...,
         disk_stop: _disk_pb2.DiskStop | None = ...,
+        primary: _builtins.bool = ...,
+        hand_over_problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk_stop", b"disk_stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "finished_unix_ms", b"finished_unix_ms", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2476,6 +2488,8 @@ class Endpoint(_message.Message):
     KEPT_FIELD_NUMBER: _builtins.int
     AWAY_FIELD_NUMBER: _builtins.int
     UNREACHABLE_FIELD_NUMBER: _builtins.int
+    PRIMARY_FIELD_NUMBER: _builtins.int
+    STANDBY_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     task_name: _builtins.str
     service_id: _builtins.str
@@ -2499,6 +2513,10 @@ class Endpoint(_message.Message):
     """not ready only because the leader has not heard of it from that host"""
     unreachable: _builtins.bool
     """the overlay does not reach its host"""
+    primary: _builtins.bool
+    """it claims the role; `ready` only if no other task does"""
+    standby: _builtins.bool
+    """it would be `ready` if it were the primary"""
     @_builtins.property
     def networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """ids"""
@@ -2521,10 +2539,12 @@ class Endpoint(_message.Message):
         kept: _builtins.bool = ...,
         away: _builtins.bool = ...,
         unreachable: _builtins.bool = ...,
+        primary: _builtins.bool = ...,
+        standby: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "ready", b"ready", "service_id", b"service_id", "task_id", b"task_id", "task_name", b"task_name", "unreachable", b"unreachable", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "primary", b"primary", "ready", b"ready", "service_id", b"service_id", "standby", b"standby", "task_id", b"task_id", "task_name", b"task_name", "unreachable", b"unreachable", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2598,6 +2618,26 @@ class Frontend(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class LostMembersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     SERVICE_ID_FIELD_NUMBER: _builtins.int
     SERVICE_FIELD_NUMBER: _builtins.int
     APP_FIELD_NUMBER: _builtins.int
@@ -2615,11 +2655,15 @@ class Frontend(_message.Message):
     HTTP_FIELD_NUMBER: _builtins.int
     EXPORT_FIELD_NUMBER: _builtins.int
     CANARY_FIELD_NUMBER: _builtins.int
+    FOLLOWS_PRIMARY_FIELD_NUMBER: _builtins.int
+    LOST_MEMBERS_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service: _builtins.str
     app: _builtins.str
     tenant: _builtins.str
     vip: _builtins.str
+    follows_primary: _builtins.bool
+    """the service has a primary probe"""
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___PortSpec]: ...
     @_builtins.property
@@ -2658,6 +2702,10 @@ class Frontend(_message.Message):
     def canary(self) -> _http_pb2.Canary:
         """of a service with `http`, during the steps of a canary"""
 
+    @_builtins.property
+    def lost_members(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
+        """of a stateful service: slot -> address of a task whose host is down"""
+
     def __init__(
         self,
         *,
@@ -2678,10 +2726,12 @@ class Frontend(_message.Message):
         http: _http_pb2.Http | None = ...,
         export: _exports_pb2.ExportSpec | None = ...,
         canary: _http_pb2.Canary | None = ...,
+        follows_primary: _builtins.bool = ...,
+        lost_members: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "export", b"export", "http", b"http", "policy", b"policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "export", b"export", "fixed_addresses", b"fixed_addresses", "http", b"http", "labels", b"labels", "network_aliases", b"network_aliases", "networks", b"networks", "policy", b"policy", "ports", b"ports", "scraped", b"scraped", "service", b"service", "service_id", b"service_id", "tenant", b"tenant", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "export", b"export", "fixed_addresses", b"fixed_addresses", "follows_primary", b"follows_primary", "http", b"http", "labels", b"labels", "lost_members", b"lost_members", "network_aliases", b"network_aliases", "networks", b"networks", "policy", b"policy", "ports", b"ports", "scraped", b"scraped", "service", b"service", "service_id", b"service_id", "tenant", b"tenant", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

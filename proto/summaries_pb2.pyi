@@ -480,6 +480,7 @@ class TaskSummary(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     STARTED_UNIX_MS_FIELD_NUMBER: _builtins.int
     FINISHED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    ROLE_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     service_id: _builtins.str
     slot: _builtins.int
@@ -499,6 +500,8 @@ class TaskSummary(_message.Message):
     address: _builtins.str
     started_unix_ms: _builtins.int
     finished_unix_ms: _builtins.int
+    role: _builtins.str
+    """"primary" or "standby", where its service has a primary probe"""
     def __init__(
         self,
         *,
@@ -519,10 +522,11 @@ class TaskSummary(_message.Message):
         address: _builtins.str = ...,
         started_unix_ms: _builtins.int = ...,
         finished_unix_ms: _builtins.int = ...,
+        role: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "attempt", b"attempt", "desired", b"desired", "exit_code", b"exit_code", "finished_unix_ms", b"finished_unix_ms", "generation", b"generation", "health", b"health", "image", b"image", "message", b"message", "node", b"node", "node_id", b"node_id", "ready", b"ready", "service", b"service", "service_id", b"service_id", "slot", b"slot", "started_unix_ms", b"started_unix_ms", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "attempt", b"attempt", "desired", b"desired", "exit_code", b"exit_code", "finished_unix_ms", b"finished_unix_ms", "generation", b"generation", "health", b"health", "image", b"image", "message", b"message", "node", b"node", "node_id", b"node_id", "ready", b"ready", "role", b"role", "service", b"service", "service_id", b"service_id", "slot", b"slot", "started_unix_ms", b"started_unix_ms", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -78,6 +78,8 @@ LIMIT_REACHED = _declare("limit-reached", 120, 60, harms=False, reported=True, i
 AUTOSCALE_FAILING = _declare("autoscale-failing", 300, 60, harms=False, ignorable=True)
 LOGS_UNSENT = _declare("logs-unsent", 120, 60, harms=False, reported=True, ignorable=True)
 LOGS_LOST = _declare("logs-lost", 0, 60, harms=False, reported=True, ignorable=True)
+NO_PRIMARY = _declare("no-primary", 45, 15, ignorable=True)
+SEVERAL_PRIMARIES = _declare("several-primaries", 15, 15, ignorable=True)
 
 HOST_SILENT = _declare_without_alert("host-silent", "its tasks keep running, and it is soon either ready or down")
 VOLUME_NOTICE = _declare_without_alert(

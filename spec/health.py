@@ -6,6 +6,7 @@ import re
 from typing import Any
 
 from proto import objects_pb2 as objects
+from proto.rules.primary import has_primary_probe
 from spec.kinds import (
     Choice,
     Duration,
@@ -25,7 +26,7 @@ from spec.table import Field, Part, Table
 
 FORMS = ("CMD", "CMD-SHELL", "NONE")
 DISABLED = ["NONE"]
-PROBE_KINDS = ("start", "live", "ready")
+PROBE_KINDS = ("start", "live", "ready", "primary")
 WAYS = ("http", "tcp", "grpc", "exec")
 COUNT_MAX = 1_000
 DAY_MS = 86_400_000
@@ -127,11 +128,20 @@ def path_problem(path: str) -> str:
     return f"{path!r} is not a path; it begins with / and has no spaces, like /healthz?deep=1"
 
 
-def _exec(value: Any, probe: Any, at: KeyPath) -> None:
-    said = command(value, at) if isinstance(value, list) else [*_SHELL, text_of(value)]
-    if not any(said):
-        at.refuse("has no command")
-    probe.exec.extend(said)
+def _command(name: str) -> Own:
+    """Returns the kind of a command in the container: a list of words, or a line for the shell."""
+
+    def fill(value: Any, probe: Any, at: KeyPath) -> None:
+        said = command(value, at) if isinstance(value, list) else [*_SHELL, text_of(value)]
+        if not any(said):
+            at.refuse("has no command")
+        getattr(probe, name).extend(said)
+
+    def check(value: Any, at: KeyPath) -> None:
+        if len(value) > WORDS_MAX or any(len(word) > 4096 for word in value):
+            at.refuse(f"is longer than {WORDS_MAX} words of 4096 characters")
+
+    return Own(fill, check, schema={"type": ["string", "array"]})
 
 
 PORT = Integer(1, 65_535)
@@ -166,12 +176,23 @@ _PROBE = Table(
         ),
         "grpc.health.v1.Health",
     ),
-    Field("exec", "exec", Own(_exec, schema={"type": ["string", "array"]}), "A command in the container"),
+    Field("exec", "exec", _command("exec"), "A command in the container"),
     Field("interval", "interval_ms", Duration(100, DAY_MS), "Time between probes"),
     Field("timeout", "timeout_ms", Duration(1, DAY_MS), "Maximum time of a probe"),
     Field("failures", "failures", Integer(1, COUNT_MAX), "Consecutive failures before the probe fails"),
     Field("successes", "successes", Integer(1, COUNT_MAX), "Consecutive successes before a failed probe passes again"),
-    hints={"retries": "use failures", "start_period": "use a start probe"},
+    hints={
+        "retries": "use failures",
+        "start_period": "use a start probe",
+        "hand_over": "it belongs to the primary probe",
+    },
+)
+_PRIMARY_PROBE = Table(
+    *_PROBE.fields,
+    Field(
+        "hand_over", "hand_over", _command("hand_over"), "Runs in the primary to move the role before a planned stop"
+    ),
+    hints=_PROBE.hints,
 )
 
 
@@ -182,8 +203,8 @@ class _Probe(Part):
             at.refuse(f"needs exactly one of {', '.join(WAYS)}")
         elif ways != ["exec"] and not getattr(value, ways[0]).port:
             at[ways[0]].refuse("needs port")
-        elif len(value.exec) > WORDS_MAX or any(len(word) > 4096 for word in value.exec):
-            at["exec"].refuse(f"is longer than {WORDS_MAX} words of 4096 characters")
+        elif value.hand_over and self.table is not _PRIMARY_PROBE:
+            at["hand_over"].refuse("is only for the primary probe")
         super().check(value, at)
 
 
@@ -197,12 +218,18 @@ PROBES = Table(
     Field("live", "live", _Probe(_PROBE), "If it fails, the task is replaced", rule=_live_passes),
     Field("ready", "ready", _Probe(_PROBE), "If it fails, the task gets no traffic until it passes again"),
     Field(
+        "primary",
+        "primary",
+        _Probe(_PRIMARY_PROBE),
+        "Only the task that passes gets the clients of a stateful service: see [Following a primary](primary.md)",
+    ),
+    Field(
         "on_unhealthy",
         "keep_unhealthy",
         Choice({"replace": False, "keep": True}),
         "`keep`: a task whose `healthcheck` fails is only marked unhealthy, as in Docker Compose. Default `replace`",
     ),
-    hints={"liveness": "use live", "readiness": "use ready"},
+    hints={"liveness": "use live", "readiness": "use ready", "leader": "use primary", "master": "use primary"},
 )
 
 
@@ -219,6 +246,11 @@ class _Probes(Part):
         super().check(value, at)
 
 
+def _check_primary(whole: Any, at: KeyPath) -> None:
+    if has_primary_probe(whole.spec) and not whole.spec.HasField("stateful"):
+        at["primary"].refuse("is for stateful services: set x-fairway.stateful")
+
+
 HEALTH: tuple[Field, ...] = (
     Field(
         "healthcheck",
@@ -231,6 +263,7 @@ HEALTH: tuple[Field, ...] = (
         "x-fairway.probes",
         "container.probes",
         _Probes(PROBES),
-        "[Probes](probes-and-scaling.md#probes) for start, health and readiness",
+        "[Probes](probes-and-scaling.md#probes) for start, health, readiness and the primary role",
+        rule=_check_primary,
     ),
 )

@@ -14,12 +14,14 @@ from proto.rules.levels import (
     COMPOSE_LEVEL,
     DATA_LEVEL,
     MONITORING_LEVEL,
+    PRIMARY_LEVEL,
     RECOVERY_LEVEL,
     RELEASES_LEVEL,
     SITES_LEVEL,
     STORAGE_LEVEL,
     WORKLOADS_LEVEL,
 )
+from proto.rules.primary import has_primary_probe
 from spec.exports import uses_regions
 from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level
 
@@ -88,6 +90,7 @@ _OF_SERVICES: tuple[tuple[int, str, Callable[[objects.ServiceSpec], object]], ..
     (SITES_LEVEL, "exports and policies for other regions", uses_regions),
     (RECOVERY_LEVEL, RECOVERY_KEYS, lambda spec: needs_recovery_level(spec.backup)),
     (RELEASES_LEVEL, "secrets as variables", lambda spec: any(file.variable for file in spec.container.files)),
+    (PRIMARY_LEVEL, "primary probes", has_primary_probe),
 )
 _OF_VOLUMES: tuple[tuple[int, str, Callable[[VolumeSpec], object]], ...] = (
     (STORAGE_LEVEL, "drivers and pools of volumes", lambda spec: spec.HasField("storage")),

@@ -21,6 +21,7 @@ from proto import control_pb2, objects_pb2
 from proto.faults_pb2 import PlannerFault
 from proto.rules.faults import fault_message
 from proto.rules.metadata import ALL_TENANTS
+from proto.rules.primary import has_primary_probe, role_of
 
 _SHOWN = ("below-replicas", "planner-failing")  # spec/alerts.py has these names, but is slow to load
 
@@ -168,6 +169,8 @@ def print_tasks(
     headings = ["TASK", "NODE", "STATE", "READY", "AGE", "MESSAGE"]
     if wide:
         headings[5:5] = ["ID", "ADDRESS", "RUN", "IMAGE"]
+    has_roles = any(has_primary_probe(task.spec) for task in tasks)
+    headings[4:4] = ["ROLE"] * has_roles
     rows = []
     for task in tasks:
         row = [
@@ -180,6 +183,7 @@ def print_tasks(
         ]
         if wide:
             row[5:5] = [task.meta.id, task.address or "-", str(task.run or "-"), task.spec.container.image]
+        row[4:4] = [role_of(task, task.spec) or "-"] * has_roles
         rows.append([task.meta.tenant, *row] if tenants else row)
     output.print_table(["TENANT", *headings] if tenants else headings, rows)
 

@@ -62,6 +62,7 @@ COMMANDS = frozenset(
         "InitTask.command",
         "InitTask.entrypoint",
         "Probe.exec",
+        "Probe.hand_over",
     )
 )
 # A query may hold a token. A viewer sees the path before it.

@@ -7,7 +7,7 @@ gets traffic, which during a blue/green update only one side does. A step that s
 nothing.
 
 A stateful service without a budget still has one rule: maintenance stops none of its members while one on another
-host is missing.
+host is missing. With a `primary` probe, no drain does.
 """
 
 from __future__ import annotations
@@ -19,11 +19,13 @@ from daemon.state import constraints
 from daemon.state.companions import sharers_of
 from daemon.state.cordons import cordons_of
 from daemon.state.draft import Draft
+from daemon.state.primaries import hand_over_first, hand_over_wait
 from daemon.state.services import gets_traffic, is_global, slots_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, assigned, done_well, serving, wanted
 from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
+from proto.rules.primary import has_primary_probe
 from spec.rollout import MILLION
 
 
@@ -78,6 +80,7 @@ def refusal(
     if not has_budget(service.spec):
         cordons = cordons_of(nodes[task.node_id]) if service.spec.HasField("stateful") and task.node_id in nodes else []
         careful = any(each.temporary and not each.allow_downtime for each in cordons)
+        careful |= has_primary_probe(spec_of(task)) and not any(each.allow_downtime for each in cordons)
         return missing_member(service, tasks, task.node_id) if careful else ""
     if any(other.slot == task.slot and other.meta.id != task.meta.id and _available(service, other) for other in tasks):
         return ""
@@ -110,8 +113,20 @@ def missing_member(
 
 
 def may_disrupt(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
-    """Returns whether a planner may stop the task, given the draft, before another is ready in its slot."""
-    return not draft_refusal(draft, task, nodes)
+    """Returns whether a planner may stop the task, given the draft, before another is ready in its slot. If only its
+    primary role is in the way, it is asked to hand that over."""
+    return not (draft_refusal(draft, task, nodes) or hand_over_first(draft, task, leaves=True))
+
+
+def drain_refusal(
+    service: objects.Service, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node], task: objects.Task
+) -> str:
+    """Returns why a drain leaves the task on its host for now: a `refusal`, or its primary role."""
+    return refusal(service, tasks, nodes, task) or hand_over_wait(service, tasks, task, leaves=True)
+
+
+def may_hold_up_drains(spec: objects.ServiceSpec) -> bool:
+    return has_budget(spec) or has_primary_probe(spec)
 
 
 def draft_refusal(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
@@ -130,8 +145,8 @@ def draft_refusal(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.
 def drain_waits(
     service: objects.Service, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node]
 ) -> Iterator[tuple[objects.Task, str]]:
-    """Yields the tasks that the service's budget keeps on draining hosts, each with a message."""
-    if not has_budget(service.spec):
+    """Yields the tasks that the service's budget or primary keeps on draining hosts, each with a message."""
+    if not may_hold_up_drains(service.spec):
         return
     waiting = {task.slot for task in tasks if alive(task) and not assigned(task)}
     for task in tasks:
@@ -139,7 +154,7 @@ def drain_waits(
         if node is None or node.availability != objects.AVAILABILITY_DRAINING:
             continue
         taken_first = task.slot in waiting or stops_first(spec_of(task)) or is_global(spec_of(task))
-        if taken_first and (why := refusal(service, tasks, nodes, task)):
+        if taken_first and (why := drain_refusal(service, tasks, nodes, task)):
             yield task, f"{task.meta.name} stays on {node.meta.name} for now: {why}"
 
 

@@ -12,6 +12,7 @@ from daemon.state.draft import Draft
 from daemon.state.services import is_global, is_job
 from daemon.state.tasks import assigned, kept, serving, succeeded, wanted
 from proto import objects_pb2 as objects
+from proto.rules.primary import STANDBY, has_primary_probe, role_of
 
 STARTED_STATES = (objects.TASK_STATE_RUNNING, objects.TASK_STATE_EXITED)
 
@@ -110,7 +111,8 @@ def _reason(
         slots = {task.slot for task in tasks if succeeded(task) and task.generation == other.generation}
         done, state = len(slots) >= max(other.spec.replicas, 1), "completed"
     elif dependency.condition == objects.Dependency.CONDITION_HEALTHY:
-        done, state = any(serving(task) for task in current), "healthy"
+        done = any(serving(task) and role_of(task, other.spec) != STANDBY for task in current)
+        state = "healthy" + ", with a primary" * has_primary_probe(other.spec)
     else:
         done, state = any(task.status.state in STARTED_STATES for task in current), "started"
     if (

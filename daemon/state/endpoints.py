@@ -4,7 +4,7 @@ A task that is told to stop is withdrawn at once, before its host stops it: it s
 so that it gets no new connections and keeps those it has until it ends. A task whose host is down has no endpoint,
 unless only the daemon is down (daemon/leader/orchestration/services/lost_tasks.py). A kept task stays an endpoint
 that is not ready: hosts that return from a partition one by one keep using it
-(daemon/agent/disconnected/endpoints.py).
+(daemon/agent/disconnected/endpoints.py). Of a service with a primary, only that task is ready (primaries.py).
 """
 
 from __future__ import annotations
@@ -15,14 +15,16 @@ from daemon.node.host.conditions import is_unreachable
 from daemon.state import constraints
 from daemon.state.export_permission import export_of
 from daemon.state.pending_reasons import ZONE_LABEL
+from daemon.state.primaries import primaries, takes_clients
 from daemon.state.services import gets_traffic, metrics_to_scrape, network_of
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import kept, wanted
+from daemon.state.tasks import age_key, kept, wanted
 from daemon.state.templates import render_task_templates
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from proto.http_pb2 import Canary
 from proto.rules.levels import MONITORING_LEVEL
+from proto.rules.primary import has_primary_probe
 from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.templates import TemplateError
@@ -65,6 +67,9 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
     stands_in = task.absence.reachable and task.absence.was_ready and not task.absence.relieved
     ready = stands_in if absent else task.status.ready and wanted(task)
     in_use = gets_traffic(store.get(objects.Service, task.service_id), task)
+    spec = spec_of(task)
+    claimants = primaries(store, task.service_id) if spec.HasField("stateful") else []
+    in_use = in_use and takes_clients(task, claimants)
     return objects.Endpoint(
         task_id=task.meta.id,
         task_name=task.meta.name,
@@ -72,15 +77,17 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
         node_id=task.node_id,
         address=task.address,
         ready=ready and in_use,
-        kept=is_kept(spec_of(task)) and wanted(task) and in_use,
+        kept=is_kept(spec) and wanted(task) and in_use,
         away=kept(task),
         unreachable=is_unreachable(node),
         networks=task.networks,
         weight=weight_of(store, task, node),
         zone=node.meta.labels.get(ZONE_LABEL, ""),
         generation=task.generation,
-        http_port=spec_of(task).http.port,
+        http_port=spec.http.port,
         hostname=_hostname(task, node),
+        primary=task.status.primary and (not absent or task in claimants),
+        standby=ready and not task.status.primary and has_primary_probe(spec),
     )
 
 
@@ -117,7 +124,15 @@ def frontend_of(store: Store, service: objects.Service) -> objects.Frontend | No
         name: network_of(store, service.meta.tenant, service.app, service.spec, name) for name in service.spec.networks
     }
     network_ids = {name: network.meta.id for name, network in found.items() if network is not None}
-    return frontend_with(service, network_ids, export_of(store, service))
+    frontend = frontend_with(service, network_ids, export_of(store, service))
+    if service.spec.HasField("stateful"):
+        lost = store.table(objects.Task).grouped(_service_of_lost, service.meta.id)
+        frontend.lost_members.update({task.slot: task.address for task in sorted(lost, key=age_key)})
+    return frontend
+
+
+def _service_of_lost(task: objects.Task) -> tuple[str, ...]:
+    return (task.service_id,) if task.status.state == objects.TASK_STATE_LOST and task.address else ()
 
 
 def frontend_with(
@@ -155,6 +170,7 @@ def frontend_with(
         http=service.spec.http if service.spec.HasField("http") else None,
         export=export,
         canary=_canary_of(service) if service.spec.HasField("http") else None,
+        follows_primary=has_primary_probe(service.spec),
     )
 
 

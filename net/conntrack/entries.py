@@ -21,7 +21,7 @@ _ORIGINAL, REPLY, _PROTOCOL_INFO, _MARK, _ID, _ZONE = 1, 2, 4, 8, 12, 18
 _STATUS, _STATUS_MASK = 3, 26
 _SEEN_REPLY, _DESTINATION_NAT = 1 << 1, 1 << 5  # bits of the status, in nf_conntrack_common.h
 TUPLE_IP, TUPLE_PROTOCOL = 1, 2
-PROTOCOL_NUMBER, _SOURCE_PORT = 1, 2
+PROTOCOL_NUMBER, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
 _INFO_TCP, _TCP_STATE, _TCP_ESTABLISHED = 1, 1, 3
 # What follows the header of such an attribute.
 _IPV4_SOURCES, _IPV6_SOURCES = (
@@ -42,6 +42,8 @@ class Entry:
     established: bool  # of TCP
     mark: int
     delete: Request
+    source_port: int = 0
+    asked_port: int = 0
 
 
 def listing(family: int = socket.AF_UNSPEC) -> Request:
@@ -69,6 +71,7 @@ def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
         original, reply = attribute_map(whole.get(_ORIGINAL, b"")), attribute_map(whole.get(REPLY, b""))
         asked_ip, answer_ip = attribute_map(original.get(TUPLE_IP, b"")), attribute_map(reply.get(TUPLE_IP, b""))
         protocol = attribute_map(reply.get(TUPLE_PROTOCOL, b""))
+        asked_ports = attribute_map(original.get(TUPLE_PROTOCOL, b""))
         first = 1 if family == socket.AF_INET else 3  # source, then destination
         found = (asked_ip.get(first), asked_ip.get(first + 1), answer_ip.get(first))
         if None in found:
@@ -86,6 +89,8 @@ def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
             tcp.get(_TCP_STATE) == bytes([_TCP_ESTABLISHED]),
             int.from_bytes(whole.get(_MARK, b""), "big"),
             Request(DELETE, 0, body, f"forget the connection of {source} to {answering}"),
+            int.from_bytes(asked_ports.get(_SOURCE_PORT, b""), "big"),
+            int.from_bytes(asked_ports.get(_DESTINATION_PORT, b""), "big"),
         )
 
 

@@ -1,9 +1,10 @@
 """Which name means what to whom; pure, and as incremental as the balancers.
 
 Names of an asker's own app: SERVICE, an alias, SLOT.SERVICE and SERVICE.SLOT (one task), tasks.SERVICE (all
-ready tasks), and _PORT._PROTOCOL before each of them (SRV); of another app the same with .APP behind them, of
-another tenant with .APP.TENANT; all of them also below the cluster's domain. An asker sees what shares a network
-with it, aliases only in their network, and what policies let its service reach on some port; hosts see everything,
+ready tasks), standby.SERVICE (all but the primary, if it has one), and _PORT._PROTOCOL before each of them (SRV); of
+another app the same with .APP behind them, of another tenant with .APP.TENANT; all of them also below the cluster's
+domain. An asker sees what shares a network with it,
+aliases only in their network, and what policies let its service reach on some port; hosts see everything,
 isolated tenants only below the cluster's domain.
 The names of docker_names.py come next, and those of regions.py last.
 
@@ -15,9 +16,10 @@ from __future__ import annotations
 
 import ipaddress
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
+from operator import attrgetter
 
 from net.addresses import GATEWAY_ADDRESS, ipv6_of
 from net.desired_changes import Change, DesiredIndex
@@ -30,9 +32,20 @@ from net.dns.visibility import is_called, linked_name, reaches, shares
 from net.firewall.policy_reach import PolicyReach
 from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask
 from proto.process.fault_boundary import FaultBoundary
+from proto.rules.primary import STANDBY
 
 PLANNER = "DNS"
 _HOST_KINDS = frozenset({TYPE_A, TYPE_AAAA, TYPE_SRV, TYPE_ANY, 64, 65})  # 64, 65: SVCB, HTTPS
+# The tasks that a label before a service's name stands for.
+_GROUPS: dict[str, Callable[[Endpoint], bool]] = {
+    "tasks": lambda each: each.ready or each.standby,
+    STANDBY: lambda each: each.standby,
+}
+
+
+def _has_group(frontend: Frontend, group: str) -> bool:
+    """Without a primary, standby.NAME may be the service `standby` of another app."""
+    return group != STANDBY or frontend.follows_primary
 
 
 class NameIndex:
@@ -273,7 +286,12 @@ class NameIndex:
 
     def _docker_places(self, name: str, networks: frozenset[str], asker: Asker) -> list[Place] | None:
         direct = self._docker.find(name, networks)
-        found = direct or self._docker.find(name.removeprefix("tasks."), networks)
+        group, _, rest = name.partition(".")
+        found = direct or [
+            each
+            for each in (self._docker.find(rest, networks) if group in _GROUPS else ())
+            if _has_group(self._index.frontends[each.service_id], group)
+        ]
         places: list[Place] = []
         for named in found:
             frontend = self._index.frontends[named.service_id]
@@ -282,7 +300,7 @@ class NameIndex:
             elif named.slot:
                 places += self._of_task(frontend, named.slot, asker)
             else:
-                places += self._of_service(frontend, asker) if direct else self._ready(frontend, asker)
+                places += self._of_service(frontend, asker) if direct else self._of_group(frontend, group, asker)
         exists = bool(places) or any(not each.slot for each in found)
         return list(dict.fromkeys(places)) if exists else None
 
@@ -327,8 +345,8 @@ class NameIndex:
         first, _, rest = name.partition(".")
         if not rest:
             return None
-        if first == "tasks" and (services := self._visible(app, rest, asker)):
-            return [place for each in services for place in self._ready(each, asker)]
+        if first in _GROUPS and (services := [e for e in self._visible(app, rest, asker) if _has_group(e, first)]):
+            return [place for each in services for place in self._of_group(each, first, asker)]
         head, _, last = name.rpartition(".")
         for service, slot in ((rest, first), (head, last)):
             if slot.isdecimal():
@@ -374,18 +392,27 @@ class NameIndex:
         return [Place(self._complete(frontend.service, frontend, asker), frontend.vip, ipv6, False, frontend.ports)]
 
     def _ready(self, frontend: Frontend, asker: Asker) -> list[Place]:
+        return self._of_tasks(frontend, attrgetter("ready"), asker)
+
+    def _of_group(self, frontend: Frontend, group: str, asker: Asker) -> list[Place]:
+        return self._of_tasks(frontend, _GROUPS[group], asker)
+
+    def _of_tasks(self, frontend: Frontend, is_chosen: Callable[[Endpoint], bool], asker: Asker) -> list[Place]:
         endpoints = self._index.endpoints_of(frontend.service_id)
-        found = [each for each in endpoints if each.ready and reaches(frontend, each.networks, asker)]
+        found = [each for each in endpoints if is_chosen(each) and reaches(frontend, each.networks, asker)]
         return [self._of_endpoint(each, frontend, asker) for each in sorted(found, key=lambda each: each.address)]
 
     def _of_task(self, frontend: Frontend, slot: str, asker: Asker) -> list[Place]:
-        """A task whether it is ready or not; while one replaces another, the ready one."""
+        """A task whether it is ready or not; while one replaces another, the ready one. A member whose host is down
+        keeps its name, since some clients give up on a peer that has none."""
         name = f"{frontend.service}.{slot}".lower()
         found = [
             each
             for each in self._index.endpoints_of(frontend.service_id)
             if each.task_name.lower() == name and reaches(frontend, each.networks, asker)
         ]
+        lost = (address for its_slot, address in frontend.lost_members if str(its_slot) == slot)
+        found = found or [Endpoint("", name, frontend.service_id, "", each, False, frontend.networks) for each in lost]
         ready = [each for each in found if each.ready]
         return [self._of_endpoint(each, frontend, asker) for each in ready or found]
 

@@ -12,6 +12,7 @@ import struct
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from net.checksum import checksum
 from net.netlink.routes import pack_address
 
 _ETHERTYPE_ARP, _ETHERTYPE_IPV6 = 0x0806, 0x86DD
@@ -97,15 +98,7 @@ def _advertisement(address: bytes, mac: bytes) -> bytes:
 def _icmpv6(kind: int, rest: bytes, source: bytes, group: bytes, mac: bytes) -> bytes:
     message = struct.pack(">BBH", kind, 0, 0) + rest
     pseudo = source + group + struct.pack(">II", len(message), socket.IPPROTO_ICMPV6)
-    message = struct.pack(">BBH", kind, 0, _checksum(pseudo + message)) + rest
+    message = struct.pack(">BBH", kind, 0, checksum(pseudo + message)) + rest
     # Hop limit 255: receivers take nothing from further away (RFC 4861, 7.1.2).
     header = struct.pack(">IHBB", 6 << 28, len(message), socket.IPPROTO_ICMPV6, 255) + source + group
     return b"\x33\x33" + group[-4:] + mac + struct.pack(">H", _ETHERTYPE_IPV6) + header + message
-
-
-def _checksum(data: bytes) -> int:
-    """RFC 1071; `data` is of even length."""
-    total: int = sum(struct.unpack(f">{len(data) // 2}H", data))
-    while total >> 16:
-        total = (total & 0xFFFF) + (total >> 16)
-    return ~total & 0xFFFF

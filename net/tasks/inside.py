@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from pathlib import Path
 
 import trio
 
 from net.tasks.dialing import connect_within
+from net.tasks.resets import reset_clients
 from net.tasks.sockets import TaskSockets
 
 
@@ -22,6 +24,10 @@ class InsideTasks:
     async def connect(self, process_id: int, address: str, port: int) -> trio.abc.Stream:
         """Raises OSError where nothing listens, NetworkError where the process is gone."""
         return await connect_within(process_id, address, port)
+
+    async def reset_clients(self, process_id: int, spared: Collection[str]) -> int:
+        """See net/tasks/resets.py. Raises NetworkError."""
+        return await trio.to_thread.run_sync(reset_clients, process_id, spared)
 
     def socket_count(self, process_id: int) -> int | None:
         """TCP sockets in use, listening and outgoing ones too (sockstat of proc_pid_net(5)). None: it is gone."""

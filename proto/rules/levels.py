@@ -12,4 +12,5 @@ SITES_LEVEL = 8  # public addresses, zones that may be cut off, the address of t
 ISOLATION_LEVEL = 9  # faults of single objects, tasks that refer to a revision, quotas of stored bytes
 RECOVERY_LEVEL = 9  # histories and rehearsals, verified targets, dumps with files, drills
 RELEASES_LEVEL = 10  # releases of apps, previews, sealed variables, secrets as variables
-FEATURE_LEVEL = 10
+PRIMARY_LEVEL = 11  # primary probes
+FEATURE_LEVEL = 11

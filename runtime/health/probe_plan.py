@@ -1,4 +1,4 @@
-"""When to probe a task and what the results mean: start, live and ready probes. Pure.
+"""When to probe a task and what the results mean: start, live, ready and primary probes. Pure.
 
 Times are milliseconds of any one clock, handed in. A task that is ready again and again for a short while only has to
 pass its ready probe for longer each time before it gets traffic: twice as often in a row as the time before, up to
@@ -23,6 +23,7 @@ class Kind(enum.Enum):
     START = "start"
     LIVE = "live"
     READY = "ready"
+    PRIMARY = "primary"
 
 
 @dataclass(frozen=True)
@@ -39,6 +40,7 @@ PACES = {
     Kind.START: Pace(1_000, TIMEOUT_MS_DEFAULT, 120, 1),
     Kind.LIVE: Pace(10_000, TIMEOUT_MS_DEFAULT, 3, 1),
     Kind.READY: Pace(5_000, TIMEOUT_MS_DEFAULT, 3, 1),
+    Kind.PRIMARY: Pace(1_000, TIMEOUT_MS_DEFAULT, 2, 1),
 }
 
 

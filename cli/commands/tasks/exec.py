@@ -100,7 +100,7 @@ def choose_task(
         going = [task for task in matching if not ended(task)] or matching
         message = going[0].status.message or "see: fairway ps -a"
         raise CommandFailed(operation, f"no task of it is running; {going[0].meta.name}: {message}")
-    return min(running, key=lambda task: (not task.status.ready, task.slot))
+    return min(running, key=lambda task: (not task.status.ready, not task.status.primary, task.slot))
 
 
 class Session:

@@ -260,4 +260,6 @@ def _endpoint(endpoint: objects.Endpoint) -> model.Endpoint:
         weight=endpoint.weight or 1,
         zone=endpoint.zone,
         hostname=endpoint.hostname,
+        primary=endpoint.primary,
+        standby=endpoint.standby,
     )

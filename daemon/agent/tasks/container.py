@@ -105,6 +105,7 @@ class ContainerHost:
         self._open_volume = open_volume
         self.fence_kill = fence_kill
         self._hooks = TaskHooks(runtime, folders.notes)
+        self.hand_over = self._hooks.hand_over
         self._init_tasks = InitTasks(runtime, images, view)
         self._keep_data: set[str] = set()  # ids of tasks with anonymous volumes
         self._probe_limiter = trio.CapacityLimiter(PROBES_AT_ONCE_MAX)
@@ -402,6 +403,11 @@ class ContainerHost:
         with await self._network.inside.sockets(pid) as sockets:
             while await trio.to_thread.run_sync(sockets.connected):  # noqa: ASYNC110 nothing tells of it
                 await trio.sleep(IDLE_POLL_S)
+
+    async def reset_clients(self, task: objects.Task, pid: int) -> None:
+        """See TaskHost."""
+        if task.spec.networks:  # else the sockets there may be the whole host's
+            await self._network.reset_clients(task.service_id, task.address, pid)
 
     async def stop(self, task: objects.Task) -> ObservedContainer | None:
         """See TaskHost."""

@@ -1,4 +1,4 @@
-"""Runs a task's `post_start` and `pre_stop` hooks as extra processes in its container.
+"""Runs a task's `post_start`, `pre_stop` and `hand_over` commands as extra processes in its container.
 
 Marker files record what has been done, since a restarted daemon knows nothing of the processes that an earlier one
 started. After a restart, a post_start hook may run again; a pre_stop hook does not.
@@ -19,6 +19,7 @@ from spec.formatting import program_text
 logger = logging.getLogger(__name__)
 
 POST_START_S_MAX = 600.0  # of one hook
+HAND_OVER_S_MAX = 300.0  # of one run of the command
 END_SEEN_S = 0.5  # within which the end of the container is noticed, which ends its hooks too
 OUTPUT_BYTES_MAX = 4096  # the last ones are kept
 MESSAGE_CHARACTERS_MAX = 200
@@ -66,6 +67,12 @@ class TaskHooks:
         if within.cancelled_caught:
             logger.warning("task %s: its pre_stop hooks took all of its grace period", task.meta.name)
         return round(1000 * (trio.current_time() - began_s))
+
+    async def hand_over(self, task: objects.Task) -> str:
+        """Runs the `hand_over` command of the task's primary probe, and returns why it failed, or ""."""
+        with trio.move_on_after(HAND_OVER_S_MAX):
+            return await self._run(task, objects.Hook(command=task.spec.container.probes.primary.hand_over))
+        return f"it has not ended within {HAND_OVER_S_MAX:.0f} s"
 
     async def _run(self, task: objects.Task, hook: objects.Hook) -> str:
         """Runs one hook, and returns why it failed, or ""."""

@@ -1,7 +1,8 @@
-"""Runs one task's start, live and ready probes, together with its health check.
+"""Runs one task's start, live, ready and primary probes, together with its health check.
 
 A task is ready when it is reachable, its start probe has passed once, and its ready probe and health check pass. It
-is replaced when its start probe, live probe or health check fails.
+is replaced when its start probe, live probe or health check fails. With a primary probe, it is ready only once its role
+is known.
 """
 
 from __future__ import annotations
@@ -41,6 +42,9 @@ class TaskProbes:
                 self._waits["check"] = "its health check has not passed yet"
             if probes.HasField("ready"):
                 self._waits["ready"] = "its ready probe has not passed yet"
+            if probes.HasField("primary"):
+                self._waits["role"] = ""
+        self._primary = known.primary
         self._ready = ProbeState(None if not self._was_ready else known.ready)
 
     async def run(self, wait_reachable: Callable[[Report], Awaitable[None]]) -> None:
@@ -61,6 +65,9 @@ class TaskProbes:
                 nursery.start_soon(run_probe, Kind.LIVE, self._probes.live, self._way, self._note_live)
             if self._probes.HasField("ready"):
                 nursery.start_soon(run_probe, Kind.READY, self._probes.ready, self._way, self._note_ready, self._ready)
+            if self._probes.HasField("primary"):
+                role = ProbeState(self._primary)
+                nursery.start_soon(run_probe, Kind.PRIMARY, self._probes.primary, self._way, self._note_role, role)
             if "reach" in self._waits:
                 await wait_reachable(self._note_reachable)
                 del self._waits["reach"]
@@ -92,6 +99,10 @@ class TaskProbes:
         elif lost:
             self._set("ready", "its ready probe passes again, and must keep passing for a while before it gets traffic")
 
+    def _note_role(self, state: ProbeState, _wrong: str) -> None:
+        self._primary = bool(state.verdict)
+        self._set("role", None)
+
     def _note_reachable(self, now: Readiness) -> None:
         self._set("reach", now.message.removeprefix("running; "))
 
@@ -122,12 +133,9 @@ class TaskProbes:
             self._report(Readiness(False, objects.HEALTH_UNHEALTHY, f"unhealthy: {self._dead}"))
         elif not self._waits:
             self._was_ready = True
-            self._report(
-                Readiness(
-                    True, objects.HEALTH_UNHEALTHY if self._tolerated else objects.HEALTH_HEALTHY, self._tolerated
-                )
-            )
+            health = objects.HEALTH_UNHEALTHY if self._tolerated else objects.HEALTH_HEALTHY
+            self._report(Readiness(True, health, self._tolerated, self._primary))
         else:
             health = objects.HEALTH_NOT_READY if self._was_ready else objects.HEALTH_STARTING
             words = "; ".join(filter(None, self._waits.values()))
-            self._report(Readiness(False, health, f"running; {words}" if words else ""))
+            self._report(Readiness(False, health, f"running; {words}" if words else "", self._primary))

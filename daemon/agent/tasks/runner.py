@@ -10,20 +10,25 @@ import logging
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass
+from functools import partial
 from typing import Protocol
 
 import trio
 
 from daemon.agent.disconnected.restarts import Restarts
 from daemon.agent.task_failure import TaskFailure
+from daemon.agent.tasks.hand_over import hand_over_when_due
 from daemon.agent.tasks.plan import ENDED, Container, Observation, Step, next_step
 from daemon.agent.tasks.start_progress import StartProgress
 from daemon.agent.tasks.volumes import FenceKill
 from daemon.state.disk_use import stop_message
 from daemon.state.tasks import Restart
+from net.errors import NetworkError
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
 from proto.process.backoff import Backoff
+from proto.process.signals import Signal
+from proto.rules.primary import has_primary_probe
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
 from spec.zones import is_kept
 
@@ -47,6 +52,7 @@ class Readiness:
     ready: bool
     health: objects.Health.ValueType = NO_HEALTH
     message: str = ""
+    primary: bool = False  # it passes its primary probe
 
 
 class TaskHost(Protocol):
@@ -66,6 +72,12 @@ class TaskHost(Protocol):
         Returns only if a health check has failed for good, a post_start hook has failed, or the attached client
         left.
         """
+
+    async def hand_over(self, task: objects.Task, /) -> str:
+        """Runs the task's `hand_over` command, and returns why it failed, or ""."""
+
+    async def reset_clients(self, task: objects.Task, pid: int) -> None:
+        """Resets the connections to the task, except those of its service's tasks. Raises NetworkError."""
 
     async def stop(self, task: objects.Task) -> ObservedContainer | None:
         """Signals the container, kills it after its grace period, and returns its final state."""
@@ -131,6 +143,8 @@ class TaskRunner:
         # Balancers, including this host's own, may not have seen this status yet, and may still send to the task.
         self._was_ready = self.status.ready or self.status.state in MAY_HAVE_CLIENTS
         self._wake = trio.Event()
+        self._role_changed = Signal()  # or the leader's request to hand it over
+        self._demoted = False  # it has lost the role, and its clients are not reset yet
 
     def update(self, task: objects.Task | None) -> None:
         """Sets the desired state. None means that the cluster no longer knows the task, so it must stop."""
@@ -138,6 +152,7 @@ class TaskRunner:
         if task is not None:
             self.task = task
             self._report_if_misjudged()
+            self._role_changed.set()
         if desired != self._desired:
             self._desired = desired
             self._wake.set()
@@ -152,7 +167,8 @@ class TaskRunner:
 
     @property
     def serves(self) -> bool:
-        return self.status.ready and self._container is Container.RUNNING
+        has_role = self.status.primary or not has_primary_probe(self.task.spec)
+        return self.status.ready and has_role and self._container is Container.RUNNING
 
     @property
     def _may_restart(self) -> bool:
@@ -261,6 +277,7 @@ class TaskRunner:
             end = deepcopy(self.status)
             end.state, end.message, end.started_unix_ms = state, message, end.started_unix_ms if ran else 0
             self.status.ready, self.status.pid, self.status.end_unseen = False, 0, False
+            self.status.primary = False
             self._progress(message)
             self._restart = await self._restarts.after(self.task, end, self._attempt)
             if self._restart is not None:
@@ -331,18 +348,51 @@ class TaskRunner:
         pid = self._observed.pid if self._observed else self.status.pid
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_readiness, pid, nursery.cancel_scope)
+            if has_primary_probe(self.task.spec):
+                name, run = self.task.meta.name, partial(self._host.hand_over, self.task)
+                due, changed = self._must_hand_over, self._role_changed
+                nursery.start_soon(hand_over_when_due, name, due, changed, run, self._note_hand_over)
+                nursery.start_soon(self._reset_clients_when_demoted, pid)
             await self._wake.wait()
             nursery.cancel_scope.cancel()
 
+    def _must_hand_over(self) -> bool:
+        return bool(self.task.hand_over_unix_ms) and self.status.primary
+
+    def _note_hand_over(self, problem: str) -> None:
+        if self.status.hand_over_problem != problem[:MESSAGE_CHARACTERS_MAX]:
+            self.status.hand_over_problem = problem[:MESSAGE_CHARACTERS_MAX]
+            self._reported(self)
+
+    async def _reset_clients_when_demoted(self, pid: int) -> None:
+        """Waits for the balancers first, or clients would connect to the task again."""
+        while True:
+            while not self._demoted:
+                await self._role_changed.next.wait()
+            with trio.move_on_after(LINGER_S_MAX):
+                await self._wait_withdrawn()
+            self._demoted = False
+            try:
+                await self._host.reset_clients(self.task, pid)
+            except NetworkError as error:
+                logger.warning("task %s keeps the clients that it had as the primary: %s", self.task.meta.name, error)
+
+    async def _wait_withdrawn(self) -> None:
+        while not self._host.withdrawn(self.task.meta.id):
+            await self._host.changed().wait()
+
+    @property
+    def _readiness(self) -> Readiness:
+        return Readiness(self.status.ready, self.status.health, self.status.message, self.status.primary)
+
     async def _watch_readiness(self, pid: int, scope: trio.CancelScope) -> None:
-        known = Readiness(self.status.ready, self.status.health, self.status.message)
-        await self._host.wait_ready(self.task, pid, known, self._report_ready)
+        await self._host.wait_ready(self.task, pid, self._readiness, self._report_ready)
         self._failing = self.status.message or "its health check failed"
         logger.warning("task %s is stopped: %s", self.task.meta.name, self._failing)
         scope.cancel()
 
     def _report_ready(self, now: Readiness) -> None:
-        before = Readiness(self.status.ready, self.status.health, self.status.message)
+        before = self._readiness
         self._was_ready = self._was_ready or now.ready
         if now.ready:
             self._withdrawn = False
@@ -350,15 +400,18 @@ class TaskRunner:
             self.status.ready = now.ready
             self.status.health = now.health
             self.status.message = now.message[:MESSAGE_CHARACTERS_MAX]
+            self.status.primary = now.primary
             self._reported(self)
+        if now.primary != before.primary:
+            self._demoted |= before.primary
+            self._role_changed.set()
 
     async def _await_withdrawal(self) -> None:
         if self.status.ready:
             self.status.ready = False
             self._note_stopping()
         with trio.move_on_after(self._withdraw_wait_s_max) as waiting:
-            while not self._host.withdrawn(self.task.meta.id):
-                await self._host.changed().wait()
+            await self._wait_withdrawn()
         if waiting.cancelled_caught:
             logger.warning(
                 "task %s is stopped although not every host has confirmed within %.1f s that it sends nothing to it",
@@ -418,7 +471,7 @@ class TaskRunner:
     def _end(self, state: objects.TaskState.ValueType, message: str) -> None:
         if self._stopped_for_disk:
             state, message = objects.TASK_STATE_FAILED, stop_message(self.task, self.status.disk_stop)
-        self.status.ready = False
+        self.status.ready = self.status.primary = False
         self.status.message = message[:MESSAGE_CHARACTERS_MAX]
         self.status.finished_unix_ms = self._now_unix_ms()
         if self._observed is None or self._observed.exit_code in (KILLED, EXIT_CODE_UNKNOWN):

@@ -58,7 +58,7 @@ class HostStates:
         self._store, self._open_variables = store, open_variables
         self.revision = store.revision
         self.boundaries = self._frontends, self._endpoints = FaultBoundary(DISTRIBUTION), FaultBoundary(DISTRIBUTION)
-        self._rederive: set[str] = set()  # ids of the services whose endpoints are derived again because of a fault
+        self._rederive: set[str] = set()  # ids of services: a fault or a primary affects all their endpoints
         self._common: dict[str, bytes] = {}  # serialised
         self._own: dict[str, dict[str, Source]] = {}  # by node id
         self._holder: dict[str, str] = {}  # key of an own item -> node id
@@ -154,7 +154,7 @@ class HostStates:
         items = _plain_items(change.table, identifier, store)
         match change.table:
             case "tasks":
-                return {f"endpoint/{identifier}": self._endpoint(identifier)}
+                return self._common_of_task(change)
             case "services":
                 return self._common_of_service(change)
             case "networks":
@@ -174,6 +174,19 @@ class HostStates:
                 lease = store.get(objects.Lease, identifier)
                 return _floating_items(identifier, lease)
         return items
+
+    def _common_of_task(self, change: Change) -> dict[str, HostItem | None]:
+        items = {f"endpoint/{change.id}": self._endpoint(change.id)}
+        for task in (each for each in (change.before, change.after) if isinstance(each, objects.Task)):
+            if task.status.primary:
+                self._rederive.add(task.service_id)
+            if task.status.state == objects.TASK_STATE_LOST and self._is_stateful(task.service_id):
+                items[f"frontend/{task.service_id}"] = self._frontend(task.service_id)
+        return items
+
+    def _is_stateful(self, service_id: str) -> bool:
+        service = self._store.get(objects.Service, service_id)
+        return service is not None and service.spec.HasField("stateful")
 
     def _common_of_service(self, change: Change) -> dict[str, HostItem | None]:
         service = self._store.get(objects.Service, change.id)
@@ -201,6 +214,8 @@ class HostStates:
         if before is None or after is None or _node_endpoint_inputs(before) != _node_endpoint_inputs(after):
             for task in self._store.table(objects.Task).by("node", change.id):
                 items[f"endpoint/{task.meta.id}"] = self._endpoint(task.meta.id)
+                if task.status.primary:
+                    self._rederive.add(task.service_id)
         return items
 
     def _all_common(self) -> Iterator[tuple[str, HostItem]]:

@@ -51,7 +51,7 @@ class _EndpointChanges:
     """Collects the endpoint changes of one service, or of all services on one channel."""
 
     entries: Entries = field(default_factory=dict)
-    prompt: bool = False  # traffic is to stop, or a new task to be let in
+    prompt: bool = False  # traffic is to stop, or a new task or primary to be let in
     awaited: set[str] = field(default_factory=set)  # services with a task that may wait for its withdrawal
 
 
@@ -188,7 +188,7 @@ class Distribution:
                 self._count(was.endpoint, -1)
             if item is not None:
                 self._count(item.endpoint, 1)
-            gathered.prompt |= was is None
+            gathered.prompt |= was is None or endpoint.primary
             if was is not None and was.endpoint.ready and endpoint.task_id not in self._ready:
                 gathered.prompt = True
                 task = self._store.get(objects.Task, endpoint.task_id)

@@ -46,7 +46,7 @@ class StatusMerge:
             if report.gone and after.address:
                 if after.status.state not in ENDED_STATES:
                     after.status.state = objects.TASK_STATE_FAILED
-                    after.status.ready = False
+                    after.status.ready = after.status.primary = False
                     after.status.message = "its host has nothing left of it"
                     after.status.finished_unix_ms = self.draft.now_unix_ms
                 after.address = ""
@@ -71,6 +71,8 @@ def merge_status(known: objects.TaskStatus, reported: objects.TaskStatus, now_un
     merged = deepcopy(reported)
     merged.message = reported.message[:MESSAGE_CHARACTERS_MAX]
     merged.ready = reported.ready and reported.state == objects.TASK_STATE_RUNNING
+    merged.primary = reported.primary and merged.state not in ENDED_STATES
+    merged.hand_over_problem = reported.hand_over_problem[:MESSAGE_CHARACTERS_MAX]
     if merged.state in ENDED_STATES and not merged.finished_unix_ms:
         merged.finished_unix_ms = now_unix_ms
     merged.reported_unix_ms = known.reported_unix_ms

@@ -21,6 +21,7 @@ from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSched
 from proto.regions_pb2 import Region
 from proto.releases_pb2 import Release
 from proto.rotation_pb2 import Rotation
+from proto.rules.primary import is_primary
 from raft.schema import CREATED, REMOVED, kind_of_table
 from raft.store import Change, ChangeBatch
 from spec.formatting import plural
@@ -131,6 +132,10 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Event
         words.append((_TASK_ACTIONS[state], end_reason(after) if over else after.status.message, bad))
     if before is not None and before.status.ready != after.status.ready and state == objects.TASK_STATE_RUNNING:
         words.append(("ready", "", False) if after.status.ready else ("unready", after.status.message, True))
+    if is_primary(after) and not (before is not None and is_primary(before)):
+        words.append(("promoted", "it passes the primary probe", False))
+    elif before is not None and is_primary(before) and not after.status.primary and state == was:
+        words.append(("demoted", "it no longer passes the primary probe", not after.hand_over_unix_ms))
     told = before is None or before.desired != after.desired
     if told and after.desired == objects.DESIRED_STATE_STOPPED and after.desired_message:
         words.append(("stopping", after.desired_message, False))

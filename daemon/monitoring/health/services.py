@@ -22,6 +22,7 @@ from daemon.node.host import conditions
 from daemon.state import constraints
 from daemon.state.constraints import misfit
 from daemon.state.dependencies import waits_for
+from daemon.state.primaries import primaries, why_without_primary
 from daemon.state.releases import failed_and_taken_back
 from daemon.state.routes import has_routes
 from daemon.state.services import is_scaled_to_zero, volume_of
@@ -54,6 +55,7 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
     found += _of_absent_hosts(health, context)
     found += _of_paths(health, context)
     found += _of_serving_tasks(health, context)
+    found += _of_roles(health, context)
     found += route_problems(service, context) if health.wanted else ()
     found += _of_autoscaling(health)
     found += list(_reported_of_service(health, found, context))
@@ -181,6 +183,20 @@ def _of_serving_tasks(health: ServiceHealth, context: HealthContext) -> Iterator
             causes=[(node_id, names.HOST_UNHEALTHY) for node_id in ids],
             node=context.name_of(ids[0]),
         )
+
+
+def _of_roles(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
+    """Reports a service that refuses its clients, although tasks run, because it has no primary or several."""
+    service = health.service
+    if not (why := why_without_primary(context.store, service)):
+        return
+    message = f"it refuses connections, since {why}"
+    advice = advice_on(service, f"see `fairway ps {health.name}` and `fairway logs {health.name}`")
+    if len(primaries(context.store, service.meta.id)) > 1:
+        yield Problem(names.SEVERAL_PRIMARIES, service, message, advice, critical=True)
+    elif any(task.status.state == objects.TASK_STATE_RUNNING for task in health.tasks):
+        starting = not health.ready and _is_starting(health)
+        yield Problem(names.NO_PRIMARY, service, message, advice, critical=True, excused=starting, starting=starting)
 
 
 def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:

@@ -25,6 +25,7 @@ from proto import objects_pb2 as objects
 from proto import summaries_pb2 as summaries
 from proto.http_pb2 import RouteView
 from proto.rollouts_pb2 import Rollout
+from proto.rules.primary import role_of
 from proto.summaries_pb2 import Summary, SummaryPage
 from proto.summaries_pb2 import SummaryQuery as Query
 from raft.store import Store
@@ -274,6 +275,7 @@ class ListBuilder:
             desired=task.desired,
             ready=status.ready,
             health=status.health,
+            role=role_of(task, spec_of(task)),
             message=status.message or task.desired_message,
             exit_code=status.exit_code,
             attempt=task.attempt,

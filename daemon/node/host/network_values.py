@@ -16,6 +16,8 @@ def frontend_value(frontend: objects.Frontend) -> model.Frontend:
         app=frontend.app,
         tenant=frontend.tenant,
         vip=frontend.vip,
+        follows_primary=frontend.follows_primary,
+        lost_members=tuple(sorted(frontend.lost_members.items())),
         ports=tuple(
             model.Port(
                 protocol=port.protocol,

@@ -14,6 +14,7 @@ from daemon.operations.maintenance.steps import DRAIN, PREFLIGHT, Answer, HostSt
 from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
 from daemon.state.pending_reasons import ZONE_LABEL
+from daemon.state.primaries import primaries_by_host
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
 from raft.store import Store
@@ -112,7 +113,12 @@ def _start_next(
         rivals = sorted({its.meta.name for its, _ in busy} - {run.meta.name})
         return f"waits for {names_text(rivals, 'runs')}" if rivals else ""
     cut_off = disconnected_hosts(draft.store)  # these last, and a retry first
-    host = min(able, key=lambda host: (host.node_id in cut_off, not host.steps, host.node_id == consensus.leader_id))
+    primaries = primaries_by_host(draft.store)  # these late, so that a role moves once, to a host that is done
+
+    def turn(host: MaintenanceHost) -> tuple[bool, bool, int, bool]:
+        return host.node_id in cut_off, not host.steps, primaries[host.node_id], host.node_id == consensus.leader_id
+
+    host = min(able, key=turn)
     del host.steps[:]
     host.steps.add(step=PREFLIGHT, started_unix_ms=draft.now_unix_ms)
     host.state, host.ended_unix_ms = MaintenanceHost.STATE_RUNNING, 0

@@ -14,7 +14,7 @@ from typing import TypeAlias
 from daemon.node.host.conditions import BLOCKING, blocking_conditions
 from daemon.operations.maintenance.runs import RUN_ONCE_STEPS, end_host, release
 from daemon.operations.maintenance.safety import Obstacle, VoterHealth, host_obstacles
-from daemon.state.budget import refusal
+from daemon.state.budget import drain_refusal
 from daemon.state.cordons import set_cordon
 from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
@@ -217,7 +217,7 @@ class HostStepper:
             successors = [each for each in tasks if each.slot == task.slot and alive(each) and each != task]
             why = next((each.status.message for each in successors if not each.node_id), "")
             if not successors and service is not None:
-                why = refusal(service, tasks, self.nodes, task)
+                why = drain_refusal(service, tasks, self.nodes, task)
             if why:
                 return Outcome(f"{name_in_cluster(task)} stays for now: {why}")
         if not left:

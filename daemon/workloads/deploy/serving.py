@@ -6,12 +6,14 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from daemon.node.host.conditions import PROXY
 from daemon.state.cluster_addresses import proxy_fails
+from daemon.state.primaries import why_without_primary
 from daemon.state.routes import has_routes, serves_ingress
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.faults_pb2 import CheckServingReply, PlannerFault
 from proto.http_pb2 import Certificate
 from proto.rules.faults import fault_message
+from proto.rules.primary import has_primary_probe
 from raft.store import Store
 from raft.view import unfiltered
 from spec.formatting import names_text
@@ -23,7 +25,7 @@ def needs_other_hosts(service: objects.Service) -> bool:
     """Returns whether hosts without a task of the service must apply something before it works."""
     spec = service.spec
     published = any(port.published for port in spec.ports)
-    return published or spec.HasField("http") or spec.HasField("policy") or spec.HasField("export")
+    return published or has_primary_probe(spec) or any(map(spec.HasField, ("http", "policy", "export")))
 
 
 def concerns(store: Store, fault: PlannerFault, services: Sequence[objects.Service]) -> bool:
@@ -63,6 +65,9 @@ def check_app_serving(
         (reply.errors if fault.blocking else reply.warnings).append(fault_message(fault))
     if reply.errors:
         reply.state = CheckServingReply.STATE_FAILED
+    elif refusing := [f"{each.meta.name}: {why}" for each in services if (why := why_without_primary(store, each))]:
+        reply.state = CheckServingReply.STATE_WAITING
+        reply.errors.extend(refusing)
     elif any(map(needs_other_hosts, services)):
         _check_hosts(store, services, confirmed, reply)
     return reply

@@ -88,7 +88,8 @@ export function taskStatus({ its: task, problem }: Row<"task">): Status {
   if (task.state === TaskState.RUNNING) {
     if (task.desired === DesiredState.STOPPED) return ["idle", "Stopping"];
     if (task.health === Health.UNHEALTHY) return ["bad", "Unhealthy"];
-    if (!task.ready) return ["warn", "Not ready"];
+    if (!task.ready) return ["warn", task.role ? `Not ready (${task.role})` : "Not ready"];
+    if (task.role) return ["ok", `Running (${task.role})`];
   }
   if (task.state === TaskState.EXITED && task.exitCode) return [problem ? "warn" : "idle", `Exited (${task.exitCode})`];
   return TASKS[task.state] ?? UNKNOWN;

@@ -15,6 +15,7 @@ from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
 from daemon.state.images import image_of_digest, scopes_for
 from daemon.state.pending_reasons import ZONE_LABEL
+from daemon.state.primaries import hand_over_first
 from daemon.state.task_spec import spec_of
 from daemon.state.task_steps import stop_and_replace
 from daemon.state.tasks import alive, resumable
@@ -209,7 +210,8 @@ class VolumePlacement:
                 draft.edit(each).ClearField("move")
         elif all(map(_has_caught_up, volumes, copies)):
             running = [*filter(alive, group.holders)]
-            if not move.drain or all(may_disrupt(draft, task, self._nodes) for task in running):
+            within_budgets = not move.drain or all(may_disrupt(draft, task, self._nodes) for task in running)
+            if within_budgets and not any(hand_over_first(draft, task) for task in running):
                 for each in volumes:
                     draft.edit(each).claim.state = Claim.STATE_RELEASING
                 for task in running:

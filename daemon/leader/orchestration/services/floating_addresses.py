@@ -18,10 +18,12 @@ from daemon.state.cluster_addresses import allowed_hosts, proxy_fails
 from daemon.state.draft import Draft
 from daemon.state.rehearsal import is_rehearsal
 from daemon.state.routes import serves_ingress
+from daemon.state.task_spec import spec_of
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.rules.paths import is_stretched, zone_of
+from proto.rules.primary import STANDBY, role_of
 
 HostTest = Callable[[objects.Node], bool]
 
@@ -161,6 +163,6 @@ def _ready_tasks(draft: Draft, service_ids: list[str]) -> dict[str, int]:
     counts: dict[str, int] = {}
     for service_id in service_ids:
         for task in draft.tasks_of(service_id):
-            if serving(task):
+            if serving(task) and role_of(task, spec_of(task)) != STANDBY:
                 counts[task.node_id] = counts.get(task.node_id, 0) + 1
     return counts

@@ -7,7 +7,7 @@ still happen to it:
 - A host that is back reports such a task. Until then its slot gets no other task. If the task still runs, or has ended
   in the meantime, it takes its place again, and the pending task of its slot is dropped.
 - While it is `reachable`, only its host's daemon is down. It stays an endpoint, and gets new connections as long
-  as its service has no other ready task.
+  as its service has no other ready task, or, if it was the primary, no other primary.
 - While it is `kept`, its slot is left out of all plans (daemon/state/disconnected.py). A drain of its host ends that.
 """
 
@@ -70,7 +70,8 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -
         if may_resume:
             draft.wake_at(until_unix_ms)
     others = (each for each in draft.tasks_of(task.service_id) if each.meta.id != task.meta.id)
-    relieved = any(serving(each) and gets_traffic(service, each) for each in others)
+    takers = (each for each in others if serving(each) and gets_traffic(service, each))
+    relieved = any(each.status.primary or not task.status.primary for each in takers)
     stands_in = task.absence.reachable and not back and not relieved and _is_in_range(task, service)
     over = gone(task) and not (task.absence.kept and may_resume)  # its host reports that before it counts as back
     if over or not (may_resume or stands_in):

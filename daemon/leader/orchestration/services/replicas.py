@@ -9,6 +9,8 @@ Invariants, for each slot from 1 to replicas (for a global service: for each hos
   or triggers the service's failure action; while it is halted, failed old tasks are replaced by the old version;
 - nothing is replaced until the new version's dependencies have succeeded in their current version;
 - in a blue/green change both versions keep all their slots until a while after traffic has switched;
+- tasks with a `primary` probe are updated one at a time while all others are ready, and the primary last, after it
+  has handed its role over (daemon/state/primaries.py);
 - a task that shares namespaces follows the task that owns them (companions.py);
 - a slot whose task is kept on a disconnected host does not count, and is updated when that host is back;
 - a drain moves a bounded number of a service's tasks at once, by the same surge; so do tasks whose host no longer
@@ -46,7 +48,7 @@ from daemon.leader.orchestration.services.rollout import (
 )
 from daemon.state import tasks as restart_plan
 from daemon.state.allocator import clash, host_ports
-from daemon.state.budget import may_disrupt
+from daemon.state.budget import may_disrupt, missing_member
 from daemon.state.companions import is_companion
 from daemon.state.constraint_violations import misfits
 from daemon.state.disconnected import kept_slots
@@ -54,6 +56,7 @@ from daemon.state.draft import CHANGES_MAX, Draft
 from daemon.state.images import is_fetching_images
 from daemon.state.migration import abandon_failed_move, is_move
 from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, hindered_by
+from daemon.state.primaries import claims_role, expire_hand_overs, hand_over_first
 from daemon.state.services import (
     closed_slots,
     has_own_volumes,
@@ -82,6 +85,7 @@ from daemon.state.tasks import (
 )
 from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
+from proto.rules.primary import has_primary_probe
 
 DRAINS_AT_ONCE_MAX = 4  # slots of a service that are being moved
 IMAGE_WAIT_MS_MAX = 120_000  # from a rollout's start, for a host that fetches the new image
@@ -157,6 +161,8 @@ def plan_service(
     rest = partition_replicas(draft, service, nodes) if only is None else None
     planned = only if rest is None else rest.others  # which grows with each slot that is marked dirty
     mark_lost_tasks(draft, draft.tasks_of(service.meta.id, planned), nodes)
+    if service.spec.HasField("stateful"):
+        expire_hand_overs(draft, draft.tasks_of(service.meta.id, planned))
     follow_owners(draft, service, planned)
     _follow_zones(draft, service, planned)
     service = begin_rollout(draft, service)
@@ -192,7 +198,7 @@ def plan_service(
             if in_turn or draft.full:
                 continue  # the one above it is not gone yet, or the next pass does it
             for task in leaving:
-                if may_disrupt(draft, task, nodes) if _draining(task, nodes) else not _may_finish(service, task):
+                if may_disrupt(draft, task, nodes) if _draining(task, nodes) else _may_remove(draft, service, task):
                     stop_task(
                         draft, task, slot_removal_reason(service, slot, hosts_of_slots(draft.store, [slot], nodes))
                     )
@@ -207,9 +213,10 @@ def plan_service(
     prune_tasks(draft, draft.tasks_of(service.meta.id, planned), remembered)
 
 
-def _may_finish(service: objects.Service, task: objects.Task) -> bool:
-    """A rollback does not cut a migration short."""
-    return service.skipped and task.status.state == objects.TASK_STATE_RUNNING
+def _may_remove(draft: Draft, service: objects.Service, task: objects.Task) -> bool:
+    """A rollback does not cut a migration short, and a primary hands its role over first."""
+    migrates = service.skipped and task.status.state == objects.TASK_STATE_RUNNING
+    return not migrates and not hand_over_first(draft, task)
 
 
 def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None) -> None:
@@ -419,7 +426,9 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
             outdated.append(slot)
     kept = [slot for slot in outdated if slot in closed and _leaves_a_gap(slots, slot)]
     if is_global(slots.service.spec):
-        set_waiting_message(draft, slots.service, [closed[slot] for slot in kept])
+        set_waiting_message(draft, slots.service, f"waits until {closed[kept[0]]} accepts tasks" if kept else "")
+    elif slots.service.spec.HasField("stateful"):
+        set_waiting_message(draft, slots.service, "")
     fetching = {slot for slot in outdated if _waits_for_image(draft, slots, slots.wanted[slot][-1])}
     if fetching and len(fetching) == len(outdated):
         return
@@ -427,7 +436,12 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
     if not advance(draft, slots.service, slots.limits, counts) or slots.halted:
         return
     room = limits_of_rollout(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
-    for slot in sorted(outdated, key=lambda slot: (slot in closed, _costs_a_ready_task(slots, slot), slot)):
+    claiming = sum(claims_role(slots.wanted[slot][-1]) for slot in outdated)
+
+    def turn(slot: int) -> tuple[bool, bool, bool, int]:
+        return slot in closed, claims_role(slots.wanted[slot][-1]), _costs_a_ready_task(slots, slot), slot
+
+    for slot in sorted(outdated, key=turn):
         if draft.full or room <= 0:
             return
         if slot in fetching or slot in kept:
@@ -435,9 +449,22 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
         old = slots.wanted[slot][-1]
         if _costs_a_ready_task(slots, slot) and unsettled >= slots.limits.at_once:
             return
+        if claims_role(old) and counts.outdated > claiming:
+            return
+        if why := _member_wait(draft, slots.service, old):
+            set_waiting_message(draft, slots.service, why)
+            return
         unsettled += 1
         room -= 1
         _replace(draft, slots, slot, old, None, "replaced by a newer version")
+
+
+def _member_wait(draft: Draft, service: objects.Service, old: objects.Task) -> str:
+    """Returns why a task with a `primary` probe is not updated yet; empty if it may be."""
+    if not has_primary_probe(spec_of(old)):
+        return ""
+    missing = missing_member(service, draft.tasks_of(service.meta.id), "") if serving(old) else ""
+    return missing or hand_over_first(draft, old)
 
 
 def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:

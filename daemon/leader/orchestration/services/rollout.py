@@ -7,7 +7,7 @@ what had been replaced, and one after a blue/green switch finds all its tasks re
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert, same_tasks
@@ -192,9 +192,8 @@ def handle_failures(
     return False
 
 
-def set_waiting_message(draft: Draft, service: objects.Service, hosts: Sequence[str]) -> None:
-    """Sets the rollout's message to name a host that keeps an old task because it accepts no new ones."""
-    words = f"waits until {hosts[0]} accepts tasks" if hosts else ""
+def set_waiting_message(draft: Draft, service: objects.Service, words: str) -> None:
+    """Sets the rollout's message to say why it keeps an old task for now."""
     rollout = service.rollout
     if rollout_unfinished(service) and rollout.state == objects.Rollout.STATE_GOING and not rollout.back_to:
         draft.edit(service).rollout.message = words

@@ -60,7 +60,7 @@ def pending_work_of(
     unsteady = {task.slot for task, _ in misplaced(tasks, nodes)}
     taken: set[int] = set()
     for task in tasks:
-        if task.HasField("absence"):
+        if task.HasField("absence") or (task.hand_over_unix_ms and wanted(task)):
             unsteady.add(task.slot)
         elif wanted(task) and not (job and ended(task)):
             if task.slot in taken or task.generation != service.generation or _may_move(draft, task, nodes):

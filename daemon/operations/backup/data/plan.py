@@ -9,6 +9,7 @@ from copy import deepcopy
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.drills import plan_drill_end
 from daemon.operations.backup.data.jobs import restart_mounters, restart_users
+from daemon.operations.backup.data.replicated import NO_PRIMARY, dumped_volume, pass_on_debt
 from daemon.operations.backup.data.verification_plan import plan_recheck
 from daemon.state.backup_retention import has_shrunk, remember
 from daemon.state.backups import Subject, find_target, format_shrinking, policy_of, status_of
@@ -23,6 +24,7 @@ from proto.data_backups_pb2 import (
     BackUpClusterRequest,
     BackupResult,
     BackupRun,
+    BackupStatus,
     BackupTarget,
     BackUpVolumeRequest,
     StartedBackups,
@@ -119,12 +121,23 @@ def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:
     if not status.due_unix_ms or (isinstance(subject, Volume) and why_no_data(subject)):
         status_of(draft.edit(subject)).due_unix_ms = _next_due_unix_ms(subject, draft.now_unix_ms)
         return False
+    dumped = dumped_volume(draft.store, subject) if isinstance(subject, Volume) else subject
+    if isinstance(subject, Volume) and isinstance(dumped, Volume) and dumped.meta.id != subject.meta.id:
+        if not is_running(subject):
+            pass_on_debt(draft, subject, dumped)
+            _settle(status_of(draft.edit(subject)), _next_due_unix_ms(subject, draft.now_unix_ms))
+        return False
     if not status.owed_since_unix_ms:
         status_of(draft.edit(subject)).owed_since_unix_ms = status.due_unix_ms
-    if not has_room or is_running(subject) or (isinstance(subject, Volume) and why_not_now(subject)):
+    if not has_room or dumped is None or is_running(subject) or (isinstance(subject, Volume) and why_not_now(subject)):
         return False
     _begin(draft, subject, policy.target, scheduled=True)
     return True
+
+
+def _settle(status: BackupStatus, due_unix_ms: int) -> None:
+    """Records in place that no backup is owed before that time."""
+    status.failure, status.failures, status.owed_since_unix_ms, status.due_unix_ms = "", 0, 0, due_unix_ms
 
 
 def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -> None:
@@ -170,7 +183,7 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         status.good.CopyFrom(result)
         if isinstance(subject, BackupTarget) and run.started_unix_ms < status.due_unix_ms <= draft.now_unix_ms:
             following = status.due_unix_ms  # for a change that this state may lack
-        status.failure, status.failures, status.owed_since_unix_ms, status.due_unix_ms = "", 0, 0, following
+        _settle(status, following)
         status.retention_due = status.retention_due or (policy is not None and policy.HasField("keep"))
         if isinstance(subject, Volume):
             _schedule_state_backup(draft, run.target, first)
@@ -226,7 +239,12 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
     reply = StartedBackups()
     if not request.cancel:
         refuse_in_rehearsal(draft.store, TARGET_WRITES)
-    for volume in with_slots(draft.store, find_volume(draft.store, request.volume)):
+    volumes = list(with_slots(draft.store, named := find_volume(draft.store, request.volume)))
+    if len(volumes) > 1 and not request.cancel:
+        volumes = [each for each in volumes if dumped_volume(draft.store, each) == each]
+        if not volumes:
+            raise Refused(f"volume {full_name(named)} {NO_PRIMARY}", Kind.NOT_POSSIBLE)
+    for volume in volumes:
         name, run = full_name(volume), volume.backup_status.run
         target = request.target or volume.backup.target
         if request.cancel and run.id:
@@ -266,7 +284,7 @@ def plan_cluster_backup(draft: Draft, request: BackUpClusterRequest) -> StartedB
     status, reply = target.status, StartedBackups()
     if request.stop:
         target.ClearField("policy")
-        status.failure, status.failures, status.owed_since_unix_ms, status.due_unix_ms = "", 0, 0, 0
+        _settle(status, 0)
         return reply
     refuse_in_rehearsal(draft.store, TARGET_WRITES)
     if not target.HasField("policy"):

@@ -12,6 +12,7 @@ from daemon.leader.orchestration.placement.scheduler import Candidate
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.jobs import hooks_of
 from daemon.operations.backup.data.plan import CHANGING, is_changing, is_running
+from daemon.operations.backup.data.replicated import check_newest
 from daemon.state.backup_histories import choices, require_one_history
 from daemon.state.backups import series_of
 from daemon.state.claims import has_held_data, needs_claim
@@ -134,6 +135,8 @@ def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:
 
 
 def plan_restore(draft: Draft, wanted: RestoreChoice, request: RestoreVolumeRequest) -> StartedBackups.Started:
+    if not (request.snapshot or request.at_unix_ms or request.cluster):
+        check_newest(draft.store, wanted.volume, wanted.snapshot)
     volume = _destination(draft, wanted.volume, request.name)
     run = _begin(draft, volume, wanted.snapshot, request, draft.store.table(Node).by_id())
     warnings = _warnings(draft, volume, wanted, request)

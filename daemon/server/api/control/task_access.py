@@ -21,6 +21,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.rules.metadata import ALL_TENANTS
+from proto.rules.primary import is_primary
 from raft.store import Store
 from spec.formatting import duration_text
 
@@ -162,9 +163,9 @@ class ControlTaskAccess:
 
 
 def _running_task(store: Store, target: str) -> objects.Task:
-    """Returns the target's task. For a service that is its first ready task, or else its first running one."""
+    """Returns the target's task. For a service that is its primary, its first ready task or its first running one."""
     ready = [task for task in lookup.find_tasks(store, target) if serving(task) and task.node_id]
-    return ready[0] if ready else lookup.running_task(store, target)
+    return max(ready, key=is_primary) if ready else lookup.running_task(store, target)
 
 
 def stop_message(task: objects.Task, service: objects.Service | None, now_unix_ms: int) -> str:

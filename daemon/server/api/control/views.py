@@ -9,7 +9,7 @@ from typing import Any, TypeVar, cast
 
 from daemon.node.errors import Refused
 from daemon.state import lookup
-from daemon.state.budget import drain_waits, has_budget
+from daemon.state.budget import drain_waits, may_hold_up_drains
 from daemon.state.endpoints import endpoint_of
 from daemon.state.rehearsal import is_rehearsal
 from daemon.state.services import desired_running_count, is_job, volume_of
@@ -44,7 +44,7 @@ def service_view(store: Store, service: objects.Service) -> control.ServiceView:
         endpoint = endpoint_of(store, task)
         if endpoint is not None:
             view.endpoints.append(endpoint)
-    if has_budget(service.spec):
+    if may_hold_up_drains(service.spec):
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         tasks = store.table(objects.Task).by("service", service.meta.id)
         reasons.update(words for _, words in drain_waits(service, tasks, nodes))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 import trio
@@ -32,6 +33,11 @@ class SimulatedInsideTasks:
         if port not in (sockets.listening() if address.startswith("127.") else sockets.answering()):
             raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
         return _Connection(sockets.container, port)
+
+    async def reset_clients(self, process_id: int, spared: Collection[str]) -> int:
+        container = (await self.sockets(process_id)).container
+        count, container.connections = container.connections, 0
+        return count
 
     def socket_count(self, process_id: int) -> int | None:
         container = self._host.containerd.by_pid(process_id)

@@ -28,6 +28,7 @@ class Kernel:
     "applied", ""            `applied` has changed
     "backends", service id   `backends[id]` has changed, or is gone
     "forgot", address        connections to a task's address were cut
+    "reset", address         connections that were balanced to a former primary were reset
     "interface", task id     `interfaces` has gained or lost it
     "floating", address      `floating` has gained or lost it
     """

@@ -142,6 +142,8 @@ class _Rules:
         kernel.program(desired, index, change.services if known else None)
         for address in change.gone:
             kernel.notify("forgot", address)
+        for address in change.demoted:
+            kernel.notify("reset", address)
         return []
 
     def new_plan(self) -> RulesetPlan:

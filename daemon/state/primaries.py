@@ -1,0 +1,114 @@
+"""Follows the primary of a stateful service, and has it hand its role over before a planned stop. Pure.
+
+Fairway never chooses a primary. A task claims the role while it passes its `primary` probe, and gets the service's
+clients while no other task claims it too. Each task follows the probe of its own version, so that an update can add
+or remove the probe.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from daemon.state.draft import Draft
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import alive, serving, wanted
+from proto import objects_pb2 as objects
+from proto.rules.primary import has_primary_probe, is_primary
+from raft.store import Store
+from raft.view import unfiltered
+from spec.formatting import names_text
+
+# A request lapses after this time, since the step that needed it may have been called off. If not, it is renewed.
+REQUEST_MS = 60_000
+
+
+def primaries(store: Store, service_id: str) -> list[objects.Task]:
+    """Returns the tasks that claim the role. If none does, a task whose host has only lost its daemon keeps it."""
+    claimed, nodes = store.table(objects.Task).grouped(_claimed_service, service_id), unfiltered(store)
+
+    def is_heard_from(task: objects.Task) -> bool:
+        node = nodes.get(objects.Node, task.node_id)
+        return node is not None and node.state != objects.NODE_STATE_DOWN
+
+    live = [task for task in claimed if claims_role(task) and is_heard_from(task)]
+    return live or [task for task in claimed if task.absence.reachable]
+
+
+def claims_role(task: objects.Task) -> bool:
+    return is_primary(task) and wanted(task)
+
+
+def takes_clients(task: objects.Task, claimants: Iterable[objects.Task]) -> bool:
+    """Returns whether the service's name leads to the task while it is ready, given the `primaries` of the service."""
+    unrivalled = all(each.meta.id == task.meta.id for each in claimants)
+    return unrivalled and (task.status.primary or not has_primary_probe(spec_of(task)))
+
+
+def primaries_by_host(store: Store) -> Counter[str]:
+    """Counts the primaries of all services by node id."""
+    table = store.table(objects.Task)
+    claimed = (task for key in table.group_keys(_claimed_service) for task in table.grouped(_claimed_service, key))
+    return Counter(task.node_id for task in claimed if claims_role(task))
+
+
+def why_without_primary(store: Store, service: objects.Service) -> str:
+    """Returns why a service with a `primary` probe refuses its clients; empty if it does not, or has no tasks."""
+    if not has_primary_probe(service.spec) or not service.spec.replicas:
+        return ""
+    claimants = primaries(store, service.meta.id)
+    if len(claimants) > 1:
+        return f"{names_text(sorted(task.meta.name for task in claimants), 'tasks')} pass the primary probe"
+    tasks = filter(serving, store.table(objects.Task).by("service", service.meta.id))
+    if any(task.absence.reachable for task in claimants) or any(takes_clients(task, claimants) for task in tasks):
+        return ""
+    return f"its primary {claimants[0].meta.name} is not ready" if claimants else "no task passes the primary probe"
+
+
+def _claimed_service(task: objects.Task) -> tuple[str, ...]:
+    return (task.service_id,) if task.status.primary else ()
+
+
+def hand_over_wait(service: objects.Service, tasks: Sequence[objects.Task], task: objects.Task, leaves: bool) -> str:
+    """Returns why `task`, one of `tasks`, must not stop before its role has moved; empty if it may. `leaves` means
+    that its host is drained, so that no task there can take the role."""
+    if not alive(task) or not spec_of(task).container.probes.primary.hand_over:
+        return ""
+    others = [each for each in tasks if each.meta.id != task.meta.id]
+    rivals = list(filter(claims_role, others))
+    if task.hand_over_unix_ms:
+        waits = not any(map(serving, rivals))
+    else:
+        staying = (each for each in others if each.slot <= service.spec.replicas)
+        able = (each for each in staying if serving(each) and not (leaves and each.node_id == task.node_id))
+        waits = claims_role(task) and not rivals and any(True for _ in able)
+    if not waits:
+        return ""
+    name = f"{task.app}/{task.meta.name}"
+    if problem := task.status.hand_over_problem:
+        return f"{name} is the primary, and its hand_over command fails ({problem}); `fairway stop {name}` goes without"
+    return f"{name} hands the primary role over"
+
+
+def hand_over_first(draft: Draft, task: objects.Task, leaves: bool = False) -> str:
+    """Returns `hand_over_wait` for a task in the draft, and asks its host to run the command if that is due."""
+    service = draft.get(objects.Service, task.service_id)
+    if service is None or service.removing or not has_primary_probe(spec_of(task)):
+        return ""
+    task = draft.get(objects.Task, task.meta.id) or task
+    why = hand_over_wait(service, draft.tasks_of(service.meta.id), task, leaves)
+    if why and not task.hand_over_unix_ms:
+        draft.edit(task).hand_over_unix_ms = draft.now_unix_ms
+        draft.wake_at(draft.now_unix_ms + REQUEST_MS)
+    return why
+
+
+def expire_hand_overs(draft: Draft, tasks: Iterable[objects.Task]) -> None:
+    """Withdraws the requests that have lapsed."""
+    for task in tasks:
+        if not task.hand_over_unix_ms or not alive(task):
+            continue
+        if 0 <= draft.now_unix_ms - task.hand_over_unix_ms < REQUEST_MS:
+            draft.wake_at(task.hand_over_unix_ms + REQUEST_MS)
+        else:
+            draft.edit(task).hand_over_unix_ms = 0

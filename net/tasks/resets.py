@@ -1,0 +1,57 @@
+"""Resets the connections of a task's clients from within its network namespace (SOCK_DESTROY of sock_diag(7)).
+
+Both ends notice, so the server also ends the sessions of clients whose host has already forgotten the connection.
+Formats: the kernel's `include/uapi/linux/inet_diag.h`.
+"""
+
+from __future__ import annotations
+
+import errno
+import ipaddress
+import socket
+import struct
+from collections.abc import Collection
+from pathlib import Path
+
+from net.errors import NetworkError
+from net.netlink.namespaces import within_namespace
+from net.netlink.socket import Netlink, Request
+from net.tasks.sockets import ESTABLISHED, LISTEN, NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY
+
+_SOCK_DESTROY = 21
+_REQUEST = struct.Struct("=BBxxI48s")  # inet_diag_req_v2: family, protocol, states, and the socket's id
+_MESSAGE = struct.Struct("=BBxx48s")  # the start of inet_diag_msg: family, state, and the socket's id
+_PORT, _PEER = slice(0, 2), slice(20, 36)  # within the id
+
+
+def reset_clients(process_id: int, spared: Collection[str]) -> int:
+    """Resets the connections to ports that the namespace listens on, except those from the loopback and from the
+    `spared` addresses. Returns their number. Blocks; raises NetworkError."""
+    try:
+        netlink = within_namespace(Path(f"/proc/{process_id}/ns/net"), lambda: Netlink(NETLINK_SOCK_DIAG))
+    except OSError as error:
+        raise NetworkError(f"enter the network namespace of process {process_id}: {error.strerror}") from error
+    with netlink:
+        found = [each for family in (socket.AF_INET, socket.AF_INET6) for each in _sockets(netlink, family)]
+        ports = {identity[_PORT] for _, state, identity in found if state == LISTEN}
+        requests = [
+            Request(_SOCK_DESTROY, 0, _REQUEST.pack(family, socket.IPPROTO_TCP, 0, identity), "reset a connection")
+            for family, state, identity in found
+            if state == ESTABLISHED and identity[_PORT] in ports and _is_client(family, identity[_PEER], spared)
+        ]
+        for _, error in netlink.execute_all(requests):
+            if error.code not in (errno.ENOENT, errno.ESTALE):  # some have just ended by themselves
+                raise error
+    return len(requests)
+
+
+def _sockets(netlink: Netlink, family: int) -> list[tuple[int, int, bytes]]:
+    body = _REQUEST.pack(family, socket.IPPROTO_TCP, 1 << ESTABLISHED | 1 << LISTEN, b"")
+    listed = netlink.dump(Request(SOCK_DIAG_BY_FAMILY, 0, body, "list a task's connections"))
+    return [_MESSAGE.unpack_from(each.body) for each in listed]
+
+
+def _is_client(family: int, packed: bytes, spared: Collection[str]) -> bool:
+    address = ipaddress.ip_address(packed[:4] if family == socket.AF_INET else packed)
+    address = getattr(address, "ipv4_mapped", None) or address
+    return not address.is_loopback and str(address) not in spared

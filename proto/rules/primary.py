@@ -1,0 +1,21 @@
+"""Reads the role of a task whose service has a `primary` probe, for the daemon and its clients alike."""
+
+from __future__ import annotations
+
+from proto.objects_pb2 import TASK_STATE_RUNNING, ServiceSpec, Task
+
+PRIMARY, STANDBY = "primary", "standby"
+
+
+def has_primary_probe(spec: ServiceSpec) -> bool:
+    return spec.container.probes.HasField("primary")
+
+
+def is_primary(task: Task) -> bool:
+    """Returns whether the task runs and passes the probe. A lost task still has the last result in its status."""
+    return task.status.primary and task.status.state == TASK_STATE_RUNNING
+
+
+def role_of(task: Task, spec: ServiceSpec) -> str:
+    """Returns PRIMARY, STANDBY for any other ready task that has the probe in its `spec`, or ""."""
+    return PRIMARY if is_primary(task) else STANDBY if task.status.ready and has_primary_probe(spec) else ""
