@@ -179,4 +179,5 @@ def with_ipv6(address: str, view: control_pb2.ServiceView) -> str:
 
 def _endpoint_words(endpoint: objects_pb2.Endpoint, view: control_pb2.ServiceView) -> str:
     weight = f" (weight {endpoint.weight})" if endpoint.weight else ""
-    return with_ipv6(endpoint.address, view) + weight + ("" if endpoint.ready else " (not ready)")
+    state = "standby" if endpoint.standby else "primary" * endpoint.primary if endpoint.ready else "not ready"
+    return with_ipv6(endpoint.address, view) + weight + (f" ({state})" if state else "")

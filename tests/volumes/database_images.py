@@ -1,4 +1,4 @@
-"""Images of Debian 12's PostgreSQL, Patroni and etcd. The packages are unpacked, not installed."""
+"""Images of Debian 12's PostgreSQL. The packages are unpacked, not installed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from lab.oci_archive import ImageSettings, RootFilesystem, archive
 from tests.system.cluster import Cluster
 
 PROGRAMS = "/usr/lib/postgresql/15/bin"
-_PYTHON_PACKAGES = "cdiff click dateutil dnspython etcd pkg-resources psutil psycopg2 six urllib3 yaml"
 
 
 def postgres_root() -> RootFilesystem:
@@ -20,15 +19,6 @@ def postgres_root() -> RootFilesystem:
         f"usr/lib/postgresql/15/lib/{name}.so" for name in ("amcheck", "dict_snowball", "libpqwalreceiver", "plpgsql")
     )
     add_files(root, tree, f"{PROGRAMS[1:]}/*", *libraries, "usr/share/postgresql/15/**/*", "usr/share/zoneinfo/UTC")
-    return root
-
-
-def patroni_root() -> RootFilesystem:
-    modules = (f"python3-{name}" for name in _PYTHON_PACKAGES.split())
-    tree = debian_packages.unpacked("patroni", ["patroni", "etcd-server", "python3.11-minimal", *modules])
-    root = postgres_root()
-    add_files(root, tree, "usr/bin/patroni", "usr/bin/etcd", "usr/bin/python3.11", "usr/lib/python3*/**/*")
-    root.links["usr/bin/python3"] = "python3.11"
     return root
 
 

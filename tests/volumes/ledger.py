@@ -1,20 +1,22 @@
-"""PostgreSQL clients outside the cluster. The ledger knows which of its transactions were confirmed, and when."""
+"""PostgreSQL clients. The ledger knows which of its transactions were confirmed, and when."""
 
 from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 
 from lab.oci_archive import RootFilesystem
 from tests.system.cluster import COMMAND_SECONDS_MAX, Cluster, Failed
 from tests.volumes.database_images import PROGRAMS
 
-RETRY_SECONDS = 0.2
+RETRY_SECONDS, OTHERS_RETRY_SECONDS = 0.2, 2.0
 # A host without power does not close its connections. 2 s is the lowest connect_timeout of libpq.
 _OPTIONS = (
     "user=service dbname=postgres target_session_attrs=read-write "
@@ -24,7 +26,7 @@ _PSQL = ("psql", "--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set
 
 
 class Client:
-    """Connects to the first of `hosts` that accepts writes on port 5432."""
+    """Connects from outside the cluster to the first of `hosts` that accepts writes on port 5432."""
 
     def __init__(self, cluster: Cluster, root: RootFilesystem) -> None:
         self.hosts = cluster.lab.hosts()
@@ -52,7 +54,9 @@ class Client:
         return self.run(*_PSQL, "--command", sql)
 
     @contextlib.contextmanager
-    def repeating(self, use: Callable[[subprocess.Popen[str]], object], *command: str) -> Iterator[None]:
+    def repeating(
+        self, use: Callable[[subprocess.Popen[str]], object], *command: str, retry_seconds: float = RETRY_SECONDS
+    ) -> Iterator[None]:
         """Within the block, a thread starts the program again whenever `use` returns."""
         stopped = threading.Event()
         process = self.start(*command)
@@ -62,7 +66,7 @@ class Client:
             while True:
                 with contextlib.suppress(BrokenPipeError), process:
                     use(process)
-                if stopped.wait(RETRY_SECONDS):
+                if stopped.wait(retry_seconds):
                     return
                 process = self.start(*command)
 
@@ -81,7 +85,8 @@ class Client:
 class Commit:
     number: int
     confirmed_seconds: float  # monotonic
-    server: str  # its start time
+    server: str  # its start time. A server is the primary at most once: it restarts to become a standby
+    sent_seconds: float
 
 
 class Ledger:
@@ -89,20 +94,41 @@ class Ledger:
 
     def __init__(self, client: Client, pause_seconds: float) -> None:
         self.commits: list[Commit] = []
+        self.other_commits: list[Commit] = []
         self._client, self._pause_seconds, self._numbers = client, pause_seconds, itertools.count()
         client.query("drop table if exists ledger; create table ledger (number bigint primary key)")
 
-    def writing(self) -> contextlib.AbstractContextManager[None]:
-        return self._client.repeating(self._write, *_PSQL)
+    @contextlib.contextmanager
+    def writing(self) -> Iterator[None]:
+        with self._writing(self._client, self.commits, RETRY_SECONDS):
+            yield
 
-    def _write(self, psql: subprocess.Popen[str]) -> None:
+    @contextlib.contextmanager
+    def also_writing(self, clients: Iterable[Client]) -> Iterator[None]:
+        """These clients try one server each, and so find a second primary. Their commits go to `other_commits`."""
+        with contextlib.ExitStack() as stack:
+            for client in clients:
+                stack.enter_context(self._writing(client, self.other_commits, OTHERS_RETRY_SECONDS))
+            yield
+
+    @contextlib.contextmanager
+    def _writing(self, client: Client, commits: list[Commit], retry_seconds: float) -> Iterator[None]:
+        stopped = threading.Event()
+        with client.repeating(partial(self._write, commits, stopped), *_PSQL, retry_seconds=retry_seconds):
+            try:
+                yield
+            finally:
+                stopped.set()
+
+    def _write(self, commits: list[Commit], stopped: threading.Event, psql: subprocess.Popen[str]) -> None:
         assert psql.stdin and psql.stdout
-        for number in self._numbers:
+        while not stopped.is_set():
+            number, sent_seconds = next(self._numbers), time.monotonic()
             # The second statement runs only once the first is committed.
             psql.stdin.write(f"insert into ledger values ({number}); select pg_postmaster_start_time();\n")
             if not (server := psql.stdout.readline()):
                 return
-            self.commits.append(Commit(number, time.monotonic(), server))
+            commits.append(Commit(number, time.monotonic(), server, sent_seconds))
             time.sleep(self._pause_seconds)
 
     def takeover(self, since: Commit) -> tuple[Commit, Commit] | None:
@@ -110,10 +136,27 @@ class Ledger:
         pairs = itertools.pairwise(self.commits[self.commits.index(since) :])
         return next((pair for pair in pairs if pair[1].server != since.server), None)
 
-    def lost(self) -> list[Commit]:
-        """Confirmed, and not in the database."""
-        confirmed = list(self.commits)
-        present = set(map(int, self._client.query("select number from ledger").split()))
+    def of_second_primaries(self) -> list[Commit]:
+        """Those that a server has confirmed although they were sent after a later primary's first confirmation."""
+        confirmed = sorted([*self.commits, *self.other_commits], key=lambda commit: commit.confirmed_seconds)
+        first: dict[str, float] = {}
+        for commit in confirmed:
+            first.setdefault(commit.server, commit.confirmed_seconds)
+        replaced = {server: first[successor] for server, successor in itertools.pairwise(first)}
+        return [commit for commit in confirmed if commit.sent_seconds > replaced.get(commit.server, math.inf)]
+
+    def gaps(self, since_seconds: float, seconds_min: float) -> list[float]:
+        """The times between two commits from then on that are at least so long."""
+        times = [
+            since_seconds,
+            *(e.confirmed_seconds for e in list(self.commits) if e.confirmed_seconds > since_seconds),
+        ]
+        return [after - before for before, after in itertools.pairwise(times) if after - before >= seconds_min]
+
+    def lost(self, client: Client | None = None) -> list[Commit]:
+        """Confirmed, and not in the database, or in that of another client."""
+        confirmed = [*self.commits, *self.other_commits]
+        present = set(map(int, (client or self._client).query("select number from ledger").split()))
         return [commit for commit in confirmed if commit.number not in present]
 
 

@@ -12,17 +12,20 @@ from collections.abc import Iterator
 from lab.conda_programs import program
 from tests.system.cluster import Cluster
 
-CLIENT = "storage"
+CLIENT, TLS_PORT = "storage", 8334
 KEYS = {"AWS_ACCESS_KEY_ID": "fairway", "AWS_SECRET_ACCESS_KEY": "secret-of-the-bucket"}
 
 
 @contextlib.contextmanager
 def object_store(cluster: Cluster) -> Iterator[str]:
-    """Yields a repository for restic, which takes KEYS."""
+    """Yields a repository for restic, which takes KEYS. TLS_PORT has the same with a self-signed certificate.
+    The data stay in the cluster's folder."""
     lab, folder = cluster.lab, cluster.folder / "seaweedfs"
     lab.client(CLIENT)
     address = lab.address(CLIENT)
-    folder.mkdir()
+    folder.mkdir(exist_ok=True)
+    certify = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=s3 -keyout key -out cert"
+    subprocess.run(certify.split(), cwd=folder, check=True, capture_output=True)
     keys = [dict(zip(("accessKey", "secretKey"), KEYS.values(), strict=True))]
     identities = [{"name": "fairway", "credentials": keys, "actions": ["Admin", "Read", "Write", "List"]}]
     (folder / "s3.json").write_text(json.dumps({"identities": identities}))
@@ -31,6 +34,7 @@ def object_store(cluster: Cluster) -> Iterator[str]:
     command = ["unshare", "--mount", "sh", "-c", own_tmp, str(program("weed", "seaweedfs")), str(folder), "server"]
     command += ["-dir=/tmp", f"-ip={address}", "-master.peers=none", "-master.telemetry=false", "-volume.max=100"]
     command += ["-s3", "-s3.port=8333", "-s3.config=s3.json"]
+    command += [f"-s3.port.https={TLS_PORT}", "-s3.cert.file=cert", "-s3.key.file=key"]
 
     def answers(path: str, expected: str) -> bool:
         return expected in lab.run_in(CLIENT, ["curl", "-s", f"http://{address}:{path}"], check=False).stdout
