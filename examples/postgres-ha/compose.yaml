@@ -43,7 +43,7 @@ services:
     build: {context: ., target: etcd}
     init: true
     networks: [db-etcd]
-    volumes: ["db-etcd:/var/lib/etcd"]
+    volumes: ["db-locks:/var/lib/etcd"]
     environment:
       ETCD_NAME: "etcd{{.Task.Slot}}"
       ETCD_ADVERTISE_CLIENT_URLS: "http://{{.Task.Slot}}.db-etcd:2379"
@@ -62,7 +62,7 @@ networks:
 
 volumes:
   db-data:
-  db-etcd:
+  db-locks:
 
 secrets:
   db-password: {x-fairway: {generate: true}}
