@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import threading
 from collections.abc import Iterator, Sequence
 
 from lab import capture, internet, switch
@@ -29,6 +30,7 @@ class LabNetwork:
     def __init__(self, record: LabRecord, paths: LabPaths) -> None:
         self._record = record
         self._paths = paths
+        self._lock = threading.RLock()  # another thread's reload would drop a change that is not saved yet
 
     # ---- what is there ---------------------------------------------------------------------------
 
@@ -193,12 +195,13 @@ class LabNetwork:
         raise LabError(f"a lab has at most {CLIENT_COUNT_MAX} clients")
 
     def _reload(self) -> None:
-        self._record, self._paths = records.load(self.name)
+        with self._lock:
+            self._record, self._paths = records.load(self.name)
 
     @contextlib.contextmanager
     def _changing(self) -> Iterator[LabRecord]:
         """The record as it is now, for one change; what was done of it is saved also when it fails."""
-        with records.locked(self.name):
+        with self._lock, records.locked(self.name):
             self._reload()
             try:
                 yield self._record

@@ -1,4 +1,4 @@
-"""All measurements of volumes, each on a new lab of one host."""
+"""All measurements of volumes, each on a new lab."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from bench.volume import starts, throughput
 
 def measure(_sides: Sequence[str]) -> Report:
     """Needs about 8 GB on the disk of the lab."""
-    report = Report("volume", "Volumes on one host: medians and ranges")
-    for part in (starts.by_driver, starts.by_files, starts.by_volumes, throughput.by_workload):
+    report = Report("volume", "Volumes: medians and ranges")
+    for part in (starts.by_driver, starts.by_files, starts.by_volumes, throughput.by_workload, throughput.with_a_copy):
         for row in part():
             print(f"{row.what}: {shown(row.fairway)} {row.unit}", file=sys.stderr, flush=True)
             report.rows.append(row)

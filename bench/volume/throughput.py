@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from bench.fairway_side import FairwaySide
@@ -16,9 +16,9 @@ from lab.images import base_root
 RUNS = 5
 RUN_SECONDS = 1
 FILE_MIB = 512
-RATIO_MIN = 0.95
 VOLUMES: dict[str, Definition] = {"local": {}, "xfs": image("xfs", "3g"), "btrfs": image("btrfs", "3g")}
-WITH_BAR = ("local", "xfs")
+COPIED = "copied"
+RATIOS_MIN = {"local": 0.95, "xfs": 0.95, COPIED: 0.5}
 
 Runner = Callable[..., str]  # runs a command where PATH is the folder to measure
 
@@ -42,20 +42,30 @@ WORKLOADS = (
 
 
 def by_workload() -> Iterator[Row]:
+    yield from _measure(VOLUMES, WORKLOADS, host_count=1)
+
+
+def with_a_copy() -> Iterator[Row]:
+    """The default file system. Points are frequent, so that short runs meet them as long ones would."""
+    volume = {"driver": "image", "x-fairway": {"size": "3g", "copies": 1, "interval": "10s"}}
+    yield from _measure({COPIED: volume}, WORKLOADS[-1:], host_count=3)
+
+
+def _measure(volumes: Mapping[str, Definition], workloads: Sequence[Workload], host_count: int) -> Iterator[Row]:
     tree, root = debian_packages.unpacked("fio", ["fio"]), base_root()
     debian_packages.add_program(root, tree / "usr/bin/fio", "usr/bin/fio", tree)
     root.folders[PATH.lstrip("/")] = 0o755
-    with FairwaySide(root) as side:
+    with FairwaySide(root, host_count) as side:
         bare = side.lab.paths.state / "bare"
         root.write_to(bare)
         runners: dict[str, Runner] = {"bare": lambda *command: output_of(["chroot", str(bare), *command], "fio")}
-        for name, volume in VOLUMES.items():
+        for name, volume in volumes.items():
             task = VolumeTask(side, name, volume)
             task.start()
             runners[name] = task.run
         for runner in runners.values():
             _fio(runner, "--rw=write --bs=1m --end_fsync=1")
-        for workload in WORKLOADS:
+        for workload in workloads:
             yield from _compare(runners, workload)
 
 
@@ -66,9 +76,9 @@ def _compare(runners: dict[str, Runner], workload: Workload) -> Iterator[Row]:
         for name in names:
             found[name].append(_fio(runners[name], workload.options))
         names.append(names.pop(0))
-    for name in VOLUMES:
-        ratio = quotient(found[name], found["bare"])
-        bar, met = (f"at least {RATIO_MIN}", (ratio or 0) >= RATIO_MIN) if name in WITH_BAR else ("", None)
+    for name in [each for each in runners if each != "bare"]:
+        ratio, ratio_min = quotient(found[name], found["bare"]), RATIOS_MIN.get(name)
+        bar, met = (f"at least {ratio_min}", (ratio or 0) >= ratio_min) if ratio_min else ("", None)
         yield Row(f"{workload.name}: {name}", "MB/s", found[name], "bare", found["bare"], "of bare", ratio, bar, met)
 
 

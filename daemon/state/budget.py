@@ -75,13 +75,15 @@ def refusal(
     service: objects.Service, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node], task: objects.Task
 ) -> str:
     """Returns why `task`, one of `tasks`, may not stop before another is ready in its slot; empty if it may."""
-    if not _available(service, task):
+    # A member that lags, or has just handed its role over, may still be the one that confirms commits.
+    lags = has_primary_probe(spec_of(task)) and alive(task) and task.status.health == objects.HEALTH_NOT_READY
+    if not _available(service, task) and not (lags and not has_budget(service.spec)):
         return ""
     if not has_budget(service.spec):
         cordons = cordons_of(nodes[task.node_id]) if service.spec.HasField("stateful") and task.node_id in nodes else []
         careful = any(each.temporary and not each.allow_downtime for each in cordons)
         careful |= has_primary_probe(spec_of(task)) and not any(each.allow_downtime for each in cordons)
-        return missing_member(service, tasks, task.node_id) if careful else ""
+        return missing_member(service, tasks, task.node_id, own_slot=task.slot) if careful else ""
     if any(other.slot == task.slot and other.meta.id != task.meta.id and _available(service, other) for other in tasks):
         return ""
     if task.slot not in _slots(service, tasks, nodes):
@@ -96,15 +98,21 @@ def refusal(
 
 
 def missing_member(
-    service: objects.Service, tasks: Sequence[objects.Task], node_id: str, leaving: Collection[str] = ()
+    service: objects.Service,
+    tasks: Sequence[objects.Task],
+    node_id: str,
+    leaving: Collection[str] = (),
+    own_slot: int = 0,
 ) -> str:
     """Returns why maintenance may not stop a stateful service's members on that host; empty if it may. `leaving` has
-    the ids of hosts whose members are about to stop."""
+    the ids of hosts whose members are about to stop, as is one that hands its role over. `own_slot` need not be
+    ready."""
     there = {
         task.slot
         for task in tasks
-        if (serving(task) and task.node_id not in leaving) or (wanted(task) and done_well(task))
-    }
+        if (serving(task) and task.node_id not in leaving and not task.hand_over_unix_ms)
+        or (wanted(task) and done_well(task))
+    } | {own_slot}
     homes = {task.slot: task.node_id for task in sorted(filter(assigned, tasks), key=age_key)}
     for slot in range(1, service.spec.replicas + 1):
         if slot not in there and homes.get(slot) != node_id:

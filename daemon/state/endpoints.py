@@ -86,7 +86,7 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
         generation=task.generation,
         http_port=spec.http.port,
         hostname=_hostname(task, node),
-        primary=task.status.primary and (not absent or task in claimants),
+        primary=task.status.primary and (task in claimants or not (absent or claimants)),
         standby=ready and not task.status.primary and has_primary_probe(spec),
     )
 
@@ -126,13 +126,15 @@ def frontend_of(store: Store, service: objects.Service) -> objects.Frontend | No
     network_ids = {name: network.meta.id for name, network in found.items() if network is not None}
     frontend = frontend_with(service, network_ids, export_of(store, service))
     if service.spec.HasField("stateful"):
-        lost = store.table(objects.Task).grouped(_service_of_lost, service.meta.id)
+        lost = (task for task in store.table(objects.Task).by("service", service.meta.id) if _is_lost(store, task))
         frontend.lost_members.update({task.slot: task.address for task in sorted(lost, key=age_key)})
     return frontend
 
 
-def _service_of_lost(task: objects.Task) -> tuple[str, ...]:
-    return (task.service_id,) if task.status.state == objects.TASK_STATE_LOST and task.address else ()
+def _is_lost(store: Store, task: objects.Task) -> bool:
+    """Returns whether the task still has its address, and is lost or waits for a host that is down."""
+    node = store.get(objects.Node, task.node_id) if task.address else None
+    return node is not None and (node.state == objects.NODE_STATE_DOWN or task.status.state == objects.TASK_STATE_LOST)
 
 
 def frontend_with(

@@ -8,7 +8,7 @@ or remove the probe.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from daemon.state.draft import Draft
 from daemon.state.task_spec import spec_of
@@ -21,18 +21,22 @@ from spec.formatting import names_text
 
 # A request lapses after this time, since the step that needed it may have been called off. If not, it is renewed.
 REQUEST_MS = 60_000
+SUCCESSOR_MS_MAX = 360_000  # a task that has given the role up waits this long for another to take it
 
 
 def primaries(store: Store, service_id: str) -> list[objects.Task]:
-    """Returns the tasks that claim the role. If none does, a task whose host has only lost its daemon keeps it."""
+    """Returns the tasks that claim the role. The claim of a host that is silent, or down only because its daemon is,
+    may be outdated, and counts only while there is no fresher one."""
     claimed, nodes = store.table(objects.Task).grouped(_claimed_service, service_id), unfiltered(store)
 
-    def is_heard_from(task: objects.Task) -> bool:
-        node = nodes.get(objects.Node, task.node_id)
-        return node is not None and node.state != objects.NODE_STATE_DOWN
+    def on_hosts_in_state(is_meant: Callable[[int], bool]) -> list[objects.Task]:
+        hosts = ((task, nodes.get(objects.Node, task.node_id)) for task in filter(claims_role, claimed))
+        return [task for task, node in hosts if node is not None and is_meant(node.state)]
 
-    live = [task for task in claimed if claims_role(task) and is_heard_from(task)]
-    return live or [task for task in claimed if task.absence.reachable]
+    unheard = (objects.NODE_STATE_SILENT, objects.NODE_STATE_DOWN)
+    heard = on_hosts_in_state(lambda state: state not in unheard)
+    silent = on_hosts_in_state(lambda state: state == objects.NODE_STATE_SILENT)
+    return heard or silent or [task for task in claimed if task.absence.reachable]
 
 
 def claims_role(task: objects.Task) -> bool:
@@ -75,19 +79,24 @@ def hand_over_wait(service: objects.Service, tasks: Sequence[objects.Task], task
     if not alive(task) or not spec_of(task).container.probes.primary.hand_over:
         return ""
     others = [each for each in tasks if each.meta.id != task.meta.id]
-    rivals = list(filter(claims_role, others))
     if task.hand_over_unix_ms:
-        waits = not any(map(serving, rivals))
+        waits = not _has_successor(task, others)
     else:
         staying = (each for each in others if each.slot <= service.spec.replicas)
         able = (each for each in staying if serving(each) and not (leaves and each.node_id == task.node_id))
-        waits = claims_role(task) and not rivals and any(True for _ in able)
+        waits = claims_role(task) and not any(map(claims_role, others)) and any(True for _ in able)
     if not waits:
         return ""
     name = f"{task.app}/{task.meta.name}"
     if problem := task.status.hand_over_problem:
         return f"{name} is the primary, and its hand_over command fails ({problem}); `fairway stop {name}` goes without"
     return f"{name} hands the primary role over"
+
+
+def _has_successor(task: objects.Task, tasks: Iterable[objects.Task]) -> bool:
+    """Returns whether another ready task has the role. One of a version without the probe is assumed to have it."""
+    others = (each for each in tasks if each.meta.id != task.meta.id and serving(each))
+    return any(each.status.primary or not (task.status.primary or has_primary_probe(spec_of(each))) for each in others)
 
 
 def hand_over_first(draft: Draft, task: objects.Task, leaves: bool = False) -> str:
@@ -108,7 +117,9 @@ def expire_hand_overs(draft: Draft, tasks: Iterable[objects.Task]) -> None:
     for task in tasks:
         if not task.hand_over_unix_ms or not alive(task):
             continue
-        if 0 <= draft.now_unix_ms - task.hand_over_unix_ms < REQUEST_MS:
-            draft.wake_at(task.hand_over_unix_ms + REQUEST_MS)
+        under_way = not task.status.primary and not _has_successor(task, draft.tasks_of(task.service_id))
+        limit_ms = SUCCESSOR_MS_MAX if under_way else REQUEST_MS
+        if 0 <= draft.now_unix_ms - task.hand_over_unix_ms < limit_ms:
+            draft.wake_at(task.hand_over_unix_ms + limit_ms)
         else:
             draft.edit(task).hand_over_unix_ms = 0

@@ -4,6 +4,7 @@
 import base64
 import json
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -17,6 +18,7 @@ import yaml
 
 SETTINGS, RUNNING_SETTINGS = Path("/etc/patroni.yml"), Path("/dev/shm/patroni.yml")
 DATA = Path(os.environ["PGBACKREST_PG1_PATH"])
+RESTORING, RESTORED = DATA.with_name("restoring"), DATA.with_name("restored")  # files that mark these states
 HAS_REPOSITORY = bool(os.environ.get("PGBACKREST_REPO1_PATH"))
 RESTORE_TO, RESTORE_FROM = os.environ.get("DB_RESTORE_TO", ""), os.environ.get("DB_RESTORE_FROM", "")
 BACKUP_EVERY_S, FULL_BACKUP_EVERY_S = 24 * 3600, 7 * 24 * 3600
@@ -40,6 +42,7 @@ def start() -> None:
     settings = yaml.safe_load(SETTINGS.read_text())
     # By address, since Patroni caches a name for ten minutes, and a task that restarts gets a new address.
     settings["restapi"]["connect_address"] = f"{socket.gethostbyname(socket.gethostname())}:8008"
+    set_aside_incomplete_data()
     if not (DATA / "PG_VERSION").exists() and must_restore():
         if not RESTORE_TO and is_new_database():
             refuse_empty_start()  # here, or Patroni's traceback would hide the reason
@@ -55,6 +58,23 @@ def start() -> None:
     else:
         print("The database has no backups. To get them, create backup.env and deploy again.", flush=True)
     os.execvp("patroni", ["patroni", str(RUNNING_SETTINGS)])
+
+
+def set_aside_incomplete_data() -> None:
+    """A copy that was interrupted never starts, and an interrupted restore might end before its target."""
+    if any(DATA.glob("*")) and (RESTORING.exists() or not (DATA / "global/pg_control").exists()):
+        aside = DATA.with_name("incomplete")
+        print(f"The data are incomplete. They are moved to {aside}, and fetched again.", flush=True)
+        shutil.rmtree(aside, ignore_errors=True)
+        DATA.rename(aside)
+    RESTORING.unlink(missing_ok=True)
+    sync_markers()
+
+
+def sync_markers() -> None:
+    folder = os.open(DATA.parent, os.O_RDONLY)
+    os.fsync(folder)
+    os.close(folder)
 
 
 def must_restore() -> bool:
@@ -82,12 +102,17 @@ def restore() -> None:
     if not RESTORE_TO:
         refuse_empty_start()
     target = [] if RESTORE_TO == "latest" else ["--type=time", f"--target={RESTORE_TO}"]
+    RESTORING.touch()
+    sync_markers()
     pgbackrest("restore", f"--stanza={RESTORE_FROM}", *target)
 
 
 def create_app() -> None:
     """Also runs after a restore, whose data may have the password of another cluster."""
     subprocess.run(["psql", "--quiet", "--set=ON_ERROR_STOP=1", "postgres"], input=CREATE_APP, text=True, check=True)
+    if RESTORING.exists():
+        RESTORING.rename(RESTORED)
+        sync_markers()
 
 
 def hand_over() -> None:
@@ -100,13 +125,15 @@ def hand_over() -> None:
 def back_up() -> None:
     """Makes a backup whenever this member is the primary and the last one is a day old."""
     while True:
-        if patroni("/primary")[0] != 200:
+        if patroni("/primary")[0] != 200 or RESTORING.exists():
             time.sleep(ROLE_POLL_S)
             continue
         try:
-            if kind := due_backup(backups()):
+            # After a restore, the newest backup may belong to the history that was given up.
+            if kind := "full" if RESTORED.exists() else due_backup(backups()):
                 pgbackrest("stanza-create")
                 pgbackrest("backup", f"--type={kind}", "--start-fast")
+                RESTORED.unlink(missing_ok=True)
                 print(f"A {kind} backup is complete.", flush=True)
         except RepositoryError as error:
             if patroni("/primary")[0] == 200:  # else the next primary makes it

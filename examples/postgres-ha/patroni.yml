@@ -25,7 +25,7 @@ bootstrap:
         max_connections: 100
 
 postgresql:
-  listen: 0.0.0.0:5432
+  listen: "*:5432"
   data_dir: /var/lib/postgresql/data
   pgpass: /dev/shm/pgpass
   use_unix_socket: true

@@ -233,3 +233,66 @@ def test_a_dependent_service_waits_for_a_primary(cluster: Cluster) -> None:
 def test_the_probe_needs_a_stateful_service(cluster: Cluster) -> None:
     done = cluster.deploy(compose(stateful=False), ok=False)
     assert done.returncode and "x-fairway.probes.primary is for stateful services" in done.stderr
+
+
+def test_an_update_whose_image_comes_late_keeps_its_order(cluster: Cluster, db: Database) -> None:
+    late = cluster.deploy(compose().replace("static-web:1", "static-web:2"), "--pull=never", "--timeout=10s", ok=False)
+    assert late.returncode and not db.history
+    cluster.load_image("static-web:2", "2")
+    cluster.wait(lambda: len(db.history) == len(ORDERLY) and db.is_whole(), "the update ends")
+    assert db.history == ORDERLY
+
+
+def test_an_update_with_a_delay_says_what_it_waits_for(cluster: Cluster, db: Database) -> None:
+    db.elects = False
+    cluster.deploy(compose(2).replace('"parallelism": 0', '"delay": "5s"'), "--detach")
+    cluster.wait(lambda: db.task_of(db.primary).hand_over_unix_ms, "the primary is asked")
+    for _ in range(8):
+        assert "hands the primary role over" in cluster.service(DB).rollout.message
+        cluster.sleep(2)
+    db.elects = True
+    cluster.wait(lambda: db.history == ORDERLY, "the old primary stops without another delay", 4)
+
+
+def test_a_task_that_has_given_up_the_role_waits_for_its_successor(cluster: Cluster, db: Database) -> None:
+    old, db.elects = db.primary, False
+    cluster.fairway("node", "drain", old.host.name, "--detach")
+    cluster.wait(lambda: db.task_of(old).hand_over_unix_ms, "the primary is asked")
+    old.remove(PRIMARY)
+    cluster.sleep(3 * REQUEST_MS / 1000)
+    assert old.running
+    next(each for each in db.members if each is not old).write(PRIMARY)
+    cluster.wait(lambda: not old.running, "the drain goes on", 10)
+    cluster.fairway("node", "activate", old.host.name)
+
+
+def test_two_drains_at_once_stop_one_member(cluster: Cluster, db: Database) -> None:
+    old, other = db.primary, db.standbys[1]
+    db.elects = False
+    for member in (old, other):
+        cluster.fairway("node", "drain", member.host.name, "--detach")
+    other.remove(READY)
+    cluster.sleep(10)
+    assert len(db.members) == 3
+    other.write(READY)
+    db.elects = True
+    cluster.sleep(3 * REQUEST_MS / 1000)
+    assert db.history == ["hand-over", "standby stops"]
+    for member in (old, other):
+        cluster.fairway("node", "activate", member.host.name)
+
+
+def test_the_claim_of_a_host_without_its_daemon_gives_way_for_good(cluster: Cluster, db: Database) -> None:
+    old, new, db.elects = db.primary, db.standbys[0], False
+    if cluster.leader() is not new.host:
+        cluster.fairway("raft", "transfer", new.host.name)
+        cluster.wait_steady()
+    old.host.kill_daemon()
+    old.remove(PRIMARY)
+    new.write(PRIMARY)
+    cluster.wait(lambda: frozenset([new.id]) in db.backends(), "clients follow while the host is only silent", 6)
+    cluster.sleep(30)
+    new.remove(PRIMARY)
+    cluster.sleep(5)
+    assert not new.host.kernel.backends[cluster.service(DB).meta.id]
+    db.elects = True

@@ -166,6 +166,7 @@ services:
         start: {grpc: {port: 6379, service: cache, scheme: http}}
         live: {http: {port: 1, path: /, headers: [A=b], expect: "204", scheme: http}}
         ready: {exec: redis-cli ping}
+        primary: {exec: redis-cli role | grep master, hand_over: [redis-cli, failover], interval: 2s, timeout: 1s, failures: 2, successes: 1}
         on_unhealthy: keep
 
   metrics:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import random
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from tests.volumes.postgres_ha import CLIENT_HOST, HOSTS, PATRONI, WAIT_SECONDS_
 
 PRIMARY, SYNCHRONOUS = "Leader", "Sync Standby"
 WRITE_PAUSE_SECONDS = 0.05
+LOOP_SECONDS = 8.0  # of Patroni; faults come at any moment of it
 COMMITS_MIN = 20  # that show that writes go on
 UNDER_WAY_SECONDS = 2.0  # a commit that was sent before a fault is confirmed within this time, or never
 STANDSTILL_SECONDS = 35.0  # well above the time that a failover takes
@@ -77,6 +79,7 @@ def suffer(shop: Shop, ledger: Ledger, fault: Fault) -> float:
     if len(hosts) == 1 and (cluster.leader() == hosts[0]) != fault.with_leader:
         cluster.fairway("raft", "transfer", hosts[0] if fault.with_leader else min({*HOSTS} - {*hosts}))
         cluster.wait_steady()
+    time.sleep(random.Random(len(ledger.commits)).uniform(0, LOOP_SECONDS))
     _wait_for_commits(shop, ledger)
     began_seconds = time.monotonic()
     fault.inject(shop, hosts)

@@ -17,6 +17,7 @@ from typing import Any
 from unittest import mock
 
 from lab import trees
+from lab.cluster import Lab
 from lab.layout import CACHE, LabError
 from tests.system.cluster import Cluster, Failed
 from tests.system.conftest import keep_logs, make_lab
@@ -86,7 +87,8 @@ class InTask(Client):
 
     def __init__(self, cluster: Cluster, host: str, process: str, target: str, namespaces: str = "-m -n") -> None:
         """`process` is a pattern for a command line of the task. `namespaces` are options of nsenter."""
-        self._lab, self._host, self._target = cluster.lab, host, target
+        self._lab = Lab.open(cluster.lab.name)  # of its own, so that it does not wait while a host starts
+        self._host, self._target = host, target
         self._enter = entering(process, namespaces)
 
     def start(self, program: str, *arguments: str) -> subprocess.Popen[str]:

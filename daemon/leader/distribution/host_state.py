@@ -178,11 +178,21 @@ class HostStates:
     def _common_of_task(self, change: Change) -> dict[str, HostItem | None]:
         items = {f"endpoint/{change.id}": self._endpoint(change.id)}
         for task in (each for each in (change.before, change.after) if isinstance(each, objects.Task)):
-            if task.status.primary:
-                self._rederive.add(task.service_id)
-            if task.status.state == objects.TASK_STATE_LOST and self._is_stateful(task.service_id):
-                items[f"frontend/{task.service_id}"] = self._frontend(task.service_id)
+            node = self._store.get(objects.Node, task.node_id)
+            is_away = node is None or node.state == objects.NODE_STATE_DOWN
+            items |= self._of_members(
+                task, bool(task.address) and (is_away or task.status.state == objects.TASK_STATE_LOST)
+            )
         return items
+
+    def _of_members(self, task: objects.Task, may_be_lost: bool) -> dict[str, HostItem | None]:
+        """Returns what else depends on a stateful task: its frontend, which names lost members. A primary also has
+        all endpoints of its service derived again."""
+        if task.status.primary:
+            self._rederive.add(task.service_id)
+        if may_be_lost and self._is_stateful(task.service_id):
+            return {f"frontend/{task.service_id}": self._frontend(task.service_id)}
+        return {}
 
     def _is_stateful(self, service_id: str) -> bool:
         service = self._store.get(objects.Service, service_id)
@@ -214,8 +224,7 @@ class HostStates:
         if before is None or after is None or _node_endpoint_inputs(before) != _node_endpoint_inputs(after):
             for task in self._store.table(objects.Task).by("node", change.id):
                 items[f"endpoint/{task.meta.id}"] = self._endpoint(task.meta.id)
-                if task.status.primary:
-                    self._rederive.add(task.service_id)
+                items |= self._of_members(task, may_be_lost=True)
         return items
 
     def _all_common(self) -> Iterator[tuple[str, HostItem]]:

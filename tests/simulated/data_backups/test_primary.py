@@ -44,6 +44,8 @@ def test_only_the_primary_dumps_and_a_restore_takes_the_newest(cluster: Cluster,
 
     assert "restore volume shop/data.3" in refused(cluster, "volume", "restore", "shop/data.1", "--as", "copy")
     cluster.fairway("volume", "restore", "shop/data.3", "--as", "copy")
+    assert "several members" in refused(cluster, "volume", "restore", "shop/data.3", "--replace")
+    assert "back up volume shop/data.3" in refused(cluster, "volume", "backup", "shop/data.2")
 
     db.elects = False
     db.primary.remove(PRIMARY)

@@ -72,6 +72,9 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -
     others = (each for each in draft.tasks_of(task.service_id) if each.meta.id != task.meta.id)
     takers = (each for each in others if serving(each) and gets_traffic(service, each))
     relieved = any(each.status.primary or not task.status.primary for each in takers)
+    if relieved and task.status.primary:  # for good, or it would get the clients back when the new primary fails
+        task = draft.edit(task)
+        task.status.primary = False
     stands_in = task.absence.reachable and not back and not relieved and _is_in_range(task, service)
     over = gone(task) and not (task.absence.kept and may_resume)  # its host reports that before it counts as back
     if over or not (may_resume or stands_in):

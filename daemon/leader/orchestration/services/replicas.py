@@ -427,12 +427,13 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
     kept = [slot for slot in outdated if slot in closed and _leaves_a_gap(slots, slot)]
     if is_global(slots.service.spec):
         set_waiting_message(draft, slots.service, f"waits until {closed[kept[0]]} accepts tasks" if kept else "")
-    elif slots.service.spec.HasField("stateful"):
+    elif any(map(has_primary_probe, (slots.service.spec, *(spec_of(slots.wanted[slot][-1]) for slot in outdated)))):
         set_waiting_message(draft, slots.service, "")
     fetching = {slot for slot in outdated if _waits_for_image(draft, slots, slots.wanted[slot][-1])}
     if fetching and len(fetching) == len(outdated):
         return
     counts = _counts(draft, slots, slot_count, len(outdated), unsettled, skipped_count)
+    settled_unix_ms = slots.service.rollout.settled_unix_ms or draft.now_unix_ms
     if not advance(draft, slots.service, slots.limits, counts) or slots.halted:
         return
     room = limits_of_rollout(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
@@ -449,10 +450,11 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
         old = slots.wanted[slot][-1]
         if _costs_a_ready_task(slots, slot) and unsettled >= slots.limits.at_once:
             return
-        if claims_role(old) and counts.outdated > claiming:
-            return
-        if why := _member_wait(draft, slots.service, old):
+        has_turn = not claims_role(old) or counts.outdated <= claiming
+        if why := _member_wait(draft, slots.service, old) if has_turn else "waits until the standbys are updated":
             set_waiting_message(draft, slots.service, why)
+            if not unsettled and rollout_unfinished(slots.service):  # nothing has begun, so `delay` has still passed
+                draft.edit(slots.service).rollout.settled_unix_ms = settled_unix_ms
             return
         unsettled += 1
         room -= 1
@@ -463,7 +465,9 @@ def _member_wait(draft: Draft, service: objects.Service, old: objects.Task) -> s
     """Returns why a task with a `primary` probe is not updated yet; empty if it may be."""
     if not has_primary_probe(spec_of(old)):
         return ""
-    missing = missing_member(service, draft.tasks_of(service.meta.id), "") if serving(old) else ""
+    if not service.image_digest and not ended(old):  # else all would stop at once when it is known
+        return f"waits for the image {service.spec.container.image}"
+    missing = missing_member(service, draft.tasks_of(service.meta.id), "", own_slot=old.slot) if serving(old) else ""
     return missing or hand_over_first(draft, old)
 
 

@@ -19,6 +19,7 @@ from proto import objects_pb2 as objects
 from proto.exports_pb2 import PeerRegion, RegionExport
 from proto.rules.addresses import parse_address, parse_network
 from proto.rules.paths import Path, path_between
+from proto.rules.primary import STANDBY, role_of
 from raft.store import Store
 from raft.view import unfiltered
 
@@ -193,9 +194,13 @@ def _service(store: Store, service: objects.Service, name: str, port: int, proto
         protocol,
         service,
         backends=tuple(ready[:BACKENDS_MAX]),
-        unready=tuple(task for task in tasks if task.meta.id not in ids),
+        unready=tuple(task for task in tasks if task.meta.id not in ids and not (ready and _is_standby(task))),
         networks=tuple(networks),
     )
+
+
+def _is_standby(task: objects.Task) -> bool:
+    return role_of(task, spec_of(task)) == STANDBY
 
 
 def _task(store: Store, task: objects.Task, text: str, port: int, protocol: str) -> Target:

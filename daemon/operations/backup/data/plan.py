@@ -9,7 +9,7 @@ from copy import deepcopy
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.drills import plan_drill_end
 from daemon.operations.backup.data.jobs import restart_mounters, restart_users
-from daemon.operations.backup.data.replicated import NO_PRIMARY, dumped_volume, pass_on_debt
+from daemon.operations.backup.data.replicated import dumped_volume, pass_on_debt, without_standbys
 from daemon.operations.backup.data.verification_plan import plan_recheck
 from daemon.state.backup_retention import has_shrunk, remember
 from daemon.state.backups import Subject, find_target, format_shrinking, policy_of, status_of
@@ -239,12 +239,8 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
     reply = StartedBackups()
     if not request.cancel:
         refuse_in_rehearsal(draft.store, TARGET_WRITES)
-    volumes = list(with_slots(draft.store, named := find_volume(draft.store, request.volume)))
-    if len(volumes) > 1 and not request.cancel:
-        volumes = [each for each in volumes if dumped_volume(draft.store, each) == each]
-        if not volumes:
-            raise Refused(f"volume {full_name(named)} {NO_PRIMARY}", Kind.NOT_POSSIBLE)
-    for volume in volumes:
+    volumes = list(with_slots(draft.store, find_volume(draft.store, request.volume)))
+    for volume in volumes if request.cancel else without_standbys(draft.store, volumes):
         name, run = full_name(volume), volume.backup_status.run
         target = request.target or volume.backup.target
         if request.cancel and run.id:

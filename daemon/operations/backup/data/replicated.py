@@ -5,6 +5,8 @@ All its tasks have the same data, so only the primary dumps them. The dump is a 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.jobs import hooks_of
 from daemon.state.draft import Draft
@@ -18,8 +20,6 @@ from spec.formatting import utc_text
 from spec.volumes.backups import DUMP
 from spec.volumes.storage import full_name
 
-NO_PRIMARY = "is dumped by the primary of its service, and there is none"
-
 
 def dumped_volume(store: Store, volume: Volume) -> Volume | None:
     """Returns the volume whose backup stands for this one now: itself or the primary's. None: there is no primary."""
@@ -27,6 +27,25 @@ def dumped_volume(store: Store, volume: Volume) -> Volume | None:
         return volume
     claimants = primaries(store, service.meta.id)
     return next((each for each in _of_slots(store, volume) if len(claimants) == 1 and uses(claimants[0], each)), None)
+
+
+def without_standbys(store: Store, volumes: Sequence[Volume]) -> list[Volume]:
+    """Returns those of a volume's slots that are backed up themselves. Raises Refused if none is."""
+    if kept := [each for each in volumes if dumped_volume(store, each) == each]:
+        return kept
+    dumped = dumped_volume(store, volumes[0])
+    which = f"back up volume {full_name(dumped)}" if dumped is not None else "there is none"
+    raise Refused(f"only the primary dumps the data of volume {full_name(volumes[0])}; {which}", Kind.NOT_POSSIBLE)
+
+
+def check_alone(store: Store, volume: Volume) -> None:
+    """Raises Refused if a dump would be loaded into one member beside others. It would come back as their standby."""
+    if (service := _replicating_service(store, volume)) is not None and service.spec.replicas > 1:
+        raise Refused(
+            f"service {service.app}/{service.meta.name} has several members, and one alone cannot load a dump. Get it "
+            "as a file in a new volume with --as NAME, and load that into the primary",
+            Kind.NOT_POSSIBLE,
+        )
 
 
 def pass_on_debt(draft: Draft, standby: Volume, primary: Volume) -> None:

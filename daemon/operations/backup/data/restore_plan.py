@@ -12,7 +12,7 @@ from daemon.leader.orchestration.placement.scheduler import Candidate
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.jobs import hooks_of
 from daemon.operations.backup.data.plan import CHANGING, is_changing, is_running
-from daemon.operations.backup.data.replicated import check_newest
+from daemon.operations.backup.data.replicated import check_alone, check_newest
 from daemon.state.backup_histories import choices, require_one_history
 from daemon.state.backups import series_of
 from daemon.state.claims import has_held_data, needs_claim
@@ -250,6 +250,7 @@ def _begin(
     run.staged = loads and _is_staged(draft, snapshot, request, empty, any(each.recipe for each in loading))
     if loads:
         _check_loader(draft, volume)
+        check_alone(draft.store, volume)
     if request.in_place and not loads:
         raise Refused("--in-place is for a dump that a service loads")
     if not run.path and snapshot.kind == DUMP and not loads and not (request.name and not users):
