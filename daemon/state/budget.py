@@ -22,7 +22,7 @@ from daemon.state.draft import Draft
 from daemon.state.primaries import hand_over_first, hand_over_wait
 from daemon.state.services import gets_traffic, is_global, slots_of
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import age_key, alive, assigned, done_well, serving, wanted
+from daemon.state.tasks import age_key, alive, assigned, done_well, ended, serving, wanted
 from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
 from proto.rules.primary import has_primary_probe
@@ -124,6 +124,16 @@ def may_disrupt(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.No
     """Returns whether a planner may stop the task, given the draft, before another is ready in its slot. If only its
     primary role is in the way, it is asked to hand that over."""
     return not (draft_refusal(draft, task, nodes) or hand_over_first(draft, task, leaves=True))
+
+
+def update_wait(draft: Draft, service: objects.Service, old: objects.Task) -> str:
+    """Returns why a task with a `primary` probe is not updated yet; empty if it may be."""
+    if not has_primary_probe(spec_of(old)):
+        return ""
+    if not service.image_digest and not ended(old):  # else all would stop at once when it is known
+        return f"waits for the image {service.spec.container.image}"
+    missing = missing_member(service, draft.tasks_of(service.meta.id), "", own_slot=old.slot) if serving(old) else ""
+    return missing or hand_over_first(draft, old)
 
 
 def drain_refusal(

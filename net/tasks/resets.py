@@ -39,9 +39,9 @@ def reset_clients(process_id: int, spared: Collection[str]) -> int:
             for family, state, identity in found
             if state == ESTABLISHED and identity[_PORT] in ports and _is_client(family, identity[_PEER], spared)
         ]
-        for _, error in netlink.execute_all(requests):
-            if error.code not in (errno.ENOENT, errno.ESTALE):  # some have just ended by themselves
-                raise error
+        for _, refusal in netlink.execute_all(requests):
+            if refusal.code not in (errno.ENOENT, errno.ESTALE):  # some have just ended by themselves
+                raise refusal
     return len(requests)
 
 

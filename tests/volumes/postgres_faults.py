@@ -109,7 +109,7 @@ def planned_changes(shop: Shop) -> dict[str, Callable[[], object]]:
         shop.fairway("maintenance", "run", "--hosts", ",".join(HOSTS), "--command", "true", "--reboot", "--detach")
 
         def has_ended() -> bool:
-            return shop.cluster.json("maintenance", "ls", host=CLIENT_HOST)[-1]["state"] == "done"
+            return bool(shop.cluster.json("maintenance", "ls", host=CLIENT_HOST)[-1]["state"] == "done")
 
         shop.cluster.wait(has_ended, "all hosts have rebooted", 2 * WAIT_SECONDS_MAX)
 

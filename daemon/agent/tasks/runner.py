@@ -10,24 +10,21 @@ import logging
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass
-from functools import partial
 from typing import Protocol
 
 import trio
 
 from daemon.agent.disconnected.restarts import Restarts
 from daemon.agent.task_failure import TaskFailure
-from daemon.agent.tasks.hand_over import hand_over_when_due
 from daemon.agent.tasks.plan import ENDED, Container, Observation, Step, next_step
+from daemon.agent.tasks.role import RoleHost, TaskRole
 from daemon.agent.tasks.start_progress import StartProgress
 from daemon.agent.tasks.volumes import FenceKill
 from daemon.state.disk_use import stop_message
 from daemon.state.tasks import Restart
-from net.errors import NetworkError
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
 from proto.process.backoff import Backoff
-from proto.process.signals import Signal
 from proto.rules.primary import has_primary_probe
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
 from spec.zones import is_kept
@@ -55,7 +52,7 @@ class Readiness:
     primary: bool = False  # it passes its primary probe
 
 
-class TaskHost(Protocol):
+class TaskHost(RoleHost, Protocol):
     """Defines what a runner needs from its host; `container.py` implements it."""
 
     async def start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
@@ -72,12 +69,6 @@ class TaskHost(Protocol):
         Returns only if a health check has failed for good, a post_start hook has failed, or the attached client
         left.
         """
-
-    async def hand_over(self, task: objects.Task, /) -> str:
-        """Runs the task's `hand_over` command, and returns why it failed, or ""."""
-
-    async def reset_clients(self, task: objects.Task, pid: int) -> None:
-        """Resets the connections to the task, except those of its service's tasks. Raises NetworkError."""
 
     async def stop(self, task: objects.Task) -> ObservedContainer | None:
         """Signals the container, kills it after its grace period, and returns its final state."""
@@ -143,8 +134,7 @@ class TaskRunner:
         # Balancers, including this host's own, may not have seen this status yet, and may still send to the task.
         self._was_ready = self.status.ready or self.status.state in MAY_HAVE_CLIENTS
         self._wake = trio.Event()
-        self._role_changed = Signal()  # or the leader's request to hand it over
-        self._demoted = False  # it has lost the role, and its clients are not reset yet
+        self._role = TaskRole(host, self._wait_withdrawn, self._note_hand_over)
 
     def update(self, task: objects.Task | None) -> None:
         """Sets the desired state. None means that the cluster no longer knows the task, so it must stop."""
@@ -152,7 +142,7 @@ class TaskRunner:
         if task is not None:
             self.task = task
             self._report_if_misjudged()
-            self._role_changed.set()
+            self._role.update(task, self.status.primary)
         if desired != self._desired:
             self._desired = desired
             self._wake.set()
@@ -349,33 +339,15 @@ class TaskRunner:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_readiness, pid, nursery.cancel_scope)
             if has_primary_probe(self.task.spec):
-                name, run = self.task.meta.name, partial(self._host.hand_over, self.task)
-                due, changed = self._must_hand_over, self._role_changed
-                nursery.start_soon(hand_over_when_due, name, due, changed, run, self._note_hand_over)
-                nursery.start_soon(self._reset_clients_when_demoted, pid)
+                self._role.update(self.task, self.status.primary)
+                nursery.start_soon(self._role.run, self.task, pid)
             await self._wake.wait()
             nursery.cancel_scope.cancel()
-
-    def _must_hand_over(self) -> bool:
-        return bool(self.task.hand_over_unix_ms) and self.status.primary
 
     def _note_hand_over(self, problem: str) -> None:
         if self.status.hand_over_problem != problem[:MESSAGE_CHARACTERS_MAX]:
             self.status.hand_over_problem = problem[:MESSAGE_CHARACTERS_MAX]
             self._reported(self)
-
-    async def _reset_clients_when_demoted(self, pid: int) -> None:
-        """Waits for the balancers first, or clients would connect to the task again."""
-        while True:
-            while not self._demoted:
-                await self._role_changed.next.wait()
-            with trio.move_on_after(LINGER_S_MAX):
-                await self._wait_withdrawn()
-            self._demoted = False
-            try:
-                await self._host.reset_clients(self.task, pid)
-            except NetworkError as error:
-                logger.warning("task %s keeps the clients that it had as the primary: %s", self.task.meta.name, error)
 
     async def _wait_withdrawn(self) -> None:
         while not self._host.withdrawn(self.task.meta.id):
@@ -402,9 +374,7 @@ class TaskRunner:
             self.status.message = now.message[:MESSAGE_CHARACTERS_MAX]
             self.status.primary = now.primary
             self._reported(self)
-        if now.primary != before.primary:
-            self._demoted |= before.primary
-            self._role_changed.set()
+            self._role.update(self.task, now.primary)
 
     async def _await_withdrawal(self) -> None:
         if self.status.ready:

@@ -25,7 +25,8 @@ def needs_other_hosts(service: objects.Service) -> bool:
     """Returns whether hosts without a task of the service must apply something before it works."""
     spec = service.spec
     published = any(port.published for port in spec.ports)
-    return published or has_primary_probe(spec) or any(map(spec.HasField, ("http", "policy", "export")))
+    has_rules = spec.HasField("http") or spec.HasField("policy") or spec.HasField("export")
+    return published or has_rules or has_primary_probe(spec)
 
 
 def concerns(store: Store, fault: PlannerFault, services: Sequence[objects.Service]) -> bool:

@@ -48,7 +48,7 @@ from daemon.leader.orchestration.services.rollout import (
 )
 from daemon.state import tasks as restart_plan
 from daemon.state.allocator import clash, host_ports
-from daemon.state.budget import may_disrupt, missing_member
+from daemon.state.budget import may_disrupt, update_wait
 from daemon.state.companions import is_companion
 from daemon.state.constraint_violations import misfits
 from daemon.state.disconnected import kept_slots
@@ -451,7 +451,7 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
         if _costs_a_ready_task(slots, slot) and unsettled >= slots.limits.at_once:
             return
         has_turn = not claims_role(old) or counts.outdated <= claiming
-        if why := _member_wait(draft, slots.service, old) if has_turn else "waits until the standbys are updated":
+        if why := update_wait(draft, slots.service, old) if has_turn else "waits until the standbys are updated":
             set_waiting_message(draft, slots.service, why)
             if not unsettled and rollout_unfinished(slots.service):  # nothing has begun, so `delay` has still passed
                 draft.edit(slots.service).rollout.settled_unix_ms = settled_unix_ms
@@ -459,16 +459,6 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
         unsettled += 1
         room -= 1
         _replace(draft, slots, slot, old, None, "replaced by a newer version")
-
-
-def _member_wait(draft: Draft, service: objects.Service, old: objects.Task) -> str:
-    """Returns why a task with a `primary` probe is not updated yet; empty if it may be."""
-    if not has_primary_probe(spec_of(old)):
-        return ""
-    if not service.image_digest and not ended(old):  # else all would stop at once when it is known
-        return f"waits for the image {service.spec.container.image}"
-    missing = missing_member(service, draft.tasks_of(service.meta.id), "", own_slot=old.slot) if serving(old) else ""
-    return missing or hand_over_first(draft, old)
 
 
 def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:

@@ -10,6 +10,7 @@ from daemon.workloads.deploy.spec_resolution import LEADER_FIELDS
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from spec.app import APP, NETWORK, VOLUME
+from spec.health import PROBE_KINDS
 from spec.service import SERVICE
 from spec.table import Table
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec, with_volume
@@ -20,13 +21,10 @@ WITHOUT_A_ROW = {
     *("services.job.once", "services.container.attached"),  # of `fairway run --image`
     *("services.container.logging.driver", "services.http.mesh.restricted"),
     *("services.http.mesh.calls", "services.backup.ready"),  # their checks refuse the fields that have no row
+    *(f"services.container.probes.{probe}.hand_over" for probe in ("start", "live", "ready")),  # so does theirs
     *(f"services.http.routes.rewrite.{name}" for name in ("scheme", "port", "status")),  # only redirects use them
     *(f"services.http.routes.redirect.{name}" for name in ("pattern", "replacement")),  # only rewrites use them
-    *(
-        f"services.container.probes.{probe}.http.status_{end}"
-        for probe in ("start", "live", "ready")
-        for end in ("min", "max")
-    ),
+    *(f"services.container.probes.{probe}.http.status_{end}" for probe in PROBE_KINDS for end in ("min", "max")),
     *("services.alerts.rules.memory_percent", "services.alerts.rules.memory_bytes"),  # the row `memory` sets either
     *("networks.external", "networks.ipv6_disabled", "networks.ipv6_wanted_line"),
     *("volumes.external", "volumes.seeded", "volumes.storage.driver", "volumes.storage.parameters"),
