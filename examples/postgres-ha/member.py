@@ -14,7 +14,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-import yaml
+import yaml  # type: ignore[import-untyped]
 
 SETTINGS, RUNNING_SETTINGS = Path("/etc/patroni.yml"), Path("/dev/shm/patroni.yml")
 DATA = Path(os.environ["PGBACKREST_PG1_PATH"])

@@ -213,6 +213,18 @@ def test_a_connection_outlives_the_withdrawal_of_its_task_but_not_its_endpoint(n
         use_second()
 
 
+def test_a_connection_outlives_a_second_primary_but_not_the_role_of_its_task(network: Network) -> None:
+    first, second = replace(ONE, primary=True), replace(TWO, primary=True)
+    network.call("apply", replace(DESIRED, endpoints=(first, replace(TWO, ready=False, standby=True))))
+    use_first, use_second = network.connect(), network.connect()
+    network.call("apply", replace(DESIRED, endpoints=(replace(first, ready=False), replace(second, ready=False))))
+    use_first()
+    network.call("apply", replace(DESIRED, endpoints=(replace(ONE, ready=False, standby=True), second)))
+    with pytest.raises(ConnectionResetError):
+        use_second()
+    assert answering(network) == {"web2"}
+
+
 def test_rules_and_interfaces_outlive_the_daemon(network: Network) -> None:
     network.restart()
     assert answering(network) == {"web1", "web2"}
@@ -265,7 +277,7 @@ class FakeTask:
     def listen(self, address: str) -> None:
         self._container.open_port(PORT, loopback_only=address == "127.0.0.1")
 
-    def accept_client(self) -> None:
+    def accept_client(self, _address: str = "") -> None:
         self._container.connections += 1
 
 
@@ -278,8 +290,8 @@ class RealTask:
     def listen(self, address: str) -> None:
         self._stack.enter_context(within_namespace(self._namespace, lambda: socket.create_server((address, PORT))))
 
-    def accept_client(self) -> None:
-        self._stack.enter_context(world.connect(self._namespace, "127.0.0.1", PORT))
+    def accept_client(self, address: str = "127.0.0.1") -> None:
+        self._stack.enter_context(world.connect(self._namespace, address, PORT))
 
 
 @pytest.fixture(params=KINDS)
@@ -309,6 +321,16 @@ def test_listening_ports_and_clients_are_seen(task: FakeTask | RealTask, address
         assert task.inside.socket_count(task.pid) > 1
     assert task.run(connects, task.inside, task.pid, "127.0.0.1")
     assert task.run(connects, task.inside, task.pid, world.HOSTS[0].address) == (not address)
+
+
+def test_clients_can_be_reset(task: FakeTask | RealTask) -> None:
+    task.listen("")
+    task.accept_client(world.HOSTS[0].address)
+    assert task.run(task.inside.reset_clients, task.pid, ()) == 1
+    with task.run(task.inside.sockets, task.pid) as sockets:
+        assert (sockets.listening(), sockets.client_count()) == ({PORT}, 0)
+    with pytest.raises(NetworkError):
+        task.run(task.inside.reset_clients, NO_PROCESS, ())
 
 
 def test_a_process_that_is_gone_has_no_sockets(task: FakeTask | RealTask) -> None:

@@ -36,13 +36,13 @@ class Connection:
         self._source.kernel.observers.remove(self._observe)
         if not self.container.running:
             raise ConnectionResetError(f"{self._backend.task_name} ended during a request")
-        self.container.connections -= 1
+        self.container.connections = max(self.container.connections - 1, 0)  # its host may have reset it
         if self._cut:
             raise ConnectionResetError(f"{self._source.name} cut a connection to {self._backend.task_name}")
         _host_of(self._source, self._backend)
 
     def _observe(self, event: str, subject: str) -> None:
-        self._cut |= (event, subject) == ("forgot", self._backend.address)
+        self._cut |= event in ("forgot", "reset") and subject == self._backend.address
 
 
 def request(source: Host, service_id: str, port: int = PORT) -> Container:
