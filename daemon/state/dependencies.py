@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from daemon.state.draft import Draft
 from daemon.state.services import is_global, is_job
+from daemon.state.task_spec import spec_of
 from daemon.state.tasks import assigned, kept, serving, succeeded, wanted
 from proto import objects_pb2 as objects
 from proto.rules.primary import STANDBY, has_primary_probe, role_of
@@ -111,7 +112,9 @@ def _reason(
         slots = {task.slot for task in tasks if succeeded(task) and task.generation == other.generation}
         done, state = len(slots) >= max(other.spec.replicas, 1), "completed"
     elif dependency.condition == objects.Dependency.CONDITION_HEALTHY:
-        done = any(serving(task) and role_of(task, other.spec) != STANDBY for task in current)
+        # An update takes the primary last, so that may still be of the version before.
+        has_primary = any(serving(task) and role_of(task, spec_of(task)) != STANDBY for task in tasks)
+        done = has_primary and any(map(serving, current))
         state = "healthy" + ", with a primary" * has_primary_probe(other.spec)
     else:
         done, state = any(task.status.state in STARTED_STATES for task in current), "started"

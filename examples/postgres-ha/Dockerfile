@@ -2,7 +2,7 @@ FROM debian:13-slim AS etcd
 RUN apt-get update \
     && apt-get install -y --no-install-recommends etcd-client etcd-server \
     && rm -rf /var/lib/apt/lists/*
-COPY start-etcd /usr/local/bin/
+COPY scripts/start-etcd /usr/local/bin/
 RUN chmod 755 /usr/local/bin/start-etcd
 USER etcd
 CMD ["start-etcd"]
@@ -17,8 +17,8 @@ RUN mkdir /etc/postgresql-common \
     && rm -rf /var/lib/apt/lists/* \
     && : > /etc/pgbackrest.conf
 COPY patroni.yml /etc/
-COPY member.py /usr/local/bin/member
-RUN chmod 755 /usr/local/bin/member && chmod 644 /etc/patroni.yml
+COPY scripts/archive.py scripts/member.py scripts/ready /usr/local/bin/
+RUN chmod 755 /usr/local/bin/* && chmod 644 /etc/patroni.yml && ln -s member.py /usr/local/bin/member
 ENV PATH=/usr/lib/postgresql/17/bin:/usr/local/bin:/usr/bin:/bin \
     LANG=C.UTF-8 \
     PATRONICTL_CONFIG_FILE=/etc/patroni.yml \

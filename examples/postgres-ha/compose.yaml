@@ -32,12 +32,13 @@ services:
       probes:
         start: {tcp: {port: 8008}, failures: 1000}
         live: {http: {port: 8008, path: /liveness}}
-        ready: {http: {port: 8008, path: "/read-only?lag=16MB"}, interval: 1s, failures: 5}
+        ready: {exec: [ready], interval: 2s, failures: 15}  # so that standbys answer reads during a failover
         primary: {http: {port: 8008, path: /primary}, interval: 250ms, hand_over: [member, hand-over]}
       alerts:
         rules:
-          - {name: db-backup-failing, log: "the backup has failed", within: 15m, severity: critical}
-          - {name: db-archive-failing, log: "archive command failed", count: 6, within: 5m, severity: critical}
+          - {name: db-backup-failing, log: "^the backup has failed", count: 2, within: 5m, severity: critical}
+          - {name: db-archive-failing, log: "^the log is not archived", within: 1m, severity: critical}
+          - {name: db-commits-waiting, log: "^commits are waiting", count: 4, within: 1m, severity: critical}
 
   db-etcd:
     build: {context: ., target: etcd}

@@ -9,7 +9,7 @@ log:
 bootstrap:
   initdb: [data-checksums, {encoding: UTF8}]
   post_bootstrap: member create-app
-  # Patroni copies these to etcd at the first start. Change them later with `patronictl edit-config`.
+  # Each member copies these to etcd when it starts, and so undoes what `patronictl edit-config` has changed.
   dcs:
     # A commit is confirmed only when a standby has it on disk, and only that standby may take over.
     synchronous_mode: true
@@ -20,9 +20,6 @@ bootstrap:
     retry_timeout: 6
     failsafe_mode: true  # the primary stays while etcd is down, if it reaches both standbys
     member_slots_ttl: 7d
-    postgresql:
-      parameters:
-        max_connections: 100
 
 postgresql:
   listen: "*:5432"
@@ -40,6 +37,7 @@ postgresql:
     - host all all all scram-sha-256
     - host replication replicator all scram-sha-256
   parameters:
+    max_connections: 100
     shared_buffers: 256MB
     unix_socket_directories: /var/run/postgresql
     # With backups, at most the last minute is missing from the archive.

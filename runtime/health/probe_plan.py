@@ -34,6 +34,7 @@ class Pace:
     timeout_ms: int
     failures: int
     successes: int
+    holds: bool = True  # a task that flaps must pass for longer
 
 
 PACES = {
@@ -73,7 +74,7 @@ def wait_ms(kind: Kind, pace: Pace, state: ProbeState) -> int:
 
 def needed(pace: Pace, state: ProbeState) -> int:
     """Successes in a row that make a failing probe pass."""
-    longest = max(pace.successes, HOLD_MS_MAX // pace.interval_ms)
+    longest = max(pace.successes, HOLD_MS_MAX // pace.interval_ms if pace.holds else 0)
     return min(pace.successes << max(state.flaps - 1, 0), longest)
 
 

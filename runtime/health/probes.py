@@ -9,7 +9,7 @@ import logging
 import math
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import trio
 
@@ -43,11 +43,16 @@ class Way:
 
 
 async def run_probe(
-    kind: Kind, probe: Probe, way: Way, note: Callable[[ProbeState, str], None], state: ProbeState | None = None
+    kind: Kind,
+    probe: Probe,
+    way: Way,
+    note: Callable[[ProbeState, str], None],
+    state: ProbeState | None = None,
+    holds: bool = True,
 ) -> None:
     """Notes the state after each probe, with what was wrong (empty: nothing). Ends with a start probe's verdict, a live
     probe's failure, and the container; a containerd that does not answer says nothing about the task."""
-    pace = probe_plan.pace_of(kind, probe)
+    pace = replace(probe_plan.pace_of(kind, probe), holds=holds)
     state = state or ProbeState()
     while True:
         try:

@@ -296,3 +296,29 @@ def test_the_claim_of_a_host_without_its_daemon_gives_way_for_good(cluster: Clus
     cluster.sleep(5)
     assert not new.host.kernel.backends[cluster.service(DB).meta.id]
     db.elects = True
+
+
+def test_a_standby_that_has_flapped_takes_over_at_once(cluster: Cluster, db: Database) -> None:
+    standby = db.standbys[0]
+    for _ in range(6):
+        standby.remove(READY)
+        cluster.wait(lambda: not db.task_of(standby).status.ready, "it is not ready")
+        standby.write(READY)
+        cluster.wait(lambda: db.task_of(standby).status.ready, "it is ready", 2)
+
+
+def test_a_new_member_leaves_the_host_of_one_that_waits_to_restart(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = make_cluster(hosts=1, workers=1)
+    cluster.load_image()
+    db, limits = Database(cluster), '"placement": {"max_replicas_per_node": 1}, "restart_policy": {"delay": "20s"}, '
+    cluster.deploy(compose(replicas=1).replace('"replicas"', limits + '"replicas"'))
+    first = db.primary
+    other = next(host for host in cluster.hosts if host is not first.host)
+    cluster.fairway("node", "cordon", other.name)
+    first.kill()
+    cluster.sleep(1)
+    cluster.fairway("scale", f"{DB}=2")
+    cluster.sleep(5)
+    assert "has the data of as many members" in cluster.tasks(DB)[-1].status.message
+    cluster.fairway("node", "activate", other.name)
+    cluster.wait_serving(DB, 2)

@@ -145,13 +145,17 @@ class Shop:
         return self.fairway("exec", self.db, "--", "psql", "-Atc", sql).stdout.strip()
 
     def drop_table(self, name: str) -> str:
-        """Returns the time just before, once the archive has the change. Unhurried, that takes up to a minute."""
+        """Returns the time just before, once the archive has the change."""
         moment = self.as_admin("select now()")
         self.client().query(f"drop table {name}")
+        self.wait_archived()
+        return moment
+
+    def wait_archived(self) -> None:
+        """Unhurried, that takes up to a minute."""
         last = self.as_admin("select pg_walfile_name(pg_switch_wal() - 1)")
         query = f"select last_archived_wal >= '{last}' from pg_stat_archiver"
         self.cluster.wait(lambda: self.as_admin(query) == "t", "the log is archived")
-        return moment
 
     def fairway(self, *arguments: str, ok: bool = True) -> subprocess.CompletedProcess[str]:
         """Through the client's host if no other is on."""

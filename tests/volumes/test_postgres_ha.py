@@ -14,7 +14,7 @@ from tests.volumes.postgres_ha import Shop, four_hosts
 pytestmark = pytest.mark.lab
 
 
-@pytest.mark.release(seconds=420)
+@pytest.mark.release(seconds=480)
 def test_no_commit_is_lost_and_a_dropped_table_comes_back(tmp_path: Path) -> None:
     with four_hosts(tmp_path) as cluster, object_store(cluster):
         shop = Shop(cluster)
@@ -22,6 +22,7 @@ def test_no_commit_is_lost_and_a_dropped_table_comes_back(tmp_path: Path) -> Non
         shop.deploy()
         shop.wait_backed_up()
         with faults.writing(shop) as ledger:
+            early = shop.as_admin("select now()")
             assert shop.client("standby.db").query("select pg_is_in_recovery()") == "t"
             for name in ("power cut with the leader", "all hosts off"):
                 faults.suffer(shop, ledger, faults.FAULTS[name])
@@ -31,5 +32,10 @@ def test_no_commit_is_lost_and_a_dropped_table_comes_back(tmp_path: Path) -> Non
         cluster.remove(shop.name)  # with its volumes and passwords
         empty = shop.deploy(ok=False)
         assert empty.returncode == EXIT_TASKS_FAILED and "Set DB_RESTORE_TO" in empty.stderr
+        shop.deploy(DB_RESTORE_TO=early)
+        assert ledger.lost(shop.client())
+        shop.wait_archived()
+
+        cluster.remove(shop.name)  # the archive now has a second history, which lacks the later time
         shop.deploy(DB_RESTORE_TO=moment)
         assert not ledger.lost(shop.client())

@@ -64,7 +64,9 @@ class TaskProbes:
             if self._probes.HasField("live"):
                 nursery.start_soon(run_probe, Kind.LIVE, self._probes.live, self._way, self._note_live)
             if self._probes.HasField("ready"):
-                nursery.start_soon(run_probe, Kind.READY, self._probes.ready, self._way, self._note_ready, self._ready)
+                holds = not self._probes.HasField("primary")  # a standby that flapped may be the only one to take over
+                ready = Kind.READY, self._probes.ready, self._way, self._note_ready, self._ready, holds
+                nursery.start_soon(run_probe, *ready)
             if self._probes.HasField("primary"):
                 role = ProbeState(self._primary)
                 nursery.start_soon(run_probe, Kind.PRIMARY, self._probes.primary, self._way, self._note_role, role)

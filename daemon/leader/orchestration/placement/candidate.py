@@ -13,12 +13,13 @@ from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
 from daemon.state.handover import data_host, inherited, waits_for_holder, waits_to_inherit
 from daemon.state.images import SHARED, find_image, image_of_digest, missing_image, replaced_image, scopes_for
+from daemon.state.pending_reasons import PER_NODE_MAX, Refusal
 from daemon.state.permissions import permissions_of, scope_on
 from daemon.state.rehearsal import is_rehearsal
 from daemon.state.services import hosts_of_slots, is_global, is_ordered, network_of
 from daemon.state.task_revisions import set_init_digests
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import assigned, gone, kept, named_volumes, resumable, serving, wanted
+from daemon.state.tasks import alive, assigned, gone, kept, named_volumes, resumable, serving, wanted
 from daemon.state.volumes import bind, leave_host, volume_of, without_lost_hosts
 from proto import objects_pb2 as objects
 from spec.formatting import names_text
@@ -133,11 +134,35 @@ def _barred(
     draft: Draft, task: objects.Task, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node], only: str
 ) -> Barred:
     """Returns the hosts without room for the task's spec or new volumes. `only`: the one allowed host, if any."""
-    full = hosts_without_room(draft, task, nodes)
+    full = (*hosts_without_room(draft, task, nodes), *_reserved_hosts(draft, task, volumes, nodes))
     if not (new := unplaced(volumes)):
         return full
     hosts = [only] if only else nodes
     return (*full, *((each, why) for each in hosts if (why := draft.pools.refusal(nodes[each], new))))
+
+
+def _reserved_hosts(
+    draft: Draft, task: objects.Task, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]
+) -> Barred:
+    """Returns the hosts whose `max_replicas_per_node` is used up by members that have their data there, although some
+    have no task at the moment. A new member would keep such a one from ever starting again."""
+    spec = spec_of(task)
+    if not (spec.placement.per_node_max and spec.HasField("stateful") and volumes) or any(e.node_id for e in volumes):
+        return ()
+    service = draft.get(objects.Service, task.service_id)
+    stem, table = volumes[0].meta.name.rpartition(".")[0], draft.store.table(objects.Volume)
+    running = {each.slot for each in draft.tasks_of(task.service_id) if alive(each) and assigned(each)}
+    homes: dict[str, set[int]] = {}
+    for slot in range(1, service.spec.replicas + 1) if service is not None else ():
+        stored = table.unique("name", (task.meta.tenant, task.app, f"{stem}.{slot}"))
+        if stored is not None and stored.node_id in nodes and slot != task.slot:
+            homes.setdefault(stored.node_id, set()).add(slot)
+    words = "the data of as many members as one host may have"
+    remedy = "raise deploy.placement.max_replicas_per_node, have fewer replicas, or add a host"
+    why = Refusal("reserved", f"has {words}", f"have {words}", remedy, hindrance=PER_NODE_MAX)
+    return tuple(
+        (host, why) for host, slots in homes.items() if len(slots) >= spec.placement.per_node_max and slots - running
+    )
 
 
 def assign(

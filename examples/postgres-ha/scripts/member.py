@@ -1,0 +1,221 @@
+#!/usr/bin/python3
+"""Runs one member of the database: `member start`. Patroni and Fairway call the other commands."""
+
+import base64
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import time
+import urllib.error
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+import yaml  # type: ignore[import-untyped]
+from archive import Archive, Refused, pgbackrest
+
+SETTINGS, RUNNING_SETTINGS = Path("/etc/patroni.yml"), Path("/dev/shm/patroni.yml")
+DATA = Path(os.environ["PGBACKREST_PG1_PATH"])
+RESTORING = DATA.with_name("restoring")  # exists while the data are those of an unfinished restore
+HAS_REPOSITORY = bool(os.environ.get("PGBACKREST_REPO1_PATH"))
+APP = os.environ.get("PGBACKREST_STANZA", "")
+RESTORE_TO, RESTORE_FROM = os.environ.get("DB_RESTORE_TO", ""), os.environ.get("DB_RESTORE_FROM", APP)
+# Patroni takes these from etcd only, since all members must agree on them.
+SHARED_PARAMETERS = (
+    *("max_connections", "max_locks_per_transaction", "max_prepared_transactions", "max_replication_slots"),
+    *("max_wal_senders", "max_worker_processes", "track_commit_timestamp", "wal_keep_size", "wal_level"),
+)
+POLL_S, BACKUP_POLL_S, BACKUP_RETRY_S = 10, 600, 60
+ARCHIVE_LAG_S_MAX = 120
+REQUEST_S_MAX = 120
+CREATE_APP = r"""
+\getenv password DB_APP_PASSWORD
+set log_min_error_statement = panic;
+select 'create role app login' where not exists (select from pg_roles where rolname = 'app') \gexec
+alter role app password :'password';
+select 'create database app owner app' where not exists (select from pg_database where datname = 'app') \gexec
+"""
+
+Settings = dict[str, Any]
+
+
+def start() -> None:
+    settings = yaml.safe_load(SETTINGS.read_text())
+    # By address, since Patroni caches a name for ten minutes, and a task that restarts gets a new address.
+    settings["restapi"]["connect_address"] = f"{socket.gethostbyname(socket.gethostname())}:8008"
+    shared, parameters = settings["bootstrap"]["dcs"], settings["postgresql"]["parameters"]
+    shared["postgresql"] = {"parameters": {key: parameters[key] for key in SHARED_PARAMETERS if key in parameters}}
+    set_aside_incomplete_data()
+    if stored := stored_settings():
+        if (wanted := shared | {key: stored[key] for key in stored.keys() & {"pause"}}) != stored:
+            command = ["patronictl", "edit-config", "--force", "--quiet", "--replace=-"]
+            subprocess.run(command, input=yaml.safe_dump(wanted), text=True, check=True)
+    elif not (DATA / "PG_VERSION").exists():  # the first member makes the database, and the others copy it
+        settings["bootstrap"] |= first_start()
+    RUNNING_SETTINGS.write_text(yaml.safe_dump(settings))
+    subprocess.Popen(["member", "watch"])
+    if HAS_REPOSITORY:
+        subprocess.Popen(["member", "back-up"])
+    else:
+        say("The database has no backups. To get them, create backup.env and deploy again.")
+    os.execvp("patroni", ["patroni", str(RUNNING_SETTINGS)])
+
+
+def stored_settings() -> Settings:
+    """Returns the settings in etcd, which are empty until the database exists. Waits for etcd."""
+    while (done := subprocess.run(["patronictl", "show-config"], capture_output=True, check=False)).returncode:
+        say("Waiting for etcd.")
+        time.sleep(1)
+    return yaml.safe_load(done.stdout) or {}
+
+
+def set_aside_incomplete_data() -> None:
+    """A copy that was interrupted never starts, and an interrupted restore might end before its target."""
+    if any(DATA.glob("*")) and (RESTORING.exists() or not (DATA / "global/pg_control").exists()):
+        aside = DATA.with_name("incomplete")
+        say(f"The data are incomplete. They are moved to {aside}, and fetched again.")
+        shutil.rmtree(aside, ignore_errors=True)
+        DATA.rename(aside)
+    mark_restoring(False)
+
+
+def mark_restoring(restoring: bool) -> None:
+    RESTORING.touch() if restoring else RESTORING.unlink(missing_ok=True)
+    folder = os.open(RESTORING.parent, os.O_RDONLY)
+    os.fsync(folder)
+    os.close(folder)
+
+
+def first_start() -> Settings:
+    """Returns Patroni's settings for a restore, if one is asked for. Without them, it makes an empty database."""
+    if not RESTORE_TO:
+        if HAS_REPOSITORY and Archive(APP).backups:
+            raise Refused("This app has backups, so it does not start empty. Set DB_RESTORE_TO to a time or `latest`.")
+        return {}
+    if not HAS_REPOSITORY:
+        raise Refused("DB_RESTORE_TO is set, but there is no backup.env.")
+    recovery = {"restore_command": f'pgbackrest --stanza={RESTORE_FROM} archive-get %f "%p"'}
+    until_s = None
+    if RESTORE_TO != "latest":
+        moment = subprocess.run(["date", "-ud", RESTORE_TO, "+%s.%N|%F %T.%N+00"], capture_output=True, check=False)
+        if moment.returncode:
+            raise Refused('DB_RESTORE_TO must be `latest`, or a time such as "2026-12-30 14:05:00+01".')
+        seconds, text = moment.stdout.decode().strip().split("|")
+        until_s = float(seconds)
+        recovery |= {"recovery_target_time": text, "recovery_target_action": "promote"}
+    backup, timeline = Archive(RESTORE_FROM).plan_restore(until_s)
+    recovery["recovery_target_timeline"] = "current" if timeline == backup.timeline else str(timeline)
+    method = {"command": f"member restore {backup.label}", "no_params": True, "recovery_conf": recovery}
+    return {"method": "restore", "restore": method}
+
+
+def restore(label: str) -> None:
+    mark_restoring(True)
+    pgbackrest("restore", f"--stanza={RESTORE_FROM}", f"--set={label}", "--target-timeline=current")
+
+
+def create_app(*_connection: str) -> None:
+    """Also runs after a restore, whose data may have the password of another cluster."""
+    subprocess.run(["psql", "--quiet", "--set=ON_ERROR_STOP=1", "postgres"], input=CREATE_APP, text=True, check=True)
+    mark_restoring(False)
+
+
+def hand_over() -> None:
+    """Patroni refuses unless a synchronous standby can take over."""
+    login = f"{os.environ['PATRONI_RESTAPI_USERNAME']}:{os.environ['PATRONI_RESTAPI_PASSWORD']}"
+    headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}
+    status, text = request("127.0.0.1:8008/switchover", {"leader": os.environ["PATRONI_NAME"]}, headers)
+    if status != 200:
+        raise Refused(text)
+
+
+def watch() -> None:
+    """Prints what is wrong for as long as it is, for the alerts in compose.yaml."""
+    abandoned = ""
+    while True:
+        time.sleep(POLL_S)
+        status, text = request("127.0.0.1:8008/primary")
+        if status == 200:
+            if not any(each["state"] == "streaming" for each in json.loads(text).get("replication", ())):
+                say("commits are waiting: no standby replicates")
+            if archive_lag_s() > ARCHIVE_LAG_S_MAX:
+                say("the log is not archived: see the errors of pgBackRest")
+        elif status and not (DATA / "PG_VERSION").exists():
+            abandoned = clear_abandoned_start(abandoned)
+
+
+def archive_lag_s() -> float:
+    try:
+        return max(time.time() - each.stat().st_mtime for each in DATA.glob("pg_wal/archive_status/*.ready"))
+    except (OSError, ValueError):  # none waits, or one has just been archived
+        return 0
+
+
+def clear_abandoned_start(seen_before: str) -> str:
+    """A member that is stopped while it makes the database leaves its claim in etcd, and all would wait for ever.
+    Returns the claim's revision if no member works on it, and removes it if that was so before."""
+    key = {"key": base64.b64encode(b"/service/db/initialize").decode()}
+    (status, claims), (_, cluster) = request("db-etcd:2379/v3/kv/range", key), request("127.0.0.1:8008/cluster")
+    (claim,) = json.loads(claims).get("kvs", [{}]) if status == 200 else [{}]
+    if not claim or claim.get("value") or not cluster.startswith("{"):
+        return ""
+    if any(each["state"] != "stopped" for each in json.loads(cluster)["members"]):
+        return ""
+    if claim["mod_revision"] == seen_before:
+        say("The first start was interrupted, and begins again.")
+        unchanged = key | {"target": "MOD", "mod_revision": seen_before}
+        request("db-etcd:2379/v3/kv/txn", {"compare": [unchanged], "success": [{"request_delete_range": key}]})
+    return str(claim["mod_revision"])
+
+
+def back_up() -> None:
+    """Makes the backups that are due while this member is the primary."""
+    next_s, known_timeline = 0.0, 0
+    while True:
+        time.sleep(POLL_S / 2)
+        status, text = request("127.0.0.1:8008/primary")
+        timeline = json.loads(text).get("timeline") if status == 200 and not RESTORING.exists() else 0
+        if not timeline or (timeline == known_timeline and time.monotonic() < next_s):
+            continue
+        known_timeline = timeline
+        try:
+            if kind := Archive(APP).due_backup(timeline):
+                # Until its first checkpoint, a new primary seems to be on the old timeline.
+                subprocess.run(["psql", "--quiet", "--command=checkpoint"], check=False)
+                pgbackrest("stanza-create")
+                pgbackrest("backup", f"--type={kind}", "--start-fast")
+                say(f"A {kind} backup is complete.")
+            next_s = time.monotonic() + BACKUP_POLL_S
+        except Refused as refused:
+            say(f"the backup has failed: {refused}")
+            next_s = time.monotonic() + BACKUP_RETRY_S
+
+
+def request(url: str, body: Settings | None = None, headers: dict[str, str] | None = None) -> tuple[int, str]:
+    """Returns the status and text of the answer. The status is 0 if there is none."""
+    asked = urllib.request.Request(f"http://{url}", json.dumps(body).encode() if body else None, headers or {})
+    try:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(asked, timeout=REQUEST_S_MAX) as answer:
+            return answer.status, answer.read().decode()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read().decode()
+    except OSError as error:
+        return 0, str(error)
+
+
+def say(line: str) -> None:
+    print(line, flush=True)
+
+
+if __name__ == "__main__":
+    functions: list[Any] = [start, restore, create_app, hand_over, watch, back_up]
+    commands = {each.__name__.replace("_", "-"): each for each in functions}
+    if sys.argv[1:2] not in [[name] for name in commands]:
+        sys.exit(f"usage: member {'|'.join(commands)}")
+    try:
+        commands[sys.argv[1]](*sys.argv[2:])
+    except Refused as refusal:
+        sys.exit(str(refusal))
