@@ -322,3 +322,11 @@ def test_a_new_member_leaves_the_host_of_one_that_waits_to_restart(make_cluster:
     assert "has the data of as many members" in cluster.tasks(DB)[-1].status.message
     cluster.fairway("node", "activate", other.name)
     cluster.wait_serving(DB, 2)
+
+
+def test_removing_a_volume_names_those_of_its_members(cluster: Cluster, db: Database) -> None:
+    cluster.fairway("rm", DB)
+    cluster.wait(lambda: not cluster.tasks(DB), "the service is gone")
+    assert (
+        "fairway volume rm shop/data.1 shop/data.2 shop/data.3" in cluster.fairway("volume", "rm", "shop/data").stderr
+    )

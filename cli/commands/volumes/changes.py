@@ -80,7 +80,18 @@ def remove(options: argparse.Namespace) -> int:
             ChangeVolumeRequest(volume=name, remove=True, force=options.force)
         )
         print(name)
+    _warn_of_slots(cluster, options.names)
     return EXIT_OK
+
+
+def _warn_of_slots(cluster: Cluster, names: Sequence[str]) -> None:
+    """Names the volumes that single tasks have of the removed ones, since those hold the data."""
+    try:
+        left = [full_name(each) for each in fetch(cluster, "volume", "").volumes if not each.removing]
+    except CommandFailed:  # the removal has succeeded all the same
+        return
+    if slots := sorted(name for name in left if name.rpartition(".")[0] in names and name[-1].isdecimal()):
+        output.warn(f"the volumes of single tasks stay; to remove them: fairway volume rm {' '.join(slots)}")
 
 
 def grow(options: argparse.Namespace) -> int:
