@@ -150,6 +150,8 @@ def _file_of(settings: Sequence[Setting]) -> File:
         holder[last] = _localised(setting.value, last)
     if section == "services" and any(below(part, "x-fairway.backup")):  # only the cluster asks for the volume
         part.setdefault("volumes", [_mount("saved")])
+    if section == "services" and any(below(part, "x-fairway.probes.primary")):  # it borrows from other probes
+        part["x-fairway"].setdefault("stateful", True)
     user = part if section == "services" else {section: {name: None} if section == "networks" else [_mount(name)]}
     file = {"name": APP, "services": {name if section == "services" else "user": {"image": IMAGE, **user}}}
     file.setdefault(section, {}).setdefault(name, part)
