@@ -9,6 +9,7 @@ import trio
 from daemon.access.call import Call
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
+from daemon.state.primaries import why_without_primary
 from daemon.workloads.deploy.serving import awaits_own_certificate, check_app_serving, concerns, needs_other_hosts
 from proto.faults_pb2 import CheckServingReply, CheckServingRequest, PlannerFault
 
@@ -30,6 +31,7 @@ class ControlServing:
             return [each for each in leading.faults.current(store).values() if concerns(store, each, services)]
 
         if any(map(needs_other_hosts, services)):
+            await _wait(lambda: not any(why_without_primary(store, each) for each in services))
             await _wait(lambda: not awaits_own_certificate(store, services))
             revision = store.revision
             await _wait(lambda: leading.sessions.ask_to_confirm(revision))
