@@ -11,6 +11,7 @@ import sys
 import time
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +32,7 @@ SHARED_PARAMETERS = (
 POLL_S, BACKUP_POLL_S, BACKUP_RETRY_S = 10, 600, 60
 ARCHIVE_LAG_S_MAX = 120
 REQUEST_S_MAX = 120
+HAND_OVER_POLL_S, HAND_OVER_S_MAX = 0.1, 60
 CREATE_APP = r"""
 \getenv password DB_APP_PASSWORD
 set log_min_error_statement = panic;
@@ -127,9 +129,37 @@ def hand_over() -> None:
     """Patroni refuses unless a synchronous standby can take over."""
     login = f"{os.environ['PATRONI_RESTAPI_USERNAME']}:{os.environ['PATRONI_RESTAPI_PASSWORD']}"
     headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}
-    status, text = request("127.0.0.1:8008/switchover", {"leader": os.environ["PATRONI_NAME"]}, headers)
-    if status != 200:
-        raise Refused(text)
+    name = os.environ["PATRONI_NAME"]
+    if not is_primary():
+        raise Refused(f"{name} is not the primary.")
+    with ThreadPoolExecutor() as pool:
+        answer = pool.submit(request, "127.0.0.1:8008/switchover", {"leader": name}, headers)
+        while is_primary():
+            if answer.done():
+                raise Refused(answer.result()[1])
+            time.sleep(HAND_OVER_POLL_S)
+        # The request has had its effect. While it is in etcd, the other standby sleeps for 2 s before it follows the
+        # new primary, whose commits wait for it.
+        request("db-etcd:2379/v3/kv/deleterange", etcd_key("failover"))
+    until_s = time.monotonic() + HAND_OVER_S_MAX
+    while not any(e["name"] != name and (e["role"], e["state"]) == ("leader", "running") for e in members()):
+        if time.monotonic() > until_s:
+            raise Refused("No other member has taken over; `patronictl list` shows their state.")
+        time.sleep(1)
+
+
+def is_primary() -> bool:
+    return request("127.0.0.1:8008/primary")[0] == 200
+
+
+def members() -> list[Settings]:
+    """Returns none while Patroni or etcd does not answer."""
+    status, text = request("127.0.0.1:8008/cluster")
+    return [{"state": ""} | each for each in json.loads(text)["members"]] if status == 200 else []
+
+
+def etcd_key(name: str) -> Settings:
+    return {"key": base64.b64encode(f"/service/db/{name}".encode()).decode()}
 
 
 def watch() -> None:
@@ -157,12 +187,10 @@ def archive_lag_s() -> float:
 def clear_abandoned_start(seen_before: str) -> str:
     """A member that is stopped while it makes the database leaves its claim in etcd, and all would wait for ever.
     Returns the claim's revision if no member works on it, and removes it if that was so before."""
-    key = {"key": base64.b64encode(b"/service/db/initialize").decode()}
-    (status, claims), (_, cluster) = request("db-etcd:2379/v3/kv/range", key), request("127.0.0.1:8008/cluster")
+    key = etcd_key("initialize")
+    status, claims = request("db-etcd:2379/v3/kv/range", key)
     (claim,) = json.loads(claims).get("kvs", [{}]) if status == 200 else [{}]
-    if not claim or claim.get("value") or not cluster.startswith("{"):
-        return ""
-    if any(each["state"] != "stopped" for each in json.loads(cluster)["members"]):
+    if not claim or claim.get("value") or {each["state"] for each in members()} != {"stopped"}:
         return ""
     if claim["mod_revision"] == seen_before:
         say("The first start was interrupted, and begins again.")
