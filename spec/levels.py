@@ -19,11 +19,13 @@ from proto.rules.levels import (
     RELEASES_LEVEL,
     SITES_LEVEL,
     STORAGE_LEVEL,
+    TRACKING_LEVEL,
     WORKLOADS_LEVEL,
 )
 from proto.rules.primary import has_primary_probe
 from spec.exports import uses_regions
 from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level
+from spec.volumes.storage import is_tracked
 
 FIRST_NEW_FIELD = 40  # in every message of proto/http.proto
 
@@ -96,6 +98,7 @@ _OF_VOLUMES: tuple[tuple[int, str, Callable[[VolumeSpec], object]], ...] = (
     (STORAGE_LEVEL, "drivers and pools of volumes", lambda spec: spec.HasField("storage")),
     (SITES_LEVEL, "backups of volumes", lambda spec: spec.HasField("backup")),
     (RECOVERY_LEVEL, "drills", lambda spec: spec.backup.drill_cron),
+    (TRACKING_LEVEL, "copies of ext4 images", lambda spec: is_tracked(spec.storage)),
 )
 
 

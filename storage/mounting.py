@@ -12,16 +12,16 @@ import struct
 import subprocess
 import tempfile
 import time
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 
 import trio
 
-from storage.errors import InUse, StorageFailure
+from storage.errors import StorageFailure
+from storage.image_files import detached
 
 Command = Sequence[str | Path]
 
-DETACH_S_MAX = 5.0
 ATTACH_TRIES_MAX = 100
 MESSAGE_BYTES_MAX = 300
 PIPE_BYTES = 1 << 20
@@ -59,24 +59,16 @@ async def unmount(target: Path) -> None:
     await trio.to_thread.run_sync(blocking)
 
 
-@contextlib.contextmanager
-def detached(image: Path) -> Iterator[int]:
-    """The image, locked; blocking. A loop device keeps the lock of its file, so no image ever has two of them."""
-    with image.open("r+b", 0) as file:
-        until_s = time.monotonic() + DETACH_S_MAX
-        while True:
-            try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                break
-            except BlockingIOError:
-                if time.monotonic() > until_s:
-                    raise InUse(f"{image} is still in use; `losetup -j {image}` shows its device") from None
-                time.sleep(0.02)
-        yield file.fileno()
+def mount_image(
+    image: Path,
+    target: Path,
+    file_system: str,
+    options: str,
+    around: Callable[[str], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
+) -> None:
+    """Blocking. The device goes with the mount. Direct I/O keeps the data from being cached twice.
 
-
-def mount_image(image: Path, target: Path, file_system: str, options: str) -> None:
-    """Blocking. The device goes with the mount. Direct I/O keeps the data from being cached twice."""
+    `around` gets the name of the device, and returns the context in which it is mounted."""
     with detached(image) as file, Path("/dev/loop-control").open("rb", 0) as control:
         for _ in range(ATTACH_TRIES_MAX):
             name = f"/dev/loop{fcntl.ioctl(control, _LOOP_CTL_GET_FREE)}"
@@ -88,7 +80,8 @@ def mount_image(image: Path, target: Path, file_system: str, options: str) -> No
                     if error.errno in (errno.EBUSY, errno.ENXIO):  # another program was quicker
                         continue
                     raise
-                mount(name, target, file_system, options)
+                with around(name):
+                    mount(name, target, file_system, options)
                 return
     raise StorageFailure("this host has no free loop device")
 
@@ -129,14 +122,6 @@ def allow_discards(target: Path, allowed: bool) -> None:
         queue = Path("/sys/block", Path(device).name, "queue")
         with contextlib.suppress(OSError):
             (queue / "discard_max_bytes").write_text((queue / "discard_max_hw_bytes").read_text() if allowed else "0")
-
-
-def fill_holes(file: int) -> None:
-    """Reserves space for the holes of a file that may be in use: posix_fallocate(3) could write to it. Blocking."""
-    size = os.fstat(file).st_size
-    failed = size and _libc.fallocate64(file, 0, ctypes.c_int64(0), ctypes.c_int64(size))
-    if failed and (code := ctypes.get_errno()) != errno.EOPNOTSUPP:
-        raise OSError(code, os.strerror(code))
 
 
 async def resize_device(target: Path) -> str:

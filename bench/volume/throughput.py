@@ -17,8 +17,8 @@ RUNS = 5
 RUN_SECONDS = 1
 FILE_MIB = 512
 VOLUMES: dict[str, Definition] = {"local": {}, "xfs": image("xfs", "3g"), "btrfs": image("btrfs", "3g")}
-COPIED = "copied"
-RATIOS_MIN = {"local": 0.95, "xfs": 0.95, COPIED: 0.5}
+RATIOS_MIN = {"local": 0.95, "xfs": 0.95, "copied-ext4": 0.5}
+POINT_SECONDS = 5
 
 Runner = Callable[..., str]  # runs a command where PATH is the folder to measure
 
@@ -46,9 +46,12 @@ def by_workload() -> Iterator[Row]:
 
 
 def with_a_copy() -> Iterator[Row]:
-    """The default file system. Points are frequent, so that short runs meet them as long ones would."""
-    volume = {"driver": "image", "x-fairway": {"size": "3g", "copies": 1, "interval": "10s"}}
-    yield from _measure({COPIED: volume}, WORKLOADS[-1:], host_count=3)
+    """Each run lasts from one point to the next, so it includes a transfer."""
+    options = {"size": "3g", "copies": 1, "interval": f"{2 * POINT_SECONDS}s"}
+    synced = Workload(WORKLOADS[-1].name, f"{WORKLOADS[-1].options} --runtime={POINT_SECONDS} --randrepeat=0")
+    for name in ("ext4", "btrfs"):
+        volume = {"driver": "image", "x-fairway": {**options, "filesystem": name}}
+        yield from _measure({f"copied-{name}": volume}, [synced], host_count=3)
 
 
 def _measure(volumes: Mapping[str, Definition], workloads: Sequence[Workload], host_count: int) -> Iterator[Row]:

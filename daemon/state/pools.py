@@ -88,7 +88,7 @@ class Pools:
         if not fitting:
             remedy = "add one to storage.pools in {host}'s fairwayd.toml"
             if needs_reflinks(asked):
-                remedy = f"choose `filesystem: btrfs`, whose copies work on any pool, or {remedy}"
+                remedy = f"choose `filesystem: btrfs` or `ext4`, whose copies work on any pool, or {remedy}"
             return _has(f"no working {_message(asked)}", remedy)
         if (granted := self._granted.get(volume.meta.tenant)) is not None:
             fitting = [pool for pool in fitting if pool.name == DEFAULT_POOL or pool.name in granted]

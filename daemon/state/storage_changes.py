@@ -9,6 +9,7 @@ from daemon.state.claims import claim_folder, lease_ms_of
 from daemon.state.draft import Draft
 from daemon.state.pools import needs_reflinks
 from proto.objects_pb2 import Node, Volume
+from proto.rules.levels import STORAGE_LEVEL, TRACKING_LEVEL
 from proto.storage_pb2 import Pool, Storage
 from spec.formatting import bytes_text
 from spec.volumes.storage import (
@@ -18,6 +19,7 @@ from spec.volumes.storage import (
     capabilities,
     driver_of,
     full_name,
+    is_tracked,
     kind_words,
     options_of,
     reservations,
@@ -79,6 +81,10 @@ def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
         raise Refused(words, Kind.NOT_POSSIBLE)
 
 
+def require_level(draft: Draft, storage: Storage) -> None:
+    draft.require_feature_level(TRACKING_LEVEL if is_tracked(storage) else STORAGE_LEVEL)
+
+
 def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
     """Grows the volume to `size_bytes`, and reserves the space in its pools. Raises Refused."""
     require(draft, volume, Can.GROW, "grow")
@@ -115,14 +121,13 @@ def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume |
     way = partial(_conversion_advice, draft, volume, asked, named or volume)
     if key := immutable_difference(had, asked):
         raise Refused(f"{name} exists, so its {key} cannot change; {way()}", Kind.NOT_POSSIBLE)
-    if asked.copies and Can.REPLICATE not in capabilities(had):
-        raise Refused(f"{name} has the driver {kind_words(had)}, which cannot have copies; {way()}", Kind.NOT_POSSIBLE)
     if asked.size_bytes > had.size_bytes:
         grow(draft, volume, asked.size_bytes)
     copied, edited = had.copies, draft.edit(volume)
     for field in ("copies", "interval_ms", "lease_ms", "owner"):
         if getattr(had, field) != getattr(asked, field):
             setattr(edited.storage, field, getattr(asked, field))
+    require_level(draft, edited.storage)
     for node, pool in _pools_of(draft, volume) if needs_reflinks(edited.storage) and not copied else ():
         if not pool.reflinks:
             words = f"pool {pool.name} on {node.meta.name} is not on xfs or btrfs, which copies of xfs need"

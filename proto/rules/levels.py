@@ -13,4 +13,5 @@ ISOLATION_LEVEL = 9  # faults of single objects, tasks that refer to a revision,
 RECOVERY_LEVEL = 9  # histories and rehearsals, verified targets, dumps with files, drills
 RELEASES_LEVEL = 10  # releases of apps, previews, sealed variables, secrets as variables
 PRIMARY_LEVEL = 11  # primary probes
-FEATURE_LEVEL = 11
+TRACKING_LEVEL = 12  # copies of ext4 images
+FEATURE_LEVEL = 12

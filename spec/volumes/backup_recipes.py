@@ -17,6 +17,12 @@ from proto.data_backups_pb2 import BackupHooks
 from proto.objects_pb2 import ContainerSpec
 
 SUBPATH = "FAIRWAY_SUBPATH"  # in the environment of a recipe's `load`: the folder of the volume that the task mounts
+# By the last part of the name of an image.
+_OF_IMAGES = {
+    **dict.fromkeys(("postgres", "postgis", "timescaledb", "timescaledb-ha", "pgvector"), "postgres"),
+    "mariadb": "mariadb",
+    **dict.fromkeys(("valkey", "redis"), "valkey"),
+}
 
 _COMMON = r"""
 fail() { echo "error: $*" >&2; exit 1; }
@@ -217,6 +223,11 @@ done <"$work/list"
     file_names=_SQLITE_NAMES,
 )
 RECIPES = {"postgres": _POSTGRES, "mariadb": _MARIADB, "sqlite": _SQLITE, "valkey": _VALKEY}
+
+
+def recipe_for(image: str) -> str:
+    """Returns the name of the image's backup recipe, or "" if it has none."""
+    return _OF_IMAGES.get(image.partition("@")[0].rpartition("/")[2].partition(":")[0], "")
 
 
 def has_dump(hooks: BackupHooks) -> bool:

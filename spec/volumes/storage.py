@@ -63,7 +63,7 @@ DRIVERS = {
         _SIZED | Can.SNAPSHOT | Can.MOVE | Can.ATTACH, ("filesystem", "lease", "owner"), ("size", "plugin")
     ),
 }
-_OF_IMAGES = {XFS: Can.REPLICATE, BTRFS: Can.REPLICATE | Can.SNAPSHOT}
+_OF_IMAGES = {EXT4: Can.REPLICATE, XFS: Can.REPLICATE, BTRFS: Can.REPLICATE | Can.SNAPSHOT}
 _SIZE_UNITS = (("g", 30), ("m", 20), ("k", 10), ("", 0))
 _NAME = Text(POOL_NAME, what="a name (letters, digits, _, ., = and -)")
 
@@ -137,6 +137,11 @@ def is_incremental(storage: Storage) -> bool:
     return storage.driver == IMAGE and (bool(storage.copies) or file_system_of(storage) == BTRFS)
 
 
+def is_tracked(storage: Storage) -> bool:
+    """Returns whether its host tracks the changed blocks, instead of keeping points by copy-on-write."""
+    return bool(storage.copies) and storage.file_system == EXT4
+
+
 def kind_words(storage: Storage) -> str:
     """ "image (xfs)" """
     detail = storage.plugin or file_system_of(storage)
@@ -176,8 +181,6 @@ def check_together(storage: Storage, at: KeyPath) -> None:
     file_system = file_system_of(storage)
     if 0 < storage.size_bytes < (least := IMAGE_BYTES_MIN.get(file_system, 0)):
         at["size"].refuse(f"must be at least {bytes_text(least)} for {file_system}")
-    if storage.copies and Can.REPLICATE not in capabilities(storage):
-        at["copies"].refuse(f"need the file system {one_of(_OF_IMAGES)}")
     for key, value in (("interval", storage.interval_ms), ("lease", storage.lease_ms)):
         if value and not storage.copies:
             at[key].refuse("has no effect without copies")

@@ -20,14 +20,15 @@ import struct
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import IO
 
 CHUNK_BYTES = 1 << 20
 EXTENTS_A_CALL = 4096
-FICLONE, _FIFREEZE, _FITHAW, _FIEMAP = 0x40049409, 0xC0045877, 0xC0045878, 0xC020660B  # <linux/fs.h>
+FICLONE, FIFREEZE, FITHAW, _FIEMAP = 0x40049409, 0xC0045877, 0xC0045878, 0xC020660B  # <linux/fs.h>
 _MAP, _EXTENT = struct.Struct("QQIII4x"), struct.Struct("QQQ16xI12x")  # <linux/fiemap.h>
 _SYNC, _UNWRITTEN, _PLACE_UNKNOWN = 0x1, 0x800, 0x2 | 0x4 | 0x8 | 0x100
 _PUNCH_HOLE = 0x3
-_RANGE = struct.Struct("!QQ?")
+RANGE = struct.Struct("!QQ?")
 Extent = tuple[int, int, int | None]  # start, end, place on the disk less start; None: unknown
 Range = tuple[int, int, bool]  # start, end, has data
 
@@ -62,8 +63,9 @@ def _extents(file: int) -> list[Extent]:
                 found.append((start, offset, None if flags & _PLACE_UNKNOWN else place - start))
 
 
-def _data(file: int) -> Iterator[Range]:
-    end = 0
+def data_ranges(file: int, offset: int = 0) -> Iterator[Range]:
+    """Yields what is no hole, from that offset on."""
+    end = offset
     while True:
         try:
             start = os.lseek(file, end, os.SEEK_DATA)
@@ -87,25 +89,25 @@ def clone(image: str, target: str, mount: str = "") -> None:
         raise OSError(f"{mount} is not mounted")
     try:
         if top is not None:
-            fcntl.ioctl(top, _FIFREEZE)
+            fcntl.ioctl(top, FIFREEZE)
         fcntl.ioctl(file, FICLONE, source)
     finally:
         if top is not None:  # also where a killed clone has left it frozen
-            fcntl.ioctl(top, _FITHAW)
+            fcntl.ioctl(top, FITHAW)
 
 
 def send(image: str, parent: str = "") -> None:
     file, out = os.open(image, os.O_RDONLY), sys.stdout.buffer
     size = os.fstat(file).st_size
-    ranges = differences(_extents(file), _extents(os.open(parent, os.O_RDONLY))) if parent else list(_data(file))
+    ranges = differences(_extents(file), _extents(os.open(parent, os.O_RDONLY))) if parent else [*data_ranges(file)]
     for start, end, has_data in ranges:
         for offset in range(start, min(end, size), CHUNK_BYTES):
             length = min(CHUNK_BYTES, min(end, size) - offset)
             data = os.pread(file, length, offset) if has_data else b""
             if has_data and len(data) != length:
                 raise OSError(f"{image} cannot be read at byte {offset}")
-            out.write(_RANGE.pack(offset, length, has_data) + data)
-    out.write(_RANGE.pack(size, 0, False))
+            out.write(RANGE.pack(offset, length, has_data) + data)
+    out.write(RANGE.pack(size, 0, False))
     out.flush()
 
 
@@ -114,20 +116,20 @@ def receive(image: str, bytes_max: str, parent: str = "") -> None:
     if parent:
         fcntl.ioctl(file, FICLONE, os.open(parent, os.O_RDONLY))
     while True:
-        offset, length, has_data = _RANGE.unpack(_read(_RANGE.size))
+        offset, length, has_data = RANGE.unpack(read_exactly(sys.stdin.buffer, RANGE.size))
         if length > CHUNK_BYTES or offset + length > int(bytes_max):
             raise OSError("the stream is larger than the volume")
         if not length:
             os.ftruncate(file, offset)
             return
-        if has_data and os.pwrite(file, _read(length), offset) != length:
+        if has_data and os.pwrite(file, read_exactly(sys.stdin.buffer, length), offset) != length:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         if not has_data and libc.fallocate64(file, _PUNCH_HOLE, ctypes.c_int64(offset), ctypes.c_int64(length)):
             raise OSError(os.strerror(ctypes.get_errno()))
 
 
-def _read(count: int) -> bytes:
-    data = sys.stdin.buffer.read(count)
+def read_exactly(source: IO[bytes], count: int) -> bytes:
+    data = source.read(count)
     if len(data) != count:
         raise OSError("the stream broke off")
     return data

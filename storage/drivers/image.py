@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import logging
 import os
@@ -13,16 +14,14 @@ from pathlib import Path
 import trio
 
 from proto.process import durable
-from spec.formatting import bytes_text
 from spec.volumes.storage import BTRFS, EXT4, XFS, is_incremental
 from storage.drivers import extents
 from storage.drivers.driver import Driver
-from storage.errors import InUse, NoSpace, StorageFailure
+from storage.errors import InUse, StorageFailure
+from storage.image_files import IMAGE, INCOMING, detached, fill_holes, reserve
 from storage.mounting import (
     Command,
     allow_discards,
-    detached,
-    fill_holes,
     mount_attached,
     mount_image,
     resize_device,
@@ -57,11 +56,11 @@ class Image(Driver):
 
     @property
     def _image(self) -> Path:
-        return self.folder / "image"
+        return self.folder / IMAGE
 
     @property
     def _incoming(self) -> Path:
-        return self.folder / "incoming"
+        return self.folder / INCOMING
 
     async def create(self) -> None:
         if not self._image.exists():
@@ -143,16 +142,20 @@ class Image(Driver):
 
     async def _attach(self, image: Path, target: Path) -> None:
         if not await trio.to_thread.run_sync(os.path.ismount, target):
-            file_system = self.volume.storage.file_system
+            mount = image, target, self.volume.storage.file_system, _OPTIONS[self.volume.storage.file_system]
             try:
-                await trio.to_thread.run_sync(mount_image, image, target, file_system, _OPTIONS[file_system])
+                await trio.to_thread.run_sync(mount_image, *mount, self._mounting)
             except InUse:
-                if not await mount_attached(image, target, file_system, _OPTIONS[file_system]):
+                if not await mount_attached(*mount):
                     raise
             self._guarded = False
         if not self._guarded:
             await trio.to_thread.run_sync(_keep_reserved, image, target)
             self._guarded = True
+
+    def _mounting(self, device: str) -> contextlib.AbstractContextManager[None]:
+        """Returns the context in which a new loop device is mounted. Blocking."""
+        return contextlib.nullcontext()
 
     async def _wait_detached(self) -> None:
         def blocking() -> None:
@@ -167,23 +170,9 @@ class Image(Driver):
         await make_file_system(self.volume.storage.file_system, image)
 
     async def _reserve(self, image: Path) -> None:
-        size_bytes = self.volume.storage.size_bytes
-
         def blocking() -> None:
             with os.fdopen(os.open(image, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600), "r+b", 0) as file:
-                before, disk = os.fstat(file.fileno()), os.fstatvfs(file.fileno())
-                try:
-                    if size_bytes - before.st_blocks * 512 > disk.f_bavail * disk.f_frsize:
-                        raise OSError(errno.ENOSPC, "")  # before the disk is full for others
-                    fill_holes(file.fileno())
-                    if size_bytes > before.st_size:
-                        os.posix_fallocate(file.fileno(), before.st_size, size_bytes - before.st_size)
-                    os.fsync(file.fileno())
-                except OSError as error:
-                    file.truncate(before.st_size)
-                    if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                        raise NoSpace(f"the disk of its pool has no room for {bytes_text(size_bytes)}") from None
-                    raise
+                reserve(file.fileno(), self.volume.storage.size_bytes)
 
         await trio.to_thread.run_sync(blocking)
 

@@ -45,7 +45,9 @@ def test_a_copy_takes_over_after_a_power_cut(cluster, role):
     assert Data(cluster, f"db/{data.volume.failover.kept_as}").exported() == before
 
 
-@pytest.mark.parametrize(("fault", "filesystem"), [("frozen daemon", "btrfs"), ("partition", "xfs")])
+@pytest.mark.parametrize(
+    ("fault", "filesystem"), [("frozen daemon", "btrfs"), ("partition", "xfs"), ("partition", "ext4")]
+)
 def test_the_fence_stops_the_old_writer_before_a_copy_takes_over(cluster, fault, filesystem):
     data = replicated(cluster, cluster.followers()[0], filesystem)
     old, (copy,), began_s = data.home, data.copies, now_s(cluster)

@@ -335,7 +335,6 @@
   says:
     - "volumes.a.x-fairway.size: does not apply to the driver local; use the driver image, memory, block or csi"
     - "volumes.b.x-fairway.size: is missing: the driver image needs it"
-    - "volumes.b.x-fairway.copies: need the file system xfs or btrfs"
     - "volumes.c.x-fairway.size: must be at least 300 MiB for xfs"
     - "volumes.c.x-fairway.lease: has no effect without copies"
     - "volumes.d.driver: needs driver_opts with the type nfs"

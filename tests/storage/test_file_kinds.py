@@ -20,6 +20,7 @@ from storage import mounting, volume_import
 from storage.drivers.btrfs import Btrfs
 from storage.drivers.image import Image
 from storage.drivers.simple import Local, Memory
+from storage.drivers.tracked import Tracked
 from storage.errors import StorageFailure
 from storage.population import populate
 from storage.replica import Replica
@@ -35,6 +36,7 @@ DRIVERS = {
     "local": (Local, {}),
     "memory": (Memory, {"driver": "memory"}),
     "ext4": (Image, {"driver": "image", "file_system": "ext4"}),
+    "ext4 with copies": (Tracked, {"driver": "image", "file_system": "ext4", "copies": 1}),
     "xfs": (Image, {"driver": "image", "file_system": "xfs"}),
     "xfs with copies": (Image, {"driver": "image", "file_system": "xfs", "copies": 1}),
     "btrfs": (Btrfs, {"driver": "image", "file_system": "btrfs"}),
@@ -149,7 +151,7 @@ OPERATIONS = {
     export_to_gnu_tar: ("local",),
     import_from_gnu_tar: ("local",),
     move: ("local", "ext4", "xfs", "xfs with copies", "btrfs"),
-    copy: ("xfs with copies", "btrfs"),
+    copy: ("ext4 with copies", "xfs with copies", "btrfs"),
     restore: ("btrfs",),
     clone: ("btrfs",),
     export_of_a_snapshot: ("btrfs",),

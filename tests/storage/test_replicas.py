@@ -12,7 +12,7 @@ import trio
 
 from lab import cgroups
 from proto.objects_pb2 import Volume
-from storage import fence, mounting
+from storage import fence, image_files, mounting
 from storage.drivers.btrfs import Btrfs
 from storage.drivers.extents import differences
 from storage.drivers.image import Image
@@ -65,7 +65,7 @@ def test_only_changes_are_sent_and_a_broken_transfer_leaves_the_copy_whole(repli
 
 
 def test_data_are_neither_overwritten_nor_replaced_by_an_empty_volume(replica_of, tmp_path, monkeypatch):
-    monkeypatch.setattr(mounting, "DETACH_S_MAX", 0.1)
+    monkeypatch.setattr(image_files, "DETACH_S_MAX", 0.1)
     replica = replica_of("a", "xfs")
     trio.run(replica.activate)
     trio.run(replica.driver.mount)
@@ -79,7 +79,7 @@ def test_data_are_neither_overwritten_nor_replaced_by_an_empty_volume(replica_of
 
 
 def test_an_image_that_was_unmounted_while_frozen_opens_again(replica_of, monkeypatch):
-    monkeypatch.setattr(mounting, "DETACH_S_MAX", 0.1)
+    monkeypatch.setattr(image_files, "DETACH_S_MAX", 0.1)
     replica = replica_of("a", "xfs")
     trio.run(replica.activate)
     trio.run(replica.driver.mount)

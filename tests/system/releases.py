@@ -29,6 +29,8 @@ COMMITS = {
     "0.7.0": "66c9b406",
     "0.8.0": "a548af05",
     "0.9.0": "936532d1",
+    "0.10.0": "95136bb5",
+    "0.11.0": "57295b6a",
 }
 COPIED = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "2s"}}  # a volume, since 0.3.0
 

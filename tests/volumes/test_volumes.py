@@ -178,12 +178,28 @@ def test_one_command_gives_a_plain_volume_copies(site):
     assert "notes/data" not in site.volumes()
 
 
+@pytest.mark.release
+def test_copies_on_btrfs_become_copies_on_ext4(site):
+    site.app("faster", {"data": image("btrfs", copies=1)})
+    site.sh("faster", "echo kept > /data/file")
+    site.app("faster", {"data": image("btrfs")})
+    site.wait(lambda: not site.volumes()["faster/data"]["copies"], "the copy is removed")
+    site.fairway("volume", "convert", "faster/data", "--driver", "image", "--size", "300m", "--filesystem", "ext4")
+    site.app("faster", {"data": image("ext4", copies=1)})  # its tracker starts while it is mounted
+    site.wait(lambda: site.copied("faster/data"), "it has a copy")
+    first = site.home("faster/data")
+    site.fairway("volume", "move", "faster/data", site.other(first))
+    site.wait(lambda: site.ready("faster/s", 1, first), "it runs again")
+    assert site.sh("faster", "cat /data/file") == "kept\n"
+
+
 def test_a_drain_loses_nothing_and_a_stopped_daemon_is_fenced(site):
-    apps = {"on-btrfs": {}, "on-xfs": {"filesystem": "xfs", "pool": "fast"}}
+    apps = {"on-btrfs": {}, "on-xfs": {"filesystem": "xfs", "pool": "fast"}, "on-ext4": {"filesystem": "ext4"}}
     for app, options in apps.items():
         site.writer(app, lease="5s", **options)
     first = site.home("on-btrfs/data.1")
-    site.fairway("volume", "move", "on-xfs/data.1", first)
+    for app in ("on-xfs", "on-ext4"):
+        site.fairway("volume", "move", f"{app}/data.1", first)
     site.fairway("node", "cordon", site.other(first))
     site.fairway("node", "drain", first)
     second = site.other(first, site.other(first))

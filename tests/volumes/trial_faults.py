@@ -20,7 +20,11 @@ from tests.volumes.site import Record, Site, records, site_with_pools
 
 pytestmark = pytest.mark.lab
 
-APPS = {"on-btrfs": {"copies": 2}, "on-xfs": {"filesystem": "xfs", "pool": "fast"}}
+APPS = {
+    "on-btrfs": {"copies": 2},
+    "on-xfs": {"filesystem": "xfs", "pool": "fast"},
+    "on-ext4": {"filesystem": "ext4", "copies": 2},
+}
 LEASE_S = 3
 STUCK_S = 120
 
@@ -82,7 +86,7 @@ def test_one_writer_no_stuck_claim_and_no_lost_volume(tmp_path):
             seen["failovers"] += take_lost(site, kept)
             return True
 
-        site.wait(lambda: well(0), "both write")
+        site.wait(lambda: well(0), "all write")
         for number in range(1, count + 1):
             fault = chance.choice(FAULTS)
             app, seconds = chance.choice([*APPS]), chance.uniform(1, LEASE_S + 7)
@@ -97,7 +101,7 @@ def test_one_writer_no_stuck_claim_and_no_lost_volume(tmp_path):
             seen[fault.__name__] += 1
             healed_s = time.time()
             try:
-                slowest_s = max(slowest_s, site.wait(lambda: well(healed_s), "both write again", STUCK_S))  # noqa: B023
+                slowest_s = max(slowest_s, site.wait(lambda: well(healed_s), "all write again", STUCK_S))  # noqa: B023
             except AssertionError:
                 print(site.fairway("ps", "-a").stdout, site.volumes())
                 raise

@@ -29,7 +29,7 @@ WRITE_PAUSE_SECONDS = 0.01
 LOAD, LOAD_SECONDS = 20, int(os.environ.get("LOAD_SECONDS", "300"))
 LEADERLESS_SECONDS = 60
 PGBENCH = ("pgbench", "--no-vacuum", "--client=4", "--rate=200", "--time=3600")
-POOLS = {"btrfs": "default", "xfs": "fast"}  # copies of xfs images need reflinks
+POOLS = {"btrfs": "default", "ext4": "default", "xfs": "fast"}  # copies of xfs images need reflinks
 VOLUME = "postgres/data.1"
 APP = """
 name: postgres

@@ -20,7 +20,7 @@ def site(tmp_path_factory):
         yield made
 
 
-@pytest.mark.parametrize("filesystem", ["btrfs", "xfs"])
+@pytest.mark.parametrize("filesystem", ["btrfs", "xfs", "ext4"])
 def test_a_full_volume_moves_and_gets_its_space_back(site, filesystem):
     options = {"size": "300m", "copies": 1, "interval": "2s", "filesystem": filesystem, "pool": "fast"}
     site.app(filesystem, {"data": {"driver": "image", "x-fairway": options}})

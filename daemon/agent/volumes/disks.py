@@ -18,13 +18,14 @@ from daemon.node.process.systemd import detach_prefix
 from proto.objects_pb2 import Volume
 from proto.process import ticker
 from proto.storage_pb2 import HostStorage, Pool, UnusedData, VolumeFind
-from spec.volumes.storage import BLOCK, BTRFS, CSI, DEFAULT_POOL, IMAGE, MEMORY
+from spec.volumes.storage import BLOCK, BTRFS, CSI, DEFAULT_POOL, IMAGE, MEMORY, is_tracked
 from storage import pools
 from storage.csi.plugins import Endpoint, Plugins
 from storage.drivers.btrfs import Btrfs
 from storage.drivers.driver import Driver
 from storage.drivers.image import Image
 from storage.drivers.simple import Block, Local, Memory
+from storage.drivers.tracked import Tracked
 from storage.errors import NotFound, StorageFailure
 from storage.holds import Holds
 from storage.replica import find_in
@@ -94,7 +95,7 @@ class Disks:
 
     def _driver_class(self, volume: Volume, place: pools.PoolPlace) -> Callable[[Volume, Path, Path], Driver]:
         makers: dict[str, Callable[..., Driver]] = {
-            IMAGE: Btrfs if volume.storage.file_system == BTRFS else Image,
+            IMAGE: Btrfs if volume.storage.file_system == BTRFS else Tracked if is_tracked(volume.storage) else Image,
             MEMORY: Memory,
             BLOCK: partial(Block, device=place.path),
             CSI: self._plugins.driver,

@@ -18,17 +18,19 @@ from daemon.state.volumes import uses
 from proto.objects_pb2 import Volume
 from proto.process import clock, ticker
 from proto.storage_pb2 import Claim, CopyHeader, VolumeCopy
-from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
+from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental, is_tracked
 from storage import volume_import
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.replica import COPY_PREFIX, Missing
+from storage.tracking.marks import FINAL
 
 POLL_INTERVAL_S = 0.1  # while it waits for other volumes or tasks of this host
 IDLE_S = 2.0  # a volume stays mounted, for the task that follows
 ATTACHED_IDLE_S = 60.0  # attaching a disk is slow
 SOURCE_S_MAX = 30.0
 MEASURE_S = 5.0
+OTHER_COPIES_S_MAX = 2.0  # a move waits for them, since one that misses the final point is then sent in full
 UNMOUNT_S = 1.0  # from the fence's last check until it has unmounted
 
 
@@ -42,6 +44,7 @@ class Primary(Role):
         self._used_s: float | None = 0.0  # when it was last needed; None: it is not mounted
         self._move_id = ""
         self._delivered = False  # the target of the move has everything
+        self._release_s = 0.0  # until when other copies may delay the release
         self._mark_problem = ""
         self._opened = False
         self.waits_for_lease = False
@@ -65,6 +68,16 @@ class Primary(Role):
     @property
     def clean(self) -> bool:
         return not self._dirty
+
+    @property
+    def _ends_unmounted(self) -> bool:
+        """Returns whether it is time for the final point of a tracked image, on which the next host can build."""
+        releasing = self.volume.claim.state == Claim.STATE_RELEASING
+        return is_tracked(self.volume.storage) and releasing and not self._has_users
+
+    @property
+    def _has_final_point(self) -> bool:
+        return self._sending.newest is not None and self._sending.newest.name.endswith(FINAL)
 
     @property
     def _growth(self) -> str:
@@ -231,13 +244,15 @@ class Primary(Role):
             if not self._used_s:
                 self.host.holds.save()
             self._used_s = trio.current_time()
+            if self._has_final_point:  # mounting changes the image
+                self._sending.newest, self._dirty = None, True
             await self.replica.check()
             await driver.mount()
         if not self.leased:
             raise StorageFailure("its lease has run out")
 
     async def _readable(self) -> None:
-        if is_incremental(self.volume.storage):
+        if is_incremental(self.volume.storage) and not (self._ends_unmounted or self._has_final_point):
             await self._mount()
 
     async def _change(self) -> None:
@@ -284,6 +299,7 @@ class Primary(Role):
                 sending.newest, self._dirty = None, True
                 await sending.prune()
             return math.inf
+        self._dirty |= sending.newest is None
         if self._dirty and trio.current_time() >= self._due_s:
             self._due_s = trio.current_time() + (volume.storage.interval_ms or INTERVAL_MS_DEFAULT) / 2000
             try:
@@ -298,7 +314,7 @@ class Primary(Role):
         await self._readable()
         await self._sending.prune()
         in_use, taken = self._in_use, clock.unix_ms()
-        name = f"{COPY_PREFIX}{self.report.claim:010}-{taken:014}-{new_id()[:8]}"
+        name = f"{COPY_PREFIX}{self.report.claim:010}-{taken:014}-{new_id()[:8]}{FINAL if self._ends_unmounted else ''}"
         await self.driver.mark(name)
         self._sending.newest, self._dirty = Point(name, taken), in_use
         self.changed.set()
@@ -337,7 +353,7 @@ class Primary(Role):
         if self._has_users:
             return POLL_INTERVAL_S
         if Can.ATTACH not in capabilities(volume.storage) and not self._delivered:
-            if self._dirty or sending.newest is None:
+            if self._dirty or sending.newest is None or self._ends_unmounted != self._has_final_point:
                 if not is_incremental(volume.storage):
                     await self.driver.unmount()
                 await self._mark()
@@ -346,6 +362,9 @@ class Primary(Role):
             self._delivered = any(each.current and each.node_id == volume.move.node_id for each in self.report.copies)
             if not self._delivered:
                 return math.inf
+            self._release_s = trio.current_time() + OTHER_COPIES_S_MAX
+        if self._has_final_point and sending.busy and trio.current_time() < self._release_s:
+            return POLL_INTERVAL_S
         sending.follow(())
         if not sending.busy:
             await self.replica.release(sending.newest.name if sending.newest else "")

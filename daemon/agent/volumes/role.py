@@ -24,7 +24,7 @@ from proto.objects_pb2 import Volume
 from proto.process import clock
 from proto.process.signals import Signal
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, VolumeReport
-from spec.volumes.storage import IMAGE, LOCAL, SEARCHING, driver_of, full_name
+from spec.volumes.storage import IMAGE, LOCAL, SEARCHING, driver_of, full_name, is_tracked
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.holds import Hold, Holds
@@ -98,6 +98,8 @@ class Role:
 
     @property
     def replica(self) -> Replica:
+        if is_tracked(self._replica.driver.volume.storage) != is_tracked(self.volume.storage):
+            del self._replica  # it needs another driver
         self._replica.driver.volume = self.volume
         return self._replica
 

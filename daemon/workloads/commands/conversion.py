@@ -6,7 +6,7 @@ from daemon.leader.orchestration.placement.volume_failover import why_busy
 from daemon.node.errors import Kind, Refused
 from daemon.state import claims
 from daemon.state.draft import Draft
-from daemon.state.storage_changes import change_storage, conversion_obstacle, is_convertible
+from daemon.state.storage_changes import change_storage, conversion_obstacle, is_convertible, require_level
 from daemon.state.volume_group import Group
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Storage, VolumeConversion
@@ -18,6 +18,7 @@ def convert(draft: Draft, named: Volume, asked: Storage) -> None:
     if problems := standalone_problems(asked):
         raise Refused("; ".join(map(str, problems)))
     asked, nodes = settled(asked), {node.meta.id: node for node in draft.store.table(Node)}
+    require_level(draft, asked)
     beside = draft.store.table(Volume).by("app", (named.meta.tenant, named.app))
     due = [each for each in volume_and_slots(named, beside) if not each.removing and each.storage != asked]
     for volume in due:

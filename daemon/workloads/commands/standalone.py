@@ -9,10 +9,10 @@ from daemon.state.draft import Draft
 from daemon.state.lookup import find_node
 from daemon.state.quota import check_volumes
 from daemon.state.services import Part, external_ids, external_name
+from daemon.state.storage_changes import require_level
 from daemon.state.volumes import bind
 from daemon.workloads.commands.volume_schedules import check_schedule
 from proto import objects_pb2 as objects
-from proto.rules.levels import STORAGE_LEVEL
 from proto.standalone_pb2 import StandalonePart
 from raft.store import Store
 from raft.view import caller_view
@@ -71,7 +71,7 @@ def _create_volume(draft: Draft, tenant: str, asked: StandalonePart) -> None:
     if asked.node:
         bind(draft, volume, find_node(draft.store, asked.node))
     if asked.HasField("storage"):
-        draft.require_feature_level(STORAGE_LEVEL)
+        require_level(draft, volume.storage)
 
 
 def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:

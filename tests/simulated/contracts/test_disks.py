@@ -43,6 +43,7 @@ STORAGE = {
     "local": {},
     "memory": {"driver": "memory", "size_bytes": 1 << 20},
     "ext4": {"driver": "image", "file_system": "ext4", "size_bytes": 16 << 20},
+    "tracked": {"driver": "image", "file_system": "ext4", "size_bytes": 16 << 20, "copies": 1},
     "xfs": {"driver": "image", "file_system": "xfs", "size_bytes": SIZE_BYTES, "copies": 1},
     "btrfs": {"driver": "image", "file_system": "btrfs", "size_bytes": SIZE_BYTES, "copies": 1},
 }
@@ -181,14 +182,14 @@ def test_an_offline_move_delivers_the_data(rig, kind):
     rig.run(main)
 
 
-@pytest.mark.parametrize("kind", ["xfs", "btrfs"])
+@pytest.mark.parametrize("kind", ["xfs", "btrfs", "tracked"])
 def test_a_copy_takes_over_with_its_last_complete_point(rig, kind):
     async def main():
         source, target = await rig.primary("a", kind, "one"), rig.replica("b", kind)
         await send(source, target, ONE)
         (source.driver.data / "file").write_text("two")
         await send(source, target, TWO, ONE)
-        assert {*await target.driver.points()} == {ONE, TWO}
+        assert {*await target.driver.points()} == ({TWO} if kind == "tracked" else {ONE, TWO})
         (source.driver.data / "file").write_text("three")
         with pytest.raises(StorageFailure, match="broke off"):
             await send(source, target, THREE, TWO, whole=False)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from daemon.monitoring.doctor.findings.backup_coverage import recipe_for
+from spec.volumes.backup_recipes import recipe_for
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.backups import add_target
 from tests.simulated.data_backups.app import EACH_MINUTE, deployed, refused

@@ -35,6 +35,7 @@ STORAGES = {
     "btrfs": Storage(**_IMAGE, file_system="btrfs"),
     "btrfs with a copy": Storage(**_IMAGE, **_COPIES),
     "xfs with a copy": Storage(**_IMAGE, **_COPIES, file_system="xfs"),
+    "ext4 with a copy": Storage(**_IMAGE, **_COPIES, file_system="ext4"),
     "memory": Storage(driver=MEMORY, size_bytes=8 << 20),
     "block": Storage(driver=BLOCK),
 }

@@ -18,18 +18,12 @@ from proto.data_backups_pb2 import BackupTarget
 from proto.doctor_pb2 import Finding
 from proto.objects_pb2 import Mount, Service, Task, Volume
 from spec.formatting import in_tenant
-from spec.volumes.backup_recipes import has_dump
+from spec.volumes.backup_recipes import has_dump, recipe_for
 from spec.volumes.storage import IMAGE, MEMORY, Can, capabilities, full_name
 
 CHECK = "backups"
 FINDINGS_MAX = 200
 SCHEDULE = '"0 3 * * *"'
-# By the last part of the name of an image.
-RECIPES = {
-    **dict.fromkeys(("postgres", "postgis", "timescaledb", "timescaledb-ha", "pgvector"), "postgres"),
-    "mariadb": "mariadb",
-    **dict.fromkeys(("valkey", "redis"), "valkey"),
-}
 
 App = tuple[str, str]  # tenant and name
 
@@ -53,11 +47,6 @@ def coverage_findings(
     if (more := len(found) - FINDINGS_MAX) > 0:
         found[FINDINGS_MAX:] = [shown_note(CHECK, f"{more} more notes on data without a sound backup are left out", "")]
     return found
-
-
-def recipe_for(image: str) -> str:
-    """Returns the name of the image's backup recipe, or "" if it has none."""
-    return RECIPES.get(image.partition("@")[0].rpartition("/")[2].partition(":")[0], "")
 
 
 def _holds_data(volume: Volume) -> bool:

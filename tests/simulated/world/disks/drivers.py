@@ -18,11 +18,12 @@ import trio.testing
 
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import VolumeSnapshot
-from spec.volumes.storage import BTRFS, is_incremental
+from spec.volumes.storage import BTRFS, is_incremental, is_tracked
 from storage.drivers.driver import Driver
 from storage.drivers.simple import CONTENT, Local
 from storage.errors import NoSpace, StorageFailure
 from storage.mount_sources import checked_source
+from storage.tracking.marks import FINAL
 from storage.trees import remove_tree
 
 if TYPE_CHECKING:
@@ -179,13 +180,16 @@ class FakeImage(_FakeDriver):
             tree = self._read(point)
             self._format(self._image)
             _unpack(tree, self._image / LIVE)
-            if not is_incremental(self.volume.storage):
+            if not is_incremental(self.volume.storage) or (self._is_tracked and not point.endswith(FINAL)):
                 remove_tree(self._points / point)
 
     async def mark(self, point: str) -> None:
+        if point.endswith(FINAL):
+            await self.unmount()
         async with self._io():
             if is_incremental(self.volume.storage):
-                self._check_mounted()
+                if not self._is_tracked:
+                    self._check_mounted()
                 self._points.mkdir(exist_ok=True)
                 shutil.copytree(self._image / LIVE, self._points / point)
             elif self.mount_point.is_symlink():
@@ -209,6 +213,8 @@ class FakeImage(_FakeDriver):
                 return {"parent": "", "tree": _packed(self._image / LIVE)}
             if self._is_btrfs:
                 self._check_mounted()
+            if point.endswith(FINAL) and self.mount_point.is_symlink():
+                raise StorageFailure(f"{self._image} is still in use")
             self._check_point(parent)
             return {"parent": parent, "tree": self._read(point)}
 
@@ -237,9 +243,15 @@ class FakeImage(_FakeDriver):
             if self._is_btrfs and self._whole:
                 remove_tree(self._image)
                 self._format(self._image)
+            if self._is_tracked:
+                remove_tree(self._points)
             self._points.mkdir(exist_ok=True)
             remove_tree(self._points / point)
             (self.folder / "incoming").rename(self._points / point)
+
+    @property
+    def _is_tracked(self) -> bool:
+        return is_tracked(self.volume.storage)
 
     @property
     def _is_btrfs(self) -> bool:

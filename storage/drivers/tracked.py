@@ -1,0 +1,143 @@
+"""The driver image with ext4 and copies. Tasks write in place, and storage/tracking/ finds and sends the changes."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Collection, Iterator
+from pathlib import Path
+
+import trio
+
+from proto.objects_pb2 import Volume
+from proto.process.child_program import python_command
+from proto.process.signals import Signal
+from storage.drivers.image import Image
+from storage.errors import InUse, StorageFailure
+from storage.mounting import Command, device_at, run
+from storage.tracking import client, marks, receiver
+
+log = logging.getLogger(__name__)
+
+
+class Tracked(Image):
+    def __init__(self, volume: Volume, folder: Path, mount_point: Path) -> None:
+        super().__init__(volume, folder, mount_point)
+        self._transfers: set[trio.CancelScope] = set()
+        self._transfer_ended = Signal()
+
+    async def mount(self) -> None:
+        if not await trio.Path(self.mount_point).is_mount():
+            await self._end_transfers()
+        await super().mount()
+
+    async def unmount(self) -> None:
+        await self._end_transfers()
+        await self._call_if_tracked("wait_for_transfers")
+        await super().unmount()
+        if await self._call_if_tracked("edit"):  # wakes the tracker, which then saves the points
+            with contextlib.suppress(InUse, OSError):
+                await self._wait_detached()
+
+    async def grow(self, in_use: bool) -> None:
+        """Online if possible: the other way checks the whole file system, and its writes are not tracked."""
+        try:
+            await super().grow(in_use=True)
+        except StorageFailure:
+            if in_use:
+                raise
+            await super().grow(in_use=False)
+
+    async def mark(self, point: str) -> None:
+        if point.endswith(marks.FINAL):
+            await self.unmount()
+        await self._call_if_tracked("sync")  # or what is still in the cache would be sent with the next point again
+        await self._edit(add=point)
+
+    async def points(self) -> Collection[str]:
+        return await self._edit()
+
+    async def keep_points(self, names: Collection[str]) -> None:
+        await self._edit(keep=[*names])
+
+    async def restore(self, point: str) -> None:
+        if not self._image.exists() and self._point(point).exists():  # it got its copies in the middle of a move
+            await self._settle(self._point(point), self._image)
+        await self.keep_points([point] if point.endswith(marks.FINAL) else [])
+        await trio.Path(self._incoming).unlink(missing_ok=True)
+
+    def sender(self, point: str, parent: str) -> Command:
+        arguments = str(self._image), str(self.mount_point), point, parent
+        return python_command("fairway-send", "storage.tracking.sender", *arguments)
+
+    @contextlib.asynccontextmanager
+    async def sending(self, point: str, parent: str) -> AsyncIterator[trio.abc.ReceiveStream]:
+        with trio.CancelScope() as transfer:
+            self._transfers.add(transfer)
+            try:
+                async with super().sending(point, parent) as stream:
+                    yield stream
+            finally:
+                self._transfers.remove(transfer)
+                self._transfer_ended.set()
+        if transfer.cancelled_caught:
+            raise StorageFailure("it was mounted or unmounted during the transfer")
+
+    async def receiver(self, parent: str) -> Command:
+        await self.unmount()
+        return self._receiver("receive", str(self.volume.storage.size_bytes), parent)
+
+    async def received(self, point: str) -> None:
+        await run(self._receiver("commit", point))
+
+    def _receiver(self, step: str, *arguments: str) -> Command:
+        return python_command("fairway-receive", receiver.__name__, step, str(self.folder), *arguments)
+
+    @contextlib.contextmanager
+    def _mounting(self, device: str) -> Iterator[None]:
+        with contextlib.ExitStack() as stack:
+            try:
+                stack.enter_context(client.starting(self._image, self.mount_point, device))
+            except client.NoTracker as error:  # tasks still get their data, and the next point reports it
+                log.warning("%s: %s", self._image, error)
+            marks.forget(self.folder)
+            yield
+
+    async def _edit(self, add: str = "", keep: list[str] | None = None) -> list[str]:
+        def ask_tracker() -> list[str]:
+            with client.connected(self._image, self.mount_point) as tracker:
+                return [*tracker("edit", add=add, keep=keep)]
+
+        def blocking() -> list[str]:
+            if device := device_at(self.mount_point):
+                with contextlib.suppress(client.NoTracker):
+                    return ask_tracker()
+                with client.starting(self._image, self.mount_point, device):
+                    return ask_tracker()
+            if not add and not self._image.exists():
+                return []
+            with marks.editing(self._image) as points:
+                return points.edit(add, keep)
+
+        if receiver.is_patching(self.folder):
+            await run(self._receiver("patch"))
+        return await trio.to_thread.run_sync(blocking)
+
+    async def _call_if_tracked(self, method: str) -> bool:
+        """Returns whether there was a tracker."""
+
+        def blocking() -> bool:
+            found = False
+            with contextlib.suppress(StorageFailure, OSError), client.connected(self._image, self.mount_point) as call:
+                found = True
+                call(method)
+            return found
+
+        return await trio.to_thread.run_sync(blocking)
+
+    async def _end_transfers(self) -> None:
+        """A transfer needs the image to stay mounted, or unmounted."""
+        while self._transfers:
+            for transfer in self._transfers:
+                transfer.cancel()
+            await self._transfer_ended.next.wait()

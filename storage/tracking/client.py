@@ -1,0 +1,77 @@
+"""Starts the tracker of an image, and calls it. Blocking.
+
+A request and its answer are one line of JSON each. A tracker outlives an upgrade, so they must stay compatible.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import socket
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+from proto.process.child_program import python_command
+from storage.errors import StorageFailure
+
+ANSWER_S_MAX = 600.0  # it may have to sync the file system
+READY = "ready"
+
+Call = Callable[..., Any]  # takes the name of a method of tracker.Session, and its arguments by name
+
+
+class NoTracker(StorageFailure):
+    """The image has no running tracker."""
+
+
+@contextlib.contextmanager
+def socket_path(image: Path, mount_point: Path) -> Iterator[Path]:
+    """The name is that of the file itself, since another image may take its place. The path is short enough to bind."""
+    status, folder = image.stat(), os.open(mount_point.parent, os.O_PATH)
+    try:
+        yield Path(f"/proc/self/fd/{folder}/.tracker-{status.st_dev}-{status.st_ino}")
+    finally:
+        os.close(folder)
+
+
+@contextlib.contextmanager
+def starting(image: Path, mount_point: Path, device: str) -> Iterator[None]:
+    """Starts a tracker. After the block, it ends as soon as the device is not mounted."""
+    program = python_command("fairway-tracker", "storage.tracking.tracker", str(image), str(mount_point), device)
+    command, pipe = ["setsid", "--fork", *program], subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, text=True, cwd="/") as process:
+        assert process.stdout is not None
+        if (answer := process.stdout.readline().strip()) != READY:
+            raise NoTracker(
+                f"its changes cannot be tracked ({answer or 'the tracker has ended'}); "
+                "on a host without the kernel's event tracing, use `filesystem: btrfs`"
+            )
+        yield
+
+
+@contextlib.contextmanager
+def connected(image: Path, mount_point: Path) -> Iterator[Call]:
+    with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as answers:
+
+        def call(method: str, **arguments: object) -> Any:
+            line = b""
+            with contextlib.suppress(ConnectionError):
+                connection.sendall(json.dumps([method, arguments]).encode() + b"\n")
+                line = answers.readline()
+            if not line.endswith(b"\n"):
+                raise NoTracker("its tracker has ended")
+            result, problem = json.loads(line)
+            if problem:
+                raise StorageFailure(problem)
+            return result
+
+        try:
+            with socket_path(image, mount_point) as path:
+                connection.connect(str(path))
+        except (FileNotFoundError, ConnectionRefusedError):
+            raise NoTracker("its tracker has ended") from None
+        connection.settimeout(ANSWER_S_MAX)
+        yield call

@@ -1,0 +1,76 @@
+"""The points of a tracked image. A point holds no data: it is the set of blocks that have changed since.
+
+While the image is mounted, its tracker has the points. Otherwise they are in a file beside the image. Losing them
+costs a full transfer, so they are dropped whenever there is a doubt.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+from collections.abc import Collection, Iterator
+from pathlib import Path
+
+from proto.process import durable
+from storage.errors import StorageFailure
+from storage.image_files import detached
+from storage.tracking.blocks import Blocks
+
+# Ends the name of a point that is made and sent while the image is unmounted. Only such a point has the same content
+# on every host. Any other stands for whatever state the image had when its transfer ended.
+FINAL = "-final"
+LOST = "the list of its changed blocks was lost, so it is sent in full"
+_FILE = "changes.json"
+
+
+class Marks(dict[str, Blocks]):
+    def edit(self, add: str = "", keep: Collection[str] | None = None) -> list[str]:
+        """Adds a point, or removes all but some. Returns the names that are left."""
+        if add:
+            self.setdefault(add, Blocks())
+        for name in self.keys() - (self if keep is None else keep):
+            del self[name]
+        return [*self]
+
+    def since(self, point: str) -> Blocks:
+        if point not in self:
+            raise StorageFailure(LOST)
+        return self[point]
+
+
+def load(folder: Path, image: int) -> Marks:
+    """Returns no points if anything else has written to the image, such as e2fsck."""
+    with contextlib.suppress(FileNotFoundError, ValueError, LookupError, TypeError):
+        saved = json.loads((folder / _FILE).read_bytes())
+        if saved["image"] == _version(image):
+            return Marks({name: Blocks(encoded) for name, encoded in saved["points"].items()})
+    return Marks()
+
+
+def save(folder: Path, image: int, marks: Marks) -> None:
+    os.fsync(image)
+    points = {name: blocks.encode() for name, blocks in marks.items()}
+    durable.write(folder / _FILE, json.dumps({"image": _version(image), "points": points}).encode())
+
+
+def forget(folder: Path) -> None:
+    """Must precede a mount: after a power cut, the image may have new data and its old modification time."""
+    (folder / _FILE).unlink(missing_ok=True)
+    durable.sync(folder)
+
+
+@contextlib.contextmanager
+def editing(image: Path) -> Iterator[Marks]:
+    """Yields the points of an unmounted image, and saves them if one was added or removed."""
+    with detached(image, shared=True) as file:
+        marks = load(image.parent, file)
+        before = {*marks}
+        yield marks
+        if marks.keys() != before:
+            save(image.parent, file, marks)
+
+
+def _version(image: int) -> list[int]:
+    status = os.fstat(image)
+    return [status.st_ino, status.st_size, status.st_mtime_ns]

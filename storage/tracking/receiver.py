@@ -1,0 +1,114 @@
+"""A program that updates the copy of a tracked image. At every moment, the old or the new state is whole on the disk.
+
+The first stream fills a new image. Each later one goes to a journal, which is applied when it is complete. Meanwhile
+the image is called PATCHING, so that nothing mounts it, and after an interruption the journal is applied again.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from proto.process import durable
+from storage.drivers.extents import CHUNK_BYTES, RANGE, data_ranges
+from storage.errors import StorageFailure
+from storage.image_files import IMAGE, INCOMING, detached, reserve
+from storage.tracking import marks, stream
+from storage.tracking.blocks import BLOCK_BYTES, Blocks
+
+PATCHING, JOURNAL = "patching", ".journal"
+
+
+def receive(folder: Path, size_bytes: str, parent: str) -> None:
+    patch(folder)
+    for stale in (folder / INCOMING, folder / PATCHING, *folder.glob(f"*{JOURNAL}")):
+        stale.unlink(missing_ok=True)
+    with (folder / INCOMING).open("xb", CHUNK_BYTES) as incoming:
+        if not parent and not (folder / IMAGE).exists():
+            reserve(incoming.fileno(), int(size_bytes))
+            stream.apply(sys.stdin.buffer, incoming.fileno())
+            return
+        with detached(folder / IMAGE) as image:
+            points = marks.load(folder, image)
+            if parent and points.since(parent):
+                marks.forget(folder)
+                raise StorageFailure("the copy has changed, so it is sent in full")
+            if os.fstat(image).st_size < int(size_bytes):
+                reserve(image, int(size_bytes))
+                marks.save(folder, image, points)
+            _write_journal(image, stream.Spool(incoming, folder), is_full=not parent)
+
+
+def _write_journal(image: int, journal: stream.Spool, is_full: bool) -> None:
+    """Of a full stream it keeps only what differs from the image, so the pool needs no room for a second one."""
+    journal.write(stream.MAGIC)
+    reached = 0  # below it, the journal may already differ from the image
+    for offset, length, data in stream.ranges(sys.stdin.buffer, os.fstat(image).st_size):
+        parts = iter([(offset, data)]) if data or not length else _zeros(image, offset, offset + length)
+        for part in parts:
+            for at, kept in _differences(image, *part) if is_full and length and offset >= reached else [part]:
+                journal.write(RANGE.pack(at, len(kept), bool(kept)) + kept)
+        reached = max(reached, offset + length)
+
+
+def _zeros(image: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
+    """Yields zeros for the parts of a range in which the image has data."""
+    for first, last, _ in data_ranges(image, start):
+        if first >= end:
+            return
+        for offset in range(first, min(last, end), CHUNK_BYTES):
+            yield offset, bytes(min(CHUNK_BYTES, min(last, end) - offset))
+
+
+def _differences(image: int, offset: int, new: bytes) -> Iterator[tuple[int, bytes]]:
+    old = os.pread(image, len(new), offset)
+    for at in range(0, len(new), BLOCK_BYTES) if old != new else ():
+        if (block := new[at : at + BLOCK_BYTES]) != old[at : at + BLOCK_BYTES]:
+            yield offset + at, block
+
+
+def commit(folder: Path, point: str) -> None:
+    if (folder / IMAGE).exists():
+        with detached(folder / IMAGE):
+            durable.replace(folder / INCOMING, folder / f"{point}{JOURNAL}")
+            durable.rename(folder / IMAGE, folder / PATCHING)
+        patch(folder)
+    else:
+        with detached(folder / INCOMING) as image:
+            _publish(folder / INCOMING, image, point)
+
+
+def is_patching(folder: Path) -> bool:
+    return not (folder / IMAGE).exists() and (folder / PATCHING).exists()
+
+
+def patch(folder: Path) -> None:
+    if not is_patching(folder):
+        return
+    with detached(folder / PATCHING) as image:
+        if (journal := next(folder.glob(f"*{JOURNAL}"), None)) is None:
+            raise StorageFailure(f"its journal is missing from {folder}")
+        with journal.open("rb", CHUNK_BYTES) as source:
+            stream.apply(source, image)
+        _publish(folder / PATCHING, image, journal.stem)
+        journal.unlink()
+
+
+def _publish(path: Path, image: int, point: str) -> None:
+    marks.save(path.parent, image, marks.Marks({point: Blocks()}))
+    durable.rename(path, path.with_name(IMAGE))
+
+
+def main(step: str, folder: str, *arguments: str) -> None:
+    os.umask(0o077)
+    steps: dict[str, Callable[..., None]] = {"receive": receive, "commit": commit, "patch": patch}
+    try:
+        fcntl.flock(os.open(folder, os.O_RDONLY), fcntl.LOCK_EX)  # a step may outlive the daemon that started it
+        steps[step](Path(folder), *arguments)
+    except (StorageFailure, OSError) as error:
+        if step == "receive":
+            Path(folder, INCOMING).unlink(missing_ok=True)  # it may have filled the disk
+        sys.exit(f"cannot receive the image: {error}")

@@ -1,0 +1,182 @@
+"""A program that prints a consistent state of a tracked image, or its changes since a point.
+
+As in the live migration of a virtual machine, each round copies what changed during the one before. The last round
+pauses writes. It goes to a local file, so that tasks never wait for the network.
+"""
+
+from __future__ import annotations
+
+import collections
+import errno
+import itertools
+import math
+import mmap
+import os
+import shutil
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+
+from storage.drivers.extents import CHUNK_BYTES, RANGE, data_ranges
+from storage.errors import StorageFailure
+from storage.image_files import detached
+from storage.tracking import client, marks, stream
+from storage.tracking.blocks import Blocks, Span
+
+READERS = 4
+LAST_ROUND_BYTES, LAST_ROUND_BYTES_MAX = 1 << 20, 1 << 30
+SHRINKING = 0.7  # a round is worth making if it has at most this share of the one before
+PAUSE_S_MAX, BETWEEN_PAUSES_S, PAUSES_MAX = 1.0, 0.05, 30
+
+Write = Callable[[bytes], object]
+
+
+class Reader:
+    """Reads past the page cache, which a loop device with direct I/O does not keep up to date."""
+
+    def __init__(self, image: Path) -> None:
+        try:
+            self._file = os.open(image, os.O_RDONLY | os.O_DIRECT)
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            self._file = os.open(image, os.O_RDONLY)  # then the loop device has no direct I/O either
+        self._threads = ThreadPoolExecutor(READERS)
+
+    @property
+    def size_bytes(self) -> int:
+        return os.fstat(self._file).st_size
+
+    def copy_all(self, write: Write) -> None:
+        done, size_bytes = 0, self.size_bytes
+        for start, end, _ in itertools.chain(data_ranges(self._file), [(size_bytes, size_bytes, True)]):
+            if start > done:
+                write(RANGE.pack(done, start - done, False))
+            blocks, done = Blocks(), end
+            blocks.add(start, end - start)
+            self.copy(blocks, write)
+
+    def copy(self, blocks: Blocks, write: Write, until_s: float = math.inf) -> None:
+        """Removes from `blocks` what it has copied, which is all unless the time runs out."""
+
+        def spans() -> Iterator[Span]:
+            for region in blocks.pop_regions():
+                yield from region
+                if time.monotonic() > until_s:
+                    return
+
+        reading: collections.deque[Future[bytes]] = collections.deque()
+        for batch in _batches(spans()):
+            reading.append(self._threads.submit(self._read, batch))
+            if len(reading) > READERS:
+                write(reading.popleft().result())
+        for each in reading:
+            write(each.result())
+
+    def _read(self, batch: list[Span]) -> bytes:
+        aligned, parts = memoryview(mmap.mmap(-1, CHUNK_BYTES, mmap.MAP_PRIVATE)), []
+        for offset, length in batch:
+            count = os.preadv(self._file, [aligned[:length]], offset)
+            if not count or (count < length and offset + count != self.size_bytes):
+                raise StorageFailure(f"it cannot be read at byte {offset + count}")
+            parts.append(RANGE.pack(offset, count, True) + aligned[:count])
+        return b"".join(parts)
+
+
+def _batches(spans: Iterable[Span]) -> Iterator[list[Span]]:
+    """Cuts and joins spans into lists of CHUNK_BYTES each."""
+    batch, room = [], CHUNK_BYTES
+    for offset, length in spans:
+        end = offset + length
+        while count := min(end - offset, room):
+            batch.append((offset, count))
+            offset, room = offset + count, room - count
+            if not room:
+                yield batch
+                batch, room = [], CHUNK_BYTES
+    if batch:
+        yield batch
+
+
+class LiveCopy:
+    """Its methods return whether all that was copied so far makes up one state of the image."""
+
+    def __init__(self, reader: Reader, tracker: client.Call) -> None:
+        self._reader, self._tracker, self._unsent = reader, tracker, Blocks()
+
+    def catch_up(self, write: Write) -> bool:
+        """Copies for as long as that gains on the writers."""
+        before_bytes = math.inf
+        while True:
+            self._tracker("sync")
+            if self._collect():
+                return True
+            size_bytes = self._unsent.size_bytes
+            if before_bytes <= LAST_ROUND_BYTES or size_bytes > SHRINKING * before_bytes:
+                return False
+            before_bytes = size_bytes
+            self._reader.copy(self._unsent, write)
+
+    def finish(self, write: Write) -> bool:
+        """Copies the rest while the writers wait. If it is much, they get a turn after each second."""
+        for _ in range(PAUSES_MAX):
+            if self._unsent.size_bytes > LAST_ROUND_BYTES_MAX:
+                break
+            self._tracker("freeze")
+            self._collect()
+            self._reader.copy(self._unsent, write, time.monotonic() + PAUSE_S_MAX)
+            is_consistent = self._collect()
+            self._tracker("thaw")
+            if is_consistent:
+                return True
+            time.sleep(BETWEEN_PAUSES_S)
+        return False
+
+    def _collect(self) -> bool:
+        changes = self._tracker("changes")
+        self._unsent.update(Blocks(changes))
+        return changes is None and not self._unsent
+
+
+def _send_mounted(reader: Reader, image: Path, mount_point: Path, point: str, parent: str) -> None:
+    out = sys.stdout.buffer
+    with tempfile.SpooledTemporaryFile(stream.UNCHECKED_BYTES_MAX, dir=str(image.parent)) as rest:
+        with client.connected(image, mount_point) as tracker:
+            tracker("begin", point=point, parent=parent)
+            if not parent:
+                tracker("sync")
+                tracker("changes")  # the full copy includes them
+                reader.copy_all(out.write)
+            live, spool = LiveCopy(reader, tracker), stream.Spool(rest, image.parent)
+            if not (live.catch_up(out.write) or live.catch_up(spool.write) or live.finish(spool.write)):
+                raise StorageFailure("it changes faster than its disk can copy it")
+        rest.seek(0)
+        shutil.copyfileobj(rest, out, CHUNK_BYTES)
+
+
+def _send_unmounted(reader: Reader, image: Path, point: str, parent: str) -> None:
+    with detached(image, shared=True) as file:
+        points = marks.load(image.parent, file)
+        if points.since(point) and point.endswith(marks.FINAL):
+            raise StorageFailure("it has changed since its last point")
+        if parent:
+            reader.copy(points.since(parent), sys.stdout.buffer.write)
+        else:
+            reader.copy_all(sys.stdout.buffer.write)
+
+
+def main(image: str, mount_point: str, point: str, parent: str) -> None:
+    try:
+        reader = Reader(Path(image))
+        sys.stdout.buffer.write(stream.MAGIC)
+        if os.path.ismount(mount_point) and not point.endswith(marks.FINAL):
+            _send_mounted(reader, Path(image), Path(mount_point), point, parent)
+        else:
+            _send_unmounted(reader, Path(image), point, parent)
+        sys.stdout.buffer.write(RANGE.pack(reader.size_bytes, 0, False))
+        sys.stdout.buffer.flush()
+    except (StorageFailure, OSError) as error:
+        sys.exit(f"cannot send the image: {error}")

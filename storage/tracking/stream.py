@@ -1,0 +1,56 @@
+"""The format in which a tracked image is sent, and in which its receiver keeps it until it is complete.
+
+MAGIC is followed by ranges: an offset, a length, and whether data follow or the range is zero. A later range overwrites
+an earlier one. The last has the length 0, and the size of the image as its offset.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import IO
+
+from storage.drivers.extents import CHUNK_BYTES, RANGE, read_exactly
+from storage.errors import NoSpace, StorageFailure
+
+MAGIC = b"fairway tracked 1"
+RESERVE_BYTES, RESERVE_SHARE = 1 << 30, 0.02  # the smaller of them stays free on the disk
+UNCHECKED_BYTES_MAX = 8 << 20
+
+
+def ranges(source: IO[bytes], size_bytes_max: int) -> Iterator[tuple[int, int, bytes]]:
+    """Yields the offset, length and data of each range, the last one included."""
+    if read_exactly(source, len(MAGIC)) != MAGIC:
+        raise StorageFailure("the hosts do not agree yet on whether the volume has copies")
+    length = 1
+    while length:
+        offset, length, has_data = RANGE.unpack(read_exactly(source, RANGE.size))
+        if (has_data and length > CHUNK_BYTES) or offset + length > size_bytes_max:
+            raise StorageFailure("the stream is larger than the volume")
+        yield offset, length, read_exactly(source, length) if has_data else b""
+
+
+def apply(source: IO[bytes], image: int) -> None:
+    """Writes a stream's data to an image that is large enough, and already zero where the stream says so."""
+    for offset, _, data in ranges(source, os.fstat(image).st_size):
+        if data and os.pwrite(image, data, offset) != len(data):
+            raise NoSpace("the disk of its pool is full")
+    os.fsync(image)
+    os.posix_fadvise(image, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+class Spool:
+    """Writes to a temporary file in a pool, without filling the disk for others."""
+
+    def __init__(self, file: IO[bytes], folder: Path) -> None:
+        self._file, self._folder, self._unchecked_bytes = file, folder, 0
+
+    def write(self, data: bytes) -> None:
+        self._unchecked_bytes += len(data)
+        if self._unchecked_bytes > UNCHECKED_BYTES_MAX:
+            self._unchecked_bytes, disk = 0, shutil.disk_usage(self._folder)
+            if disk.free < min(RESERVE_BYTES, disk.total * RESERVE_SHARE):
+                raise NoSpace(f"the disk of {self._folder.parent} has no room for the changes beside the image")
+        self._file.write(data)

@@ -1,0 +1,106 @@
+"""Lists the writes to one block device, from a trace buffer of the kernel that nothing else uses.
+
+The kernel drops events when the buffer is full. It also counts the sectors that it writes, so a gap always shows.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import fcntl
+import os
+import re
+from pathlib import Path
+
+from storage.tracking.blocks import Blocks
+
+BUFFERS_KIB, CPU_BUFFER_KIB_MIN = 16384, 512  # an event takes about 60 bytes
+READ_BYTES, READS_AT_ONCE_MAX = 1 << 16, 20_000
+SECTOR_BYTES = 512
+PREFIX = "fairway-"
+_EVENT = "events/block/block_rq_complete"  # only once a write is complete does a read return its data
+_LINE = re.compile(rb"\(\) (\d+) \+ (\d+) ")
+_WRITTEN, _DISCARDED = 6, 13  # columns of sectors, see the kernel's Documentation/block/stat.rst
+_FSOPEN, _FSCONFIG, _FSMOUNT, _CMD_CREATE = 430, 431, 432, 6  # the same on amd64 and arm64
+_MINOR_BITS = 20  # within the kernel
+
+
+class Trace:
+    """Raises OSError."""
+
+    def __init__(self, stack: contextlib.ExitStack, device_number: int) -> None:
+        """Traces until `stack` closes. A write that is under way at the start may count as a gap."""
+        major, minor = os.major(device_number), os.minor(device_number)
+        self._device = Path(f"/sys/dev/block/{major}:{minor}")
+        folder, self._pipe = _new_instance(stack)
+        settings = {
+            "options/context-info": 0,  # leaves out the names of processes, which tasks choose
+            "options/disable_on_free": 1,
+            "buffer_size_kb": max(BUFFERS_KIB // (os.cpu_count() or 1), CPU_BUFFER_KIB_MIN),
+            f"{_EVENT}/filter": f'dev == {major << _MINOR_BITS | minor} && nr_sector > 0 && !(rwbs ~ "R*")',
+            f"{_EVENT}/enable": 1,
+        }
+        stack.enter_context((folder / "free_buffer").open("w"))  # frees the memory also if this process is killed
+        for name, value in settings.items():
+            (folder / name).write_text(str(value))
+        self._sectors = self._counted_sectors()
+
+    def read(self) -> Blocks:
+        """Returns the blocks that were written since the last call."""
+        blocks = Blocks()
+        with contextlib.suppress(BlockingIOError):
+            for _ in range(READS_AT_ONCE_MAX):
+                if not (lines := os.read(self._pipe, READ_BYTES)):
+                    break
+                for sector, count in _LINE.findall(lines):
+                    blocks.add(int(sector) * SECTOR_BYTES, int(count) * SECTOR_BYTES)
+                    self._sectors += int(count)
+        return blocks
+
+    def is_complete(self) -> bool:
+        """Returns whether `read` has returned every write, and none is under way."""
+        under_way = int((self._device / "inflight").read_text().split()[1])
+        return not under_way and self._counted_sectors() == self._sectors
+
+    def skip_gap(self) -> None:
+        self._sectors = self._counted_sectors()
+
+    def _counted_sectors(self) -> int:
+        columns = (self._device / "stat").read_text().split()
+        return int(columns[_WRITTEN]) + int(columns[_DISCARDED])
+
+
+def _new_instance(stack: contextlib.ExitStack) -> tuple[Path, int]:
+    """Returns the folder of a new trace buffer, and its open pipe."""
+    instances = _tracefs(stack) / "instances"
+    with contextlib.ExitStack() as locked:
+        locked.callback(os.close, lock := os.open(instances, os.O_RDONLY))
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        for left in instances.glob(f"{PREFIX}*"):  # by trackers that were killed
+            _remove_if_unused(left)
+        folder = instances / f"{PREFIX}{os.urandom(8).hex()}"
+        folder.mkdir()
+        stack.callback(_remove_if_unused, folder)
+        stack.callback(os.close, pipe := os.open(folder / "trace_pipe", os.O_RDONLY | os.O_NONBLOCK))
+    return folder, pipe
+
+
+def _remove_if_unused(instance: Path) -> None:
+    with contextlib.suppress(OSError):  # the kernel refuses while one of its files is open
+        instance.rmdir()
+
+
+def _tracefs(stack: contextlib.ExitStack) -> Path:
+    """Returns the usual mount or, if there is none, one that only this process has."""
+    if os.access("/sys/kernel/tracing/instances", os.W_OK):
+        return Path("/sys/kernel/tracing")
+
+    def call(*arguments: object) -> int:
+        if (result := int(ctypes.CDLL(None, use_errno=True).syscall(*arguments))) < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), "tracefs")
+        return result
+
+    stack.callback(os.close, context := call(_FSOPEN, b"tracefs", 0))
+    call(_FSCONFIG, context, _CMD_CREATE, None, None, 0)
+    stack.callback(os.close, mount := call(_FSMOUNT, context, 0, 0))
+    return Path(f"/proc/self/fd/{mount}")

@@ -1,0 +1,209 @@
+"""The tracker: a program that records which blocks of a mounted image change, also while fairwayd restarts.
+
+It keeps the loop device, and with it the image's lock, until it has saved the points after the unmount.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import json
+import os
+import select
+import socket
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from proto.process import durable
+from storage.drivers.extents import FIFREEZE, FITHAW
+from storage.errors import StorageFailure
+from storage.tracking import marks
+from storage.tracking.blocks import Blocks
+from storage.tracking.client import READY, socket_path
+from storage.tracking.trace import Trace
+
+BUSY_POLL_S, IDLE_POLL_S = 0.05, 0.2
+SETTLE_S, SETTLE_TRIES_MAX = 0.01, 50
+FROZEN_S_MAX = 10.0  # for a sender that hangs
+NICENESS = -10
+
+
+class Mount:
+    """Is the file system on one device. It never acts on the host's own, which shows when this one is unmounted."""
+
+    def __init__(self, path: Path, device_number: int) -> None:
+        self._path, self._device_number = path, device_number
+        self._freezing = threading.Lock()
+
+    def sync(self) -> None:
+        with self._opened() as top:
+            durable.sync_file_system(Path(f"/proc/self/fd/{top}"))
+
+    @contextlib.contextmanager
+    def frozen(self) -> Iterator[None]:
+        with self._freezing, self._opened() as top:
+            try:
+                fcntl.ioctl(top, FIFREEZE)
+            except OSError as error:
+                if error.errno != errno.EBUSY:  # a tracker that was killed has left it frozen
+                    raise
+            try:
+                yield
+            finally:
+                with contextlib.suppress(OSError):  # the fence has thawed it
+                    fcntl.ioctl(top, FITHAW)
+
+    @contextlib.contextmanager
+    def _opened(self) -> Iterator[int]:
+        top = os.open(self._path, os.O_RDONLY)
+        try:
+            if os.fstat(top).st_dev != self._device_number:
+                raise StorageFailure("it is no longer mounted")
+            yield top
+        finally:
+            os.close(top)
+
+
+class Tracker:
+    def __init__(self, trace: Trace, mount: Mount, points: marks.Marks) -> None:
+        self.trace, self.mount, self.points = trace, mount, points
+        self.unsent: dict[Session, Blocks] = {}  # for each transfer
+        self.lock = threading.Condition()
+
+    def poll(self) -> bool:
+        """Returns whether anything was written."""
+        with self.lock:
+            written = self.trace.read()
+            for blocks in (*self.points.values(), *self.unsent.values()):
+                blocks.update(written)
+        return bool(written)
+
+    def verify(self) -> None:
+        """Drops all points and transfers if a write was missed. The file system must be frozen or unmounted."""
+        with self.lock:
+            for _ in range(SETTLE_TRIES_MAX):
+                self.poll()
+                if self.trace.is_complete():
+                    return
+                time.sleep(SETTLE_S)
+            self.points.clear()
+            self.unsent.clear()
+            self.trace.skip_gap()
+
+
+class Session:
+    """Serves one connection. If that ends, the file system is thawed."""
+
+    def __init__(self, tracker: Tracker, connection: socket.socket) -> None:
+        self._tracker, self._connection = tracker, connection
+        self._frozen = contextlib.ExitStack()
+
+    def serve(self) -> None:
+        connection, tracker = self._connection, self._tracker
+        with contextlib.suppress(OSError, ValueError), connection, connection.makefile("rb") as lines, self._frozen:
+            for method, arguments in map(json.loads, lines):
+                try:
+                    answer = getattr(self, method)(**arguments), ""
+                except (StorageFailure, OSError) as error:
+                    answer = None, str(error)
+                connection.sendall(json.dumps(answer).encode() + b"\n")
+        with tracker.lock:
+            tracker.unsent.pop(self, None)
+            tracker.lock.notify_all()
+
+    def edit(self, add: str = "", keep: list[str] | None = None) -> list[str]:
+        with self._tracker.lock:
+            self._tracker.poll()
+            return self._tracker.points.edit(add, keep)
+
+    def wait_for_transfers(self) -> None:
+        """Waits until those of killed senders have ended, since they may have the mount open."""
+        with self._tracker.lock:
+            self._tracker.lock.wait_for(lambda: not self._tracker.unsent, FROZEN_S_MAX)
+
+    def begin(self, point: str, parent: str) -> None:
+        """Begins a transfer. Its first changes are those since `parent`, or else those from now on."""
+        tracker, unsent = self._tracker, Blocks()
+        with tracker.lock:
+            tracker.poll()
+            tracker.points.since(point)  # the next transfer will need it
+            unsent.update(tracker.points.since(parent) if parent else Blocks())
+            tracker.unsent[self] = unsent
+
+    def changes(self) -> dict[str, str] | None:
+        """Returns the blocks that changed since the last call. None says that certainly none has changed."""
+        tracker = self._tracker
+        with tracker.lock:
+            tracker.poll()
+            if self not in tracker.unsent:
+                raise StorageFailure(marks.LOST)
+            blocks, tracker.unsent[self] = tracker.unsent[self], Blocks()
+            return None if not blocks and tracker.trace.is_complete() else blocks.encode()
+
+    def sync(self) -> None:
+        self._tracker.mount.sync()
+
+    def freeze(self) -> None:
+        self._frozen.enter_context(self._tracker.mount.frozen())
+        self._connection.settimeout(FROZEN_S_MAX)
+        self._tracker.verify()
+
+    def thaw(self) -> None:
+        self._frozen.close()
+        self._connection.settimeout(None)
+
+
+def _is_mounted(device: str) -> bool:
+    """Also sees a mount that only open files or another namespace still have."""
+    try:
+        os.close(os.open(device, os.O_RDONLY | os.O_EXCL))
+    except OSError as error:
+        return error.errno == errno.EBUSY
+    return False
+
+
+def _listen(stack: contextlib.ExitStack, image: Path, mount_point: Path) -> socket.socket:
+    path = stack.enter_context(socket_path(image, mount_point))
+    listener = stack.enter_context(socket.socket(socket.AF_UNIX))
+    path.unlink(missing_ok=True)
+    listener.bind(str(path))
+    stack.callback(path.unlink, missing_ok=True)
+    listener.listen()
+    return listener
+
+
+def _track(image: Path, mount_point: Path, device: str) -> None:
+    with contextlib.ExitStack() as tracing, contextlib.ExitStack() as stack:  # nobody waits for the trace to end
+        number = os.fstat(stack.enter_context(Path(device).open("rb", 0)).fileno()).st_rdev
+        file = stack.enter_context(image.open("rb", 0)).fileno()
+        stack.callback(os.close, place := os.open(image.parent, os.O_PATH))
+        folder, mount = Path(f"/proc/self/fd/{place}"), Mount(mount_point, number)  # the folder may be renamed
+        if _is_mounted(device):
+            tracker = Tracker(Trace(tracing, number), mount, marks.Marks())
+            mount.sync()
+            with mount.frozen():
+                tracker.verify()
+        else:
+            tracker = Tracker(Trace(tracing, number), mount, marks.load(folder, file))
+        listener = _listen(stack, image, mount_point)
+        os.write(sys.stdout.fileno(), f"{READY}\n".encode())
+        while not select.select([sys.stdin], [], [], 0)[0] or _is_mounted(device):
+            if select.select([listener], [], [], BUSY_POLL_S if tracker.poll() else IDLE_POLL_S)[0]:
+                threading.Thread(target=Session(tracker, listener.accept()[0]).serve, daemon=True).start()
+        tracker.lock.acquire()  # for good: the next writes to the device are those of another image
+        tracker.verify()
+        marks.save(folder, file, tracker.points)
+
+
+def main(image: str, mount_point: str, device: str) -> None:
+    os.umask(0o077)
+    with contextlib.suppress(OSError):
+        os.nice(NICENESS)
+    try:
+        _track(Path(image), Path(mount_point), device)
+    except (StorageFailure, OSError) as error:
+        sys.stdout.write(f"{error}\n")
