@@ -179,5 +179,5 @@ def with_ipv6(address: str, view: control_pb2.ServiceView) -> str:
 
 def _endpoint_words(endpoint: objects_pb2.Endpoint, view: control_pb2.ServiceView) -> str:
     weight = f" (weight {endpoint.weight})" if endpoint.weight else ""
-    state = "standby" if endpoint.standby else "primary" * endpoint.primary if endpoint.ready else "not ready"
-    return with_ipv6(endpoint.address, view) + weight + (f" ({state})" if state else "")
+    states = ((endpoint.standby, " (standby)"), (not endpoint.ready, " (not ready)"), (endpoint.primary, " (primary)"))
+    return with_ipv6(endpoint.address, view) + weight + next((text for holds, text in states if holds), "")

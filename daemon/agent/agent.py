@@ -39,7 +39,7 @@ from proto.host_pb2 import HostInstruction, HostReport, HostState
 from proto.process import ticker
 from proto.process.background_loops import keep_running
 from proto.process.signals import Signal
-from proto.rules.primary import STANDBY, role_of
+from proto.rules.primary import is_ready_for_clients
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.logs import ids as log_ids
 from runtime.model import EventKind, ObservedContainer
@@ -188,7 +188,7 @@ class Agent:
         """Returns the ids of the tasks that may get traffic, or None until the containers have been listed."""
         if not self._containers_known:
             return None
-        ready = (task for task in self.view.tasks if task.status.ready and role_of(task, task.spec) != STANDBY)
+        ready = (task for task in self.view.tasks if is_ready_for_clients(task.status, task.spec))
         unclaimed = (task for task in ready if task.meta.id not in self._runners)
         found = filter(None, (self._containers.get(task.meta.id) for task in unclaimed))
         running = [container.id for container in found if container.state == "running"]

@@ -13,7 +13,7 @@ from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import assigned, kept, serving, succeeded, wanted
 from proto import objects_pb2 as objects
-from proto.rules.primary import STANDBY, has_primary_probe, role_of
+from proto.rules.primary import has_primary_probe, is_ready_for_clients
 
 STARTED_STATES = (objects.TASK_STATE_RUNNING, objects.TASK_STATE_EXITED)
 
@@ -113,7 +113,7 @@ def _reason(
         done, state = len(slots) >= max(other.spec.replicas, 1), "completed"
     elif dependency.condition == objects.Dependency.CONDITION_HEALTHY:
         # An update takes the primary last, so that may still be of the version before.
-        has_primary = any(serving(task) and role_of(task, spec_of(task)) != STANDBY for task in tasks)
+        has_primary = any(serving(task) and is_ready_for_clients(task.status, spec_of(task)) for task in tasks)
         done = has_primary and any(map(serving, current))
         state = "healthy" + ", with a primary" * has_primary_probe(other.spec)
     else:

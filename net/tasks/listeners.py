@@ -8,14 +8,10 @@ import socket
 import struct
 from typing import NamedTuple
 
-from net.errors import KernelError
-from net.netlink.socket import Netlink, Reply, Request, attribute_map
+from net.netlink.sock_diag import LISTEN, NETLINK_SOCK_DIAG, UNCONNECTED, list_sockets
+from net.netlink.socket import Netlink, Reply, attribute_map
 
-_PROTOCOL_SOCK_DIAG = 4
-_BY_FAMILY = 20
-_LISTEN, _UNCONNECTED = 10, 7
-_REQUEST = struct.Struct("=BBBBI48x")
-_PROTOCOLS = {"tcp": (socket.IPPROTO_TCP, 1 << _LISTEN), "udp": (socket.IPPROTO_UDP, 1 << _UNCONNECTED)}
+_PROTOCOLS = {"tcp": (socket.IPPROTO_TCP, 1 << LISTEN), "udp": (socket.IPPROTO_UDP, 1 << UNCONNECTED)}
 _PORT_OFFSET, _ADDRESS_OFFSET, _INODE_OFFSET, _MESSAGE_BYTES = 4, 8, 68, 72  # of struct inet_diag_msg
 _IPV6_ONLY = 11  # INET_DIAG_SKV6ONLY
 LISTENERS_MAX = 256
@@ -37,20 +33,8 @@ def listening(protocol: str) -> set[Listener]:
 
     Raises KernelError where the kernel does not tell; the protocol is "tcp" or "udp".
     """
-    number, states = _PROTOCOLS[protocol]
-    found: set[Listener] = set()
-    with Netlink(_PROTOCOL_SOCK_DIAG) as netlink:
-        for family in (socket.AF_INET, socket.AF_INET6):
-            request = Request(_BY_FAMILY, 0, _REQUEST.pack(family, number, 0, 0, states), "list listening sockets")
-            try:
-                answers = netlink.dump(request)
-            except KernelError:
-                if family == socket.AF_INET:
-                    raise
-                continue  # a host without IPv6
-            for answer in answers:
-                found.add(_read(protocol, family, answer))
-    return found
+    with Netlink(NETLINK_SOCK_DIAG) as netlink:
+        return {_read(protocol, answer) for answer in list_sockets(netlink, *_PROTOCOLS[protocol])}
 
 
 def socket_counts() -> list[bytes]:
@@ -73,8 +57,8 @@ def endpoint_text(listener: Listener) -> str:
     return f"{address}:{listener.port}"
 
 
-def _read(protocol: str, family: int, answer: Reply) -> Listener:
-    body = answer.body
+def _read(protocol: str, answer: Reply) -> Listener:
+    body, family = answer.body, answer.body[0]
     port: int = struct.unpack_from(">H", body, _PORT_OFFSET)[0]
     inode: int = struct.unpack_from("=I", body, _INODE_OFFSET)[0]
     length = 4 if family == socket.AF_INET else 16

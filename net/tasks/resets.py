@@ -15,11 +15,9 @@ from pathlib import Path
 
 from net.errors import NetworkError
 from net.netlink.namespaces import within_namespace
+from net.netlink.sock_diag import DESTROY, ESTABLISHED, LISTEN, NETLINK_SOCK_DIAG, REQUEST, list_sockets
 from net.netlink.socket import Netlink, Request
-from net.tasks.sockets import ESTABLISHED, LISTEN, NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY
 
-_SOCK_DESTROY = 21
-_REQUEST = struct.Struct("=BBxxI48s")  # inet_diag_req_v2: family, protocol, states, and the socket's id
 _MESSAGE = struct.Struct("=BBxx48s")  # the start of inet_diag_msg: family, state, and the socket's id
 _PORT, _PEER = slice(0, 2), slice(20, 36)  # within the id
 
@@ -32,10 +30,11 @@ def reset_clients(process_id: int, spared: Collection[str]) -> int:
     except OSError as error:
         raise NetworkError(f"enter the network namespace of process {process_id}: {error.strerror}") from error
     with netlink:
-        found = [each for family in (socket.AF_INET, socket.AF_INET6) for each in _sockets(netlink, family)]
+        listed = list_sockets(netlink, socket.IPPROTO_TCP, 1 << ESTABLISHED | 1 << LISTEN)
+        found = [_MESSAGE.unpack_from(each.body) for each in listed]
         ports = {identity[_PORT] for _, state, identity in found if state == LISTEN}
         requests = [
-            Request(_SOCK_DESTROY, 0, _REQUEST.pack(family, socket.IPPROTO_TCP, 0, identity), "reset a connection")
+            Request(DESTROY, 0, REQUEST.pack(family, socket.IPPROTO_TCP, 0, identity), "reset a connection")
             for family, state, identity in found
             if state == ESTABLISHED and identity[_PORT] in ports and _is_client(family, identity[_PEER], spared)
         ]
@@ -43,12 +42,6 @@ def reset_clients(process_id: int, spared: Collection[str]) -> int:
             if refusal.code not in (errno.ENOENT, errno.ESTALE):  # some have just ended by themselves
                 raise refusal
     return len(requests)
-
-
-def _sockets(netlink: Netlink, family: int) -> list[tuple[int, int, bytes]]:
-    body = _REQUEST.pack(family, socket.IPPROTO_TCP, 1 << ESTABLISHED | 1 << LISTEN, b"")
-    listed = netlink.dump(Request(SOCK_DIAG_BY_FAMILY, 0, body, "list a task's connections"))
-    return [_MESSAGE.unpack_from(each.body) for each in listed]
 
 
 def _is_client(family: int, packed: bytes, spared: Collection[str]) -> bool:

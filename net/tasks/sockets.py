@@ -16,15 +16,12 @@ import trio
 
 from net.errors import NetworkError
 from net.netlink.namespaces import within_namespace
+from net.netlink.sock_diag import BY_FAMILY, ESTABLISHED, LISTEN, NETLINK_SOCK_DIAG, REQUEST, SYN_RECEIVED
 
-NETLINK_SOCK_DIAG = 4
-SOCK_DIAG_BY_FAMILY = 20
 NLMSG_ERROR, NLMSG_DONE = 2, 3
 REQUEST_DUMP = 0x001 | 0x300
-ESTABLISHED, SYN_RECEIVED, LISTEN = 1, 3, 10
 ANSWER_S_MAX = 1.0
 _RECEIVE_BYTES = 1 << 16
-_REQUEST = struct.Struct("=IHHII BBBBI 48x")
 _HEADER = struct.Struct("=IHHII")
 _PORT_OFFSET = _HEADER.size + 4  # behind family, state, timer and retransmits; big-endian; then the other end's port
 _QUEUE_OFFSET = _HEADER.size + 56  # idiag_rqueue
@@ -95,19 +92,8 @@ class TaskSockets:
         found: list[tuple[int, bytes, int]] = []
         for family in (socket.AF_INET, socket.AF_INET6):
             self._sequence += 1
-            request = _REQUEST.pack(
-                _REQUEST.size,
-                SOCK_DIAG_BY_FAMILY,
-                REQUEST_DUMP,
-                self._sequence,
-                0,
-                family,
-                socket.IPPROTO_TCP,
-                0,
-                0,
-                states,
-            )
-            self._diagnosis.send(request)
+            header = _HEADER.pack(_HEADER.size + REQUEST.size, BY_FAMILY, REQUEST_DUMP, self._sequence, 0)
+            self._diagnosis.send(header + REQUEST.pack(family, socket.IPPROTO_TCP, states, b""))
             while not self._take(found):
                 pass
         return found

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proto.objects_pb2 import TASK_STATE_RUNNING, ServiceSpec, Task
+from proto.objects_pb2 import TASK_STATE_RUNNING, ServiceSpec, Task, TaskStatus
 
 PRIMARY, STANDBY = "primary", "standby"
 
@@ -14,6 +14,11 @@ def has_primary_probe(spec: ServiceSpec) -> bool:
 def is_primary(task: Task) -> bool:
     """Returns whether the task runs and passes the probe. A lost task still has the last result in its status."""
     return task.status.primary and task.status.state == TASK_STATE_RUNNING
+
+
+def is_ready_for_clients(status: TaskStatus, spec: ServiceSpec) -> bool:
+    """Returns whether a task is ready, and is no standby."""
+    return status.ready and (status.primary or not has_primary_probe(spec))
 
 
 def role_of(task: Task, spec: ServiceSpec) -> str:

@@ -96,11 +96,16 @@ def full_name(stored: Volume | Network) -> str:
     return f"{stored.app}/{stored.meta.name}".removeprefix("/")
 
 
+def slot_stem(name: str) -> str:
+    """Returns `data` for the name of a slot's volume, such as `data.2`, and "" for any other."""
+    stem, _, slot = name.rpartition(".")
+    return stem if slot.isdecimal() else ""
+
+
 def volume_and_slots(named: Volume, volumes: Iterable[Volume]) -> Iterator[Volume]:
     """Of `volumes`: `named` itself, and those that slots have of it, as `data.2` of `data`."""
     for each in volumes:
-        stem, _, slot = each.meta.name.rpartition(".")
-        own = named.app and (each.app, stem) == (named.app, named.meta.name) and slot.isdecimal()
+        own = named.app and (each.app, slot_stem(each.meta.name)) == (named.app, named.meta.name)
         if own or each.meta.id == named.meta.id:
             yield each
 

@@ -27,6 +27,7 @@ from spec.volumes.storage import (
     STORAGE,
     full_name,
     kind_words,
+    slot_stem,
     standalone_problems,
     take_driver_options,
     volume_and_slots,
@@ -90,7 +91,7 @@ def _warn_of_slots(cluster: Cluster, names: Sequence[str]) -> None:
         left = [full_name(each) for each in fetch(cluster, "volume", "").volumes if not each.removing]
     except CommandFailed:  # the removal has succeeded all the same
         return
-    if slots := sorted(name for name in left if name.rpartition(".")[0] in names and name[-1].isdecimal()):
+    if slots := sorted(name for name in left if slot_stem(name) in names):
         output.warn(f"the volumes of single tasks stay; to remove them: fairway volume rm {' '.join(slots)}")
 
 

@@ -25,7 +25,7 @@ from daemon.state.tasks import Restart
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
 from proto.process.backoff import Backoff
-from proto.rules.primary import has_primary_probe
+from proto.rules.primary import has_primary_probe, is_ready_for_clients
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
 from spec.zones import is_kept
 
@@ -157,8 +157,7 @@ class TaskRunner:
 
     @property
     def serves(self) -> bool:
-        has_role = self.status.primary or not has_primary_probe(self.task.spec)
-        return self.status.ready and has_role and self._container is Container.RUNNING
+        return is_ready_for_clients(self.status, self.task.spec) and self._container is Container.RUNNING
 
     @property
     def _may_restart(self) -> bool:

@@ -23,7 +23,7 @@ from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.rules.paths import is_stretched, zone_of
-from proto.rules.primary import STANDBY, role_of
+from proto.rules.primary import is_ready_for_clients
 
 HostTest = Callable[[objects.Node], bool]
 
@@ -163,6 +163,6 @@ def _ready_tasks(draft: Draft, service_ids: list[str]) -> dict[str, int]:
     counts: dict[str, int] = {}
     for service_id in service_ids:
         for task in draft.tasks_of(service_id):
-            if serving(task) and role_of(task, spec_of(task)) != STANDBY:
+            if serving(task) and is_ready_for_clients(task.status, spec_of(task)):
                 counts[task.node_id] = counts.get(task.node_id, 0) + 1
     return counts

@@ -12,7 +12,7 @@ from daemon.state.task_spec import spec_of
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, TaskEnd
 from proto.rules.addresses import host_port_text
-from proto.rules.primary import STANDBY, role_of
+from proto.rules.primary import STANDBY, is_primary, role_of
 
 _ANY_ADDRESS = ("0.0.0.0", "[::]")  # noqa: S104 - what a process may listen on
 
@@ -142,8 +142,11 @@ def _unready(target: Target) -> str:
             state = "its ready probe fails"
         elif task.status.health == objects.HEALTH_STARTING:
             state = "its health check has not passed yet"
-        elif task.status.ready and (role := role_of(task, spec_of(task))):
-            state = "is a standby" if role == STANDBY else "is one of several primaries"
+        elif role_of(task, spec_of(task)) == STANDBY:
+            state = "is a standby"
+        elif task.status.ready and is_primary(task):
+            has_rival = sum(map(is_primary, (*target.backends, *target.unready))) > 1
+            state = "is one of several primaries" if has_rival else "is the primary, but gets no new connections"
         elif task.status.state == objects.TASK_STATE_RUNNING:
             state = "runs, and does not listen on every port that it declares"
         words.append(f"{task.meta.name} {state}{f' ({task.status.message})' if task.status.message else ''}")

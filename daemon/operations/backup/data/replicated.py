@@ -18,7 +18,7 @@ from proto.rules.primary import has_primary_probe
 from raft.store import Store
 from spec.formatting import utc_text
 from spec.volumes.backups import DUMP
-from spec.volumes.storage import full_name
+from spec.volumes.storage import full_name, slot_stem
 
 
 def dumped_volume(store: Store, volume: Volume) -> Volume | None:
@@ -71,13 +71,12 @@ def check_newest(store: Store, volume: Volume, chosen: BackupSnapshot) -> None:
 
 
 def _replicating_service(store: Store, volume: Volume) -> Service | None:
-    if not volume.meta.name.rpartition(".")[2].isdecimal():
+    if not slot_stem(volume.meta.name):
         return None
     dumping = (service for service, hooks in hooks_of(store, volume) if hooks.HasField("dump"))
     return next((service for service in dumping if has_primary_probe(service.spec)), None)
 
 
 def _of_slots(store: Store, volume: Volume) -> list[Volume]:
-    stem = volume.meta.name.rpartition(".")[0]
     beside = store.table(Volume).by("app", (volume.meta.tenant, volume.app))
-    return [each for each in beside if each.meta.name.rpartition(".")[0] == stem]
+    return [each for each in beside if slot_stem(each.meta.name) == slot_stem(volume.meta.name)]
