@@ -55,7 +55,7 @@ ROWS |= {
     "12-uml-runtime": Row("containers with cgroup v2 and AppArmor", partial(user_mode.run, user_mode.RUNTIME)),
     "12-uml-volumes": Row("network volumes on NFS and SMB servers", partial(user_mode.run, user_mode.VOLUMES)),
     "13-qemu": Row("the .deb on Debian's kernel: init, deploy, exec, restart", emulated.run),
-    "13-qemu-pair": Row("two such hosts: a task reaches another through WireGuard", emulated.run_pair),
+    "13-qemu-pair": Row("two such hosts: tasks talk through WireGuard, and a volume moves", emulated.run_pair),
 }
 _COLUMNS = ("row", "kernel", "containerd", "runtime", "python", "result", "seconds", "what")
 

@@ -18,8 +18,9 @@ from tests.matrix import builds, guests
 
 SECONDS_MAX = 3600
 _PACKAGES = (
-    *("apparmor", "ca-certificates", "containerd", "curl", "dbus", "iproute2", "kmod", "linux-image-cloud-amd64"),
-    *("linux-sysctl-defaults", "nftables", "procps", "python3", "runc", "systemd-sysv", "tini", "udev"),
+    *("apparmor", "ca-certificates", "containerd", "curl", "dbus", "e2fsprogs", "iproute2", "kmod"),
+    *("linux-image-cloud-amd64", "linux-sysctl-defaults", "nftables", "procps", "python3", "runc", "systemd-sysv"),
+    *("tini", "udev"),
 )
 _FILES = {
     "compose.yaml": """
@@ -43,6 +44,14 @@ services:
     image: static-web:1
     expose: ["8000"]
     deploy: {placement: {constraints: [node.hostname == guest-2]}}
+  notes:
+    image: static-web:1
+    user: "0"
+    volumes: ["data:/data"]
+volumes:
+  data:
+    driver: image
+    x-fairway: {size: 32m, filesystem: ext4, copies: 1, lease: 10m}
 """,
     "fairwayd.toml": """
 [timing]
@@ -124,6 +133,18 @@ step fairway deploy pair.yaml --timeout 15m | cat
 expect "the other task's answer" hello "$(fairway exec site/client -- wget -qO- http://web:8000/ | grep -o hello)"
 expect "the number of WireGuard devices" 1 "$(ip -o link show type wireguard | wc -l)"
 step fairway net encryption status | cat
+move_volume() {
+    step fairway volume move site/data "$1" --timeout 5m | cat
+    fairway deploy pair.yaml --timeout 5m | cat
+}
+move_volume guest-1
+tracker=$(pgrep -f fairway-tracker)
+fairway exec site/notes -- sh -c 'echo kept >/data/file'
+step systemctl restart fairwayd
+expect "the volume's tracker" "$tracker" "$(pgrep -f fairway-tracker)"
+fairway deploy pair.yaml --timeout 5m | cat
+move_volume guest-2
+expect "the file in the moved volume" kept "$(fairway exec site/notes -- cat /data/file)"
 """
 _SECOND = r"""
 get_token() { curl -fs --max-time 30 --retry "$1" --retry-delay 3 --retry-all-errors http://203.0.113.1:8000/token; }

@@ -76,6 +76,8 @@ def test_clients_follow_the_role_and_members_stay_connected(cluster: Cluster, de
         run_in_task(cluster, f"{app}/db.1", "rm", "/tmp/www/primary")
         direct.wait(ENDED_SECONDS_MAX)
         assert any("refused" in each for each in answers())
+        traced = cluster.fairway("net", "trace", client, f"{app}/db:8000", ok=False).stdout
+        assert "db.1 is a standby" in " ".join(traced.split())
         member.write("after\n")
         member.expect("after")
 
