@@ -12,6 +12,7 @@ from bench.table import Row, quotient
 from bench.volume.tasks import PATH, Definition, VolumeTask, image
 from lab import debian_packages
 from lab.images import base_root
+from lab.layout import LabError
 
 RUNS = 5
 RUN_SECONDS = 1
@@ -70,6 +71,8 @@ def _measure(volumes: Mapping[str, Definition], workloads: Sequence[Workload], h
             _fio(runner, "--rw=write --bs=1m --end_fsync=1")
         for workload in workloads:
             yield from _compare(runners, workload)
+        if problems := [e["problems"] for e in json.loads(side.fairway("volume", "ls", "-o", "json")) if e["problems"]]:
+            raise LabError(f"the figures do not count, since a volume has problems: {problems}")
 
 
 def _compare(runners: dict[str, Runner], workload: Workload) -> Iterator[Row]:
