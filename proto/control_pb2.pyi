@@ -1648,6 +1648,7 @@ class RunOnceRequest(_message.Message):
     ATTACHED_FIELD_NUMBER: _builtins.int
     TTY_FIELD_NUMBER: _builtins.int
     STDIN_FIELD_NUMBER: _builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     user: _builtins.str
     """empty: the service's"""
@@ -1658,6 +1659,8 @@ class RunOnceRequest(_message.Message):
     """see ContainerSpec; with the next two"""
     tty: _builtins.bool
     stdin: _builtins.bool
+    slot: _builtins.int
+    """of a task that was stopped for filling its volumes; 0: the lowest. Level 12"""
     @_builtins.property
     def command(self) -> _containers_pb2.StringList:
         """absent: the service's"""
@@ -1678,10 +1681,11 @@ class RunOnceRequest(_message.Message):
         attached: _builtins.bool = ...,
         tty: _builtins.bool = ...,
         stdin: _builtins.bool = ...,
+        slot: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["command", b"command"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attached", b"attached", "command", b"command", "environment", b"environment", "request_id", b"request_id", "service", b"service", "stdin", b"stdin", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attached", b"attached", "command", b"command", "environment", b"environment", "request_id", b"request_id", "service", b"service", "slot", b"slot", "stdin", b"stdin", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

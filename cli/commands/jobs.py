@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import re
 import secrets
 import sys
 import time
@@ -22,6 +23,7 @@ from cli.failure import (
     EXIT_TIMED_OUT,
     CommandFailed,
 )
+from cli.feature_level import require_level
 from cli.printing import output, words
 from cli.printing.hints import with_tenant
 from cli.progress.live import LOOK_AGAIN_S, Live
@@ -29,11 +31,12 @@ from cli.progress.stages import Progress, job_line
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.pulling import pull_for
 from proto import control_pb2, objects_pb2
-from proto.rules.levels import WORKLOADS_LEVEL
+from proto.rules.levels import SLOT_RUNS_LEVEL, WORKLOADS_LEVEL
 from spec.container import STOP_GRACE_MS
 
 APP_PREFIX = "run-"
 IMAGE_SERVICE = "task"
+_SLOT = re.compile(r"(?P<service>.+)\.(?P<slot>[1-9][0-9]{0,8})")
 
 
 def trigger(options: argparse.Namespace) -> int:
@@ -92,7 +95,11 @@ def run(options: argparse.Namespace) -> int:
         _require_attaching(cluster, operation)
     if command:
         request.command.values.extend(command)
-    if _is_service(cluster, options.target):
+    is_service, slot = _is_service(cluster, options.target), _SLOT.fullmatch(options.target)
+    if not is_service and slot and (is_service := _is_service(cluster, slot["service"])):
+        require_level(cluster, operation, SLOT_RUNS_LEVEL, "runs on the volumes of one task")
+        request.service, request.slot = slot["service"], int(slot["slot"])
+    if is_service:
         reply = cluster.ask(operation, repeatable=True).RunOnce(request)
         app, service, revision = reply.service.app, reply.service.meta.name, reply.revision
     else:

@@ -9,7 +9,9 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
+from proto.rules.primary import has_primary_probe
 from spec.formatting import bytes_text, plural
+from spec.volumes.backup_recipes import has_dump, recipe_for
 
 NAME_CHARACTERS_MAX = 80  # of a mount point in a message
 _PLACES = {
@@ -68,8 +70,11 @@ def stop_advice(task: objects.Task, stop: DiskStop) -> str:
     spec, name = spec_of(task), f"{task.app}/{task.service}"
     again = "run it again" if spec.job.once else f"`fairway {'trigger' if is_job(spec) else 'restart'} {name}`"
     steps = []
-    if stop.place == DiskStop.PLACE_VOLUME:
-        steps.append("delete data" if spec.job.once else f"delete data with `fairway run {name} -- rm FILE`")
+    if stop.place == DiskStop.PLACE_VOLUME and _is_database(spec):
+        steps.append("make room without deleting the database's files")
+    elif stop.place == DiskStop.PLACE_VOLUME:
+        target = f"{name}.{task.slot}" if spec.HasField("stateful") else name
+        steps.append("delete data" if spec.job.once else f"delete data with `fairway run {target} -- rm FILE`")
     elif stop.place == DiskStop.PLACE_LOGS:
         steps.append("lower logging.options.max-size")
     else:
@@ -80,6 +85,10 @@ def stop_advice(task: objects.Task, stop: DiskStop) -> str:
     if stop.place == DiskStop.PLACE_ANONYMOUS_VOLUME and not is_job(spec):
         advice += f"; the data are kept for its next task, unless you run `fairway rm {name}` and deploy again"
     return advice
+
+
+def _is_database(spec: objects.ServiceSpec) -> bool:
+    return has_primary_probe(spec) or has_dump(spec.backup) or bool(recipe_for(spec.container.image))
 
 
 def stop_message(task: objects.Task, stop: DiskStop) -> str:

@@ -14,4 +14,5 @@ RECOVERY_LEVEL = 9  # histories and rehearsals, verified targets, dumps with fil
 RELEASES_LEVEL = 10  # releases of apps, previews, sealed variables, secrets as variables
 PRIMARY_LEVEL = 11  # primary probes
 TRACKING_LEVEL = 12  # copies of ext4 images
+SLOT_RUNS_LEVEL = 12  # one-off tasks on the volumes of a chosen slot
 FEATURE_LEVEL = 12

@@ -264,3 +264,21 @@ def test_a_voter_that_the_others_report_does_not_report_itself_again(cluster: Cl
     cluster.sleep(120)
     heard = str(receivers.bodies["chat"])
     assert "disk-filling" in heard and "disk-was-full" not in heard
+
+
+def test_a_run_gets_the_volumes_of_the_stopped_task_that_it_names(single: Cluster) -> None:
+    deploy(single, "fill", volumes="[data:/data]", more="x-fairway: {stateful: true}\n    scale: 2")
+    Writer(single, "fill", "/data", GIB)
+    single.wait_stored(lambda: not alive(tasks(single, "fill")[-1]), "the second task is stopped", 200)
+    assert "`fairway run fill/s.2 -- rm FILE`" in tasks(single, "fill")[-1].status.message
+    assert "fairway exec fill/s.1" in single.fairway("run", "-d", "fill/s.1", ok=False).stderr
+    once = single.fairway("run", "-d", "fill/s.2", "--", "sleep", "5").stdout.strip()
+    assert [each.source for each in single.service(once).spec.container.mounts] == ["data.2"]
+
+
+def test_nobody_is_told_to_delete_the_files_of_a_database(single: Cluster) -> None:
+    own = "x-fairway: {stateful: true, probes: {primary: {exec: ['true']}}}"
+    deploy(single, "fill", volumes="[data:/data]", more=own)
+    Writer(single, "fill", "/data", GIB)
+    stop_of(single, "fill")
+    assert "make room without deleting" in tasks(single, "fill")[-1].status.message

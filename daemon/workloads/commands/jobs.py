@@ -78,7 +78,11 @@ def plan_run_once(
         raise Refused(f"service {name} is being removed", Kind.NOT_POSSIBLE)
     # No task uses the volumes of a slot that was stopped for filling them, and they may have to be cleaned up.
     tasks = draft.store.table(objects.Task).by("service", service.meta.id)
-    slot = min((task.slot for task in tasks if wanted(task) and is_disk_stopped(task)), default=0)
+    stopped = {task.slot for task in tasks if wanted(task) and is_disk_stopped(task)}
+    if request.slot and request.slot not in stopped:
+        why = f"task {name}.{request.slot} was not stopped for filling a disk"
+        raise Refused(f"{why}: use `fairway exec {name}.{request.slot}`, or name the service", Kind.NOT_POSSIBLE)
+    slot = request.slot or min(stopped, default=0)
     if has_own_volumes(service.spec) and named_volumes(service.spec) and not slot:
         raise Refused(
             f"each task of service {name} has volumes of its own, so there is none for another task: "
