@@ -13,8 +13,9 @@ RUN mkdir /etc/postgresql-common \
     && echo "create_main_cluster = false" > /etc/postgresql-common/createcluster.conf \
     && apt-get update \
     && apt-get install -y --no-install-recommends -o Dpkg::Options::=--force-confold \
-        ca-certificates patroni pgbackrest postgresql-17 python3-etcd \
+        ca-certificates locales patroni pgbackrest postgresql-17 python3-etcd \
     && rm -rf /var/lib/apt/lists/* \
+    && localedef -i en_US -f UTF-8 en_US.UTF-8 \
     && : > /etc/pgbackrest.conf
 COPY patroni.yml /etc/
 COPY scripts/archive.py scripts/member.py scripts/ready /usr/local/bin/

@@ -7,7 +7,7 @@ log:
   deduplicate_heartbeat_logs: true
 
 bootstrap:
-  initdb: [data-checksums, {encoding: UTF8}]
+  initdb: [data-checksums, {encoding: UTF8}, {locale: en_US.utf8}]  # as in the official image
   post_bootstrap: member create-app
   # Each member copies these to etcd when it starts, and so undoes what `patronictl edit-config` has changed.
   dcs:
@@ -20,6 +20,8 @@ bootstrap:
     retry_timeout: 6
     failsafe_mode: true  # the primary stays while etcd is down, if it reaches both standbys
     member_slots_ttl: 7d
+    # A logical replication slot follows the primary only if it is listed here. It also needs `wal_level: logical` below.
+    # slots: {changes: {type: logical, database: app, plugin: pgoutput}}
 
 postgresql:
   listen: "*:5432"

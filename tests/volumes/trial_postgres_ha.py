@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from tests.volumes.postgres_ha import Shop, four_hosts
 
 pytestmark = pytest.mark.lab
 
+GUIDE = Path(__file__).parents[2] / "docs/postgres-ha.md"
 COUNT = int(os.environ.get("FAULTS", "100"))
 
 
@@ -77,3 +79,59 @@ def test_mistakes_of_daily_work_are_mended_or_reported(tmp_path: Path) -> None:
 
         shop.fairway("scale", f"{shop.db}=1")
         cluster.wait(lambda: "db-commits-waiting" in shop.fairway("alert", "ls", ok=False).stdout, "the alert", 120)
+
+
+def follow_guide(shop: Shop, word: str) -> int:
+    """Runs the block of the guide that has the word, with the database `old` as its source. Returns its status."""
+    blocks = GUIDE.read_text().split("\n\n")
+    (block,) = (each for each in blocks if each.startswith("    ") and word in each)
+    script = block.replace("shop-1230", "shop").replace(" app > ", " old > ").replace('app -c "COPY', 'old -c "COPY')
+    script = script.replace("pg_dump --format=custom OLD_URL", "fairway exec shop/db -- pg_dump --format=custom old")
+    variables = os.environ | {"FAIRWAY_SOCKET": str(shop.cluster.lab.socket("host-1"))}
+    return subprocess.run(["sh", "-ec", script], cwd=shop.folder, env=variables, check=False).returncode
+
+
+def test_data_come_in_and_back_and_a_listed_slot_follows_the_primary(tmp_path: Path) -> None:
+    with four_hosts(tmp_path, disk_bytes=0) as cluster:
+        shop = Shop(cluster)
+        settings = shop.folder / "postgres-ha/patroni.yml"
+        with_slot = settings.read_text().replace("# slots:", "slots:")
+        settings.write_text(with_slot.replace("max_connections: 100", "wal_level: logical"))
+        shop.deploy()
+        app = shop.client()
+        assert app.query("select 'a' < 'B'") == "t"
+        shop.as_admin("create database old template template0 locale 'en_US.utf8'")
+        fill = "create table orders (id serial primary key); insert into orders select from generate_series(1, 9)"
+        shop.fairway("exec", shop.db, "--", "psql", "old", "-c", f"{fill}; alter table orders owner to app")
+        assert follow_guide(shop, "OLD_URL") == 0
+        app.query("drop table orders")
+        assert follow_guide(shop, "orders.dump") == 0
+        app.query("delete from orders where id < 5; insert into orders default values")
+        assert (follow_guide(shop, "orders.dump"), follow_guide(shop, "orders.rows")) == (1, 0)
+        assert app.query("insert into orders default values; select count(*) from orders") == "11"
+
+        position = "select confirmed_flush_lsn from pg_replication_slots where slot_name = 'changes'"
+        members = shop.local_clients()
+        cluster.wait(lambda: all(each.query(position) for each in members), "all members have the slot")
+        before = shop.as_admin(position)
+        shop.fairway("restart", shop.db)
+        assert shop.as_admin(position) == before
+
+
+def test_empty_members_wait_for_the_only_one_with_data(tmp_path: Path) -> None:
+    with four_hosts(tmp_path, disk_bytes=0) as cluster:
+        shop = Shop(cluster)
+        shop.deploy()
+        shop.client().query("create table orders as select 1")
+        shop.wait_whole()
+        shop.fairway("down", "-f", str(shop.folder / "compose.yaml"))
+        shop.fairway("volume", "rm", "shop/db-data.1", "shop/db-data.2", *(f"shop/db-locks.{n}" for n in (1, 2, 3)))
+        placement = shop.folder / "placement.yaml"
+        usual = placement.read_text()
+        survivor = next(each for each in cluster.json("volume", "ls") if each["meta"]["name"] == "db-data.3")
+        placement.write_text(usual.replace("[", f'["node.id != {survivor["node_id"]}", ', 1))
+        shop.deploy("--detach")
+        cluster.wait(lambda: "Waiting for db3:" in shop.logs(["db"]), "the empty members wait for the third")
+        placement.write_text(usual)
+        shop.deploy()
+        assert shop.client().query("insert into orders default values; select count(*) from orders") == "2"

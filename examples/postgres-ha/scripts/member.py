@@ -21,6 +21,7 @@ from archive import Archive, Refused, pgbackrest
 SETTINGS, RUNNING_SETTINGS = Path("/etc/patroni.yml"), Path("/dev/shm/patroni.yml")
 DATA = Path(os.environ["PGBACKREST_PG1_PATH"])
 RESTORING = DATA.with_name("restoring")  # exists while the data are those of an unfinished restore
+MEMBERS = ("db1", "db2", "db3")
 HAS_REPOSITORY = bool(os.environ.get("PGBACKREST_REPO1_PATH"))
 APP = os.environ.get("PGBACKREST_STANZA", "")
 RESTORE_TO, RESTORE_FROM = os.environ.get("DB_RESTORE_TO", ""), os.environ.get("DB_RESTORE_FROM", APP)
@@ -31,7 +32,7 @@ SHARED_PARAMETERS = (
 )
 POLL_S, BACKUP_POLL_S, BACKUP_RETRY_S = 10, 600, 60
 ARCHIVE_LAG_S_MAX = 120
-REQUEST_S_MAX = 120
+REQUEST_S_MAX, ETCD_S_MAX = 120, 30
 HAND_OVER_POLL_S, HAND_OVER_S_MAX = 0.1, 60
 CREATE_APP = r"""
 \getenv password DB_APP_PASSWORD
@@ -51,11 +52,17 @@ def start() -> None:
     shared, parameters = settings["bootstrap"]["dcs"], settings["postgresql"]["parameters"]
     shared["postgresql"] = {"parameters": {key: parameters[key] for key in SHARED_PARAMETERS if key in parameters}}
     set_aside_incomplete_data()
-    if stored := stored_settings():
+    is_empty = not (DATA / "PG_VERSION").exists()
+    while not (stored := stored_settings()) and is_empty and (unknown := members_with_possible_data()):
+        say(f"Waiting for {' and '.join(unknown)}: a new database is made only when all three members have no data.")
+        time.sleep(1)
+    if stored:
         if (wanted := shared | {key: stored[key] for key in stored.keys() & {"pause"}}) != stored:
             command = ["patronictl", "edit-config", "--force", "--quiet", "--replace=-"]
             subprocess.run(command, input=yaml.safe_dump(wanted), text=True, check=True)
-    elif not (DATA / "PG_VERSION").exists():  # the first member makes the database, and the others copy it
+        if is_empty:
+            del settings["bootstrap"]  # it must copy the database, also if etcd forgets that there is one
+    elif is_empty:  # the first member makes the database, and the others copy it
         settings["bootstrap"] |= first_start()
     RUNNING_SETTINGS.write_text(yaml.safe_dump(settings))
     subprocess.Popen(["member", "watch"])
@@ -68,10 +75,17 @@ def start() -> None:
 
 def stored_settings() -> Settings:
     """Returns the settings in etcd, which are empty until the database exists. Waits for etcd."""
-    while (done := subprocess.run(["patronictl", "show-config"], capture_output=True, check=False)).returncode:
-        say("Waiting for etcd.")
+    command = ["timeout", str(ETCD_S_MAX), "patronictl", "show-config"]
+    while (done := subprocess.run(command, capture_output=True, check=False)).returncode:
+        say("Waiting for etcd. It needs two tasks of db-etcd, and all three at its first start.")
         time.sleep(1)
     return yaml.safe_load(done.stdout) or {}
+
+
+def members_with_possible_data() -> list[str]:
+    """Records that this member is empty, and returns those that have not done so. etcd may have lost its data."""
+    request("db-etcd:2379/v3/kv/put", etcd_key(f"empty/{os.environ['PATRONI_NAME']}"))
+    return [name for name in MEMBERS if not etcd_entry(f"empty/{name}")]
 
 
 def set_aside_incomplete_data() -> None:
@@ -162,6 +176,12 @@ def etcd_key(name: str) -> Settings:
     return {"key": base64.b64encode(f"/service/db/{name}".encode()).decode()}
 
 
+def etcd_entry(name: str) -> Settings:
+    """Returns nothing if the key is missing or etcd does not answer."""
+    status, text = request("db-etcd:2379/v3/kv/range", etcd_key(name))
+    return dict(*json.loads(text).get("kvs", ())) if status == 200 else {}
+
+
 def watch() -> None:
     """Prints what is wrong for as long as it is, for the alerts in compose.yaml."""
     abandoned = ""
@@ -187,9 +207,7 @@ def archive_lag_s() -> float:
 def clear_abandoned_start(seen_before: str) -> str:
     """A member that is stopped while it makes the database leaves its claim in etcd, and all would wait for ever.
     Returns the claim's revision if no member works on it, and removes it if that was so before."""
-    key = etcd_key("initialize")
-    status, claims = request("db-etcd:2379/v3/kv/range", key)
-    (claim,) = json.loads(claims).get("kvs", [{}]) if status == 200 else [{}]
+    key, claim = etcd_key("initialize"), etcd_entry("initialize")
     if not claim or claim.get("value") or {each["state"] for each in members()} != {"stopped"}:
         return ""
     if claim["mod_revision"] == seen_before:
