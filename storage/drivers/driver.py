@@ -90,6 +90,10 @@ class Driver:
         """Those that a stream can build on."""
         return ()
 
+    async def is_whole(self) -> bool:
+        """Returns False for a copy that an update has left unusable."""
+        return True
+
     async def keep_points(self, names: Collection[str]) -> None:
         """Deletes the others."""
 

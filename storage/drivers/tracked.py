@@ -55,7 +55,16 @@ class Tracked(Image):
         await self._edit(add=point)
 
     async def points(self) -> Collection[str]:
-        return await self._edit()
+        return await self._edit() if await self.is_whole() else []
+
+    async def is_whole(self) -> bool:
+        """Finishes an interrupted update. If that fails, the copy has no points, and a full transfer replaces it."""
+        if receiver.is_patching(self.folder):
+            try:
+                await run(self._receiver("recover"))
+            except StorageFailure as error:
+                log.warning("%s: %s", self.folder, error)
+        return self._image.exists()
 
     async def keep_points(self, names: Collection[str]) -> None:
         await self._edit(keep=[*names])
@@ -63,8 +72,8 @@ class Tracked(Image):
     async def restore(self, point: str) -> None:
         if not self._image.exists() and self._point(point).exists():  # it got its copies in the middle of a move
             await self._settle(self._point(point), self._image)
+        await run(self._receiver("recover"))
         await self.keep_points([point] if point.endswith(marks.FINAL) else [])
-        await trio.Path(self._incoming).unlink(missing_ok=True)
 
     def sender(self, point: str, parent: str) -> Command:
         arguments = str(self._image), str(self.mount_point), point, parent
@@ -119,8 +128,6 @@ class Tracked(Image):
             with marks.editing(self._image) as points:
                 return points.edit(add, keep)
 
-        if receiver.is_patching(self.folder):
-            await run(self._receiver("patch"))
         return await trio.to_thread.run_sync(blocking)
 
     async def _call_if_tracked(self, method: str) -> bool:

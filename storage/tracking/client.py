@@ -47,7 +47,7 @@ def starting(image: Path, mount_point: Path, device: str) -> Iterator[None]:
         if (answer := process.stdout.readline().strip()) != READY:
             raise NoTracker(
                 f"its changes cannot be tracked ({answer or 'the tracker has ended'}); "
-                "on a host without the kernel's event tracing, use `filesystem: btrfs`"
+                "if this host's kernel has no event tracing, deploy it without `copies`, and move or convert it"
             )
         yield
 

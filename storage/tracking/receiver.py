@@ -6,6 +6,7 @@ the image is called PATCHING, so that nothing mounts it, and after an interrupti
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import sys
@@ -23,9 +24,9 @@ PATCHING, JOURNAL = "patching", ".journal"
 
 
 def receive(folder: Path, size_bytes: str, parent: str) -> None:
-    patch(folder)
-    for stale in (folder / INCOMING, folder / PATCHING, *folder.glob(f"*{JOURNAL}")):
-        stale.unlink(missing_ok=True)
+    with contextlib.suppress(StorageFailure, OSError):  # then the old copy is of no use
+        _patch(folder)
+    _clear(folder)
     with (folder / INCOMING).open("xb", CHUNK_BYTES) as incoming:
         if not parent and not (folder / IMAGE).exists():
             reserve(incoming.fileno(), int(size_bytes))
@@ -75,7 +76,7 @@ def commit(folder: Path, point: str) -> None:
         with detached(folder / IMAGE):
             durable.replace(folder / INCOMING, folder / f"{point}{JOURNAL}")
             durable.rename(folder / IMAGE, folder / PATCHING)
-        patch(folder)
+        _patch(folder)
     else:
         with detached(folder / INCOMING) as image:
             _publish(folder / INCOMING, image, point)
@@ -85,7 +86,18 @@ def is_patching(folder: Path) -> bool:
     return not (folder / IMAGE).exists() and (folder / PATCHING).exists()
 
 
-def patch(folder: Path) -> None:
+def recover(folder: Path) -> None:
+    """Finishes an update that has begun to change the image, and removes what any other has left."""
+    _patch(folder)
+    _clear(folder)
+
+
+def _clear(folder: Path) -> None:
+    for left in (folder / INCOMING, folder / PATCHING, *folder.glob(f"*{JOURNAL}")):
+        left.unlink(missing_ok=True)
+
+
+def _patch(folder: Path) -> None:
     if not is_patching(folder):
         return
     with detached(folder / PATCHING) as image:
@@ -104,7 +116,7 @@ def _publish(path: Path, image: int, point: str) -> None:
 
 def main(step: str, folder: str, *arguments: str) -> None:
     os.umask(0o077)
-    steps: dict[str, Callable[..., None]] = {"receive": receive, "commit": commit, "patch": patch}
+    steps: dict[str, Callable[..., None]] = {"receive": receive, "commit": commit, "recover": recover}
     try:
         fcntl.flock(os.open(folder, os.O_RDONLY), fcntl.LOCK_EX)  # a step may outlive the daemon that started it
         steps[step](Path(folder), *arguments)

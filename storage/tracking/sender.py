@@ -69,16 +69,22 @@ class Reader:
                     return
 
         reading: collections.deque[Future[bytes]] = collections.deque()
+        late: list[Span] = []
         for batch in _batches(spans()):
-            reading.append(self._threads.submit(self._read, batch))
+            reading.append(self._threads.submit(self._read, batch, until_s, late))
             if len(reading) > READERS:
                 write(reading.popleft().result())
         for each in reading:
             write(each.result())
+        for span in late:
+            blocks.add(*span)
 
-    def _read(self, batch: list[Span]) -> bytes:
+    def _read(self, batch: list[Span], until_s: float, late: list[Span]) -> bytes:
         aligned, parts = memoryview(mmap.mmap(-1, CHUNK_BYTES, mmap.MAP_PRIVATE)), []
         for offset, length in batch:
+            if time.monotonic() > until_s:
+                late.append((offset, length))
+                continue
             count = os.preadv(self._file, [aligned[:length]], offset)
             if not count or (count < length and offset + count != self.size_bytes):
                 raise StorageFailure(f"it cannot be read at byte {offset + count}")

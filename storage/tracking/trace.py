@@ -14,7 +14,7 @@ from pathlib import Path
 
 from storage.tracking.blocks import Blocks
 
-BUFFERS_KIB, CPU_BUFFER_KIB_MIN = 16384, 512  # an event takes about 60 bytes
+BUFFERS_KIB, CPU_BUFFER_KIB_MIN, CPU_BUFFER_KIB_MAX = 16384, 512, 16384  # an event takes about 60 bytes
 READ_BYTES, READS_AT_ONCE_MAX = 1 << 16, 20_000
 SECTOR_BYTES = 512
 PREFIX = "fairway-"
@@ -33,10 +33,14 @@ class Trace:
         major, minor = os.major(device_number), os.minor(device_number)
         self._device = Path(f"/sys/dev/block/{major}:{minor}")
         folder, self._pipe = _new_instance(stack)
+        self._size_file = folder / "buffer_size_kb"
+        self._size_kib = max(BUFFERS_KIB // (os.cpu_count() or 1), CPU_BUFFER_KIB_MIN)
+        if not int((counting := self._device / "queue/iostats").read_text()):
+            counting.write_text("1")
         settings = {
             "options/context-info": 0,  # leaves out the names of processes, which tasks choose
             "options/disable_on_free": 1,
-            "buffer_size_kb": max(BUFFERS_KIB // (os.cpu_count() or 1), CPU_BUFFER_KIB_MIN),
+            self._size_file.name: self._size_kib,
             f"{_EVENT}/filter": f'dev == {major << _MINOR_BITS | minor} && nr_sector > 0 && !(rwbs ~ "R*")',
             f"{_EVENT}/enable": 1,
         }
@@ -63,6 +67,10 @@ class Trace:
         return not under_way and self._counted_sectors() == self._sectors
 
     def skip_gap(self) -> None:
+        """Starts counting anew, with a larger buffer."""
+        self._size_kib = min(2 * self._size_kib, CPU_BUFFER_KIB_MAX)
+        with contextlib.suppress(OSError):
+            self._size_file.write_text(str(self._size_kib))
         self._sectors = self._counted_sectors()
 
     def _counted_sectors(self) -> int:

@@ -43,14 +43,14 @@ class Mount:
         with self._opened() as top:
             durable.sync_file_system(Path(f"/proc/self/fd/{top}"))
 
+    def thaw(self) -> None:
+        with self._opened() as top, contextlib.suppress(OSError):  # it is not frozen
+            fcntl.ioctl(top, FITHAW)
+
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
         with self._freezing, self._opened() as top:
-            try:
-                fcntl.ioctl(top, FIFREEZE)
-            except OSError as error:
-                if error.errno != errno.EBUSY:  # a tracker that was killed has left it frozen
-                    raise
+            fcntl.ioctl(top, FIFREEZE)
             try:
                 yield
             finally:
@@ -183,6 +183,7 @@ def _track(image: Path, mount_point: Path, device: str) -> None:
         stack.callback(os.close, place := os.open(image.parent, os.O_PATH))
         folder, mount = Path(f"/proc/self/fd/{place}"), Mount(mount_point, number)  # the folder may be renamed
         if _is_mounted(device):
+            mount.thaw()  # the tracker before may have been killed during a freeze
             tracker = Tracker(Trace(tracing, number), mount, marks.Marks())
             mount.sync()
             with mount.frozen():

@@ -9,8 +9,12 @@ import pytest
 from daemon.operations.join import initialise
 from proto.rules.levels import TRACKING_LEVEL
 from proto.storage_pb2 import Claim
+from storage.errors import StorageFailure
 from storage.replica import COPY_PREFIX, Replica
+from storage.tracking.client import NoTracker
+from storage.tracking.marks import LOST
 from tests.simulated.volumes import INTERVAL_S, Data, compose, image, replicated
+from tests.simulated.world.disks.drivers import FakeImage
 from tests.simulated.world.kernel import system
 
 EXT4_OPTIONS = ("--driver", "image", "--size", "300m", "--filesystem", "ext4", "--copies", "1")
@@ -67,6 +71,28 @@ def test_a_host_that_has_lost_its_points_sends_everything_once(cluster, full_tra
     data.home.cut_power()
     data.wait_write(copy)
     assert data.records()[: len(before)] == before
+
+
+def test_points_that_are_lost_in_every_transfer_are_reported(cluster, monkeypatch):
+    def lose_points(self, point, parent):
+        shutil.rmtree(self._points)
+        raise StorageFailure(LOST)
+
+    data = replicated(cluster, cluster.followers()[0], "ext4")
+    monkeypatch.setattr(FakeImage, "sending", lose_points)
+    cluster.wait_stored(lambda: data.volume.copies[0].problem == LOST, "the copy has a problem")
+
+
+def test_tasks_run_on_a_single_host_that_cannot_track(make_cluster, monkeypatch):
+    async def refuse(_self):
+        raise NoTracker("no tracing")
+
+    monkeypatch.setattr(FakeImage, "points", refuse)
+    cluster = make_cluster(1)
+    cluster.load_image()
+    cluster.deploy(compose("db", {"data": image("ext4", copies=1)}))
+    cluster.fairway("restart", "db/s")
+    assert not Data(cluster, "db/data").volume.problem
 
 
 def test_a_volume_whose_move_fails_after_its_final_point_is_copied_again(cluster):

@@ -24,7 +24,9 @@ from storage.drivers.tracked import Tracked
 from storage.errors import StorageFailure
 from storage.replica import Replica
 from storage.tracking import client, receiver
+from storage.tracking.blocks import Blocks
 from storage.tracking.marks import FINAL
+from storage.tracking.sender import Reader
 from tests.storage.replication import ONE, THREE, TWO, send
 from tests.tiers import scaled
 
@@ -251,6 +253,25 @@ def test_a_power_cut_during_an_update_leaves_the_old_or_the_new_copy(pair, monke
     disks.stop(pool, commit_journal=False)
     disks.restart(pool)
     assert text_after_takeover(copy) == expected
+    assert not [*copy.driver.folder.glob("incoming"), *copy.driver.folder.glob(f"*{receiver.JOURNAL}")]
+
+
+def test_a_copy_whose_update_cannot_be_finished_does_not_count_and_is_replaced(pair):
+    source, copy = pair
+    image(copy).rename(copy.driver.folder / receiver.PATCHING)
+    (copy.driver.folder / f"{TWO}{receiver.JOURNAL}").write_text("damaged")
+    assert not trio.run(copy.driver.is_whole) and not trio.run(copy.driver.points)
+    with pytest.raises(StorageFailure, match="broke off"):
+        trio.run(copy.activate)
+    trio.run(send, source, copy, THREE + FINAL)
+    assert are_equal(source, copy)
+
+
+def test_blocks_that_a_pause_has_no_time_for_stay_unsent(pair):
+    blocks, written = Blocks(), []
+    blocks.add(0, 40 << 20)
+    Reader(image(pair[0])).copy(blocks, written.append, until_s=0)
+    assert (blocks.size_bytes, b"".join(written)) == (40 << 20, b"")
 
 
 def test_a_sender_that_ends_leaves_nothing_frozen(pair):

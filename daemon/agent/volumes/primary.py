@@ -23,6 +23,7 @@ from storage import volume_import
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.replica import COPY_PREFIX, Missing
+from storage.tracking.client import NoTracker
 from storage.tracking.marks import FINAL
 
 POLL_INTERVAL_S = 0.1  # while it waits for other volumes or tasks of this host
@@ -297,7 +298,8 @@ class Primary(Role):
         if not copies:
             if self._used_s and not sending.busy and Can.REPLICATE in capabilities(volume.storage):
                 sending.newest, self._dirty = None, True
-                await sending.prune()
+                with contextlib.suppress(NoTracker):  # that is no problem until it has a copy
+                    await sending.prune()
             return math.inf
         self._dirty |= sending.newest is None
         if self._dirty and trio.current_time() >= self._due_s:
@@ -357,13 +359,16 @@ class Primary(Role):
                 if not is_incremental(volume.storage):
                     await self.driver.unmount()
                 await self._mark()
+                if self._has_final_point:  # the unmount has ended the transfers that were under way
+                    sending.try_again()
             sending.follow(self._covered_copies())
             self._report_copies()
             self._delivered = any(each.current and each.node_id == volume.move.node_id for each in self.report.copies)
             if not self._delivered:
                 return math.inf
             self._release_s = trio.current_time() + OTHER_COPIES_S_MAX
-        if self._has_final_point and sending.busy and trio.current_time() < self._release_s:
+        others_follow = any(not each.current and not each.problem for each in sending.copies(self.clean))
+        if self._has_final_point and others_follow and trio.current_time() < self._release_s:
             return POLL_INTERVAL_S
         sending.follow(())
         if not sending.busy:

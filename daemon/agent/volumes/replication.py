@@ -107,8 +107,8 @@ class Sending:
                 while self.newest in (None, sender.has):
                     await role.changed.next.wait()
                 try:
-                    await self._update(sender)
-                    sender.failures, sender.told.problem, sender.out_of_space = 0, "", False
+                    if await self._update(sender):
+                        sender.failures, sender.told.problem, sender.out_of_space = 0, "", False
                 except* Exception as errors:  # also one that comes in a group with the cancellation of this sender
                     error = innermost(errors)
                     sender.failures += 1
@@ -124,7 +124,8 @@ class Sending:
         del self._senders[sender.told.id]
         role.changed.set()
 
-    async def _update(self, sender: _Sender) -> None:
+    async def _update(self, sender: _Sender) -> bool:
+        """Returns False if there was no point to send."""
         role = self._role
         node = role.host.view.node(sender.told.node_id)
         if node is None:
@@ -135,13 +136,13 @@ class Sending:
         there: ListPointsReply = await relay(channel, host_method("ListPoints"), self._header(), timeout=ANSWER_S_MAX)
         async with role.lock:
             if (point := self.newest) is None:
-                return
+                return False
             sender.busy = True
             await self._readable()
             here = {*await role.driver.points()}
             if is_tracked(role.volume.storage) and point.name not in here:
                 self.newest = None  # the role makes another
-                return
+                return False
             common = [name for name in here.intersection(there.points) if name.startswith(COPY_PREFIX)]
             parent = max((name for name in common if name != point.name and not sender.out_of_space), default="")
             sender.needs = {parent, point.name}
@@ -154,6 +155,7 @@ class Sending:
             if snapshot.id in here - has and not snapshot.discard:
                 await self._send(channel, self._header(snapshot.id, point.name, snapshot=True))
         sender.has = point
+        return True
 
     def _header(self, point: str = "", parent: str = "", snapshot: bool = False) -> CopyHeader:
         role = self._role
