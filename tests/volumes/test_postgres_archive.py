@@ -45,6 +45,7 @@ def archive(backups: list[tuple[int, int]], log: dict[int, range], forks: dict[i
 
 FAILED_OVER = [(1, 1)], {1: range(1, 4), 2: range(4, 7)}, {2: (1, 4, FAILOVER)}
 RESTORED = [(1, 1), (2, 4)], {1: range(1, 6), 2: range(3, 6)}, {2: (1, 3, RESTORE)}
+BEHIND = [(1, 1)], {1: range(1, 5), 2: range(4, 7)}, {2: (1, 4, FAILOVER)}  # the successor lacked part of segment 4
 GAP = [(1, 1)], {1: range(1, 3), 2: range(5, 8)}, {2: (1, 5, FAILOVER)}
 
 
@@ -55,6 +56,9 @@ GAP = [(1, 1)], {1: range(1, 3), 2: range(5, 8)}, {2: (1, 5, FAILOVER)}
         (FAILED_OVER, 29, ("b(1, 1)", 2)),  # the commit that ends the replay may follow the failover
         (FAILED_OVER, 5, "The oldest backup is of"),
         (FAILED_OVER, 61, "The archive ends at 1970-01-01 00:01:00"),
+        (FAILED_OVER, 60.4, ("b(1, 1)", 2)),
+        (BEHIND, 39, ("b(1, 1)", 1)),
+        (BEHIND, 55, ("b(1, 1)", 2)),
         (RESTORED, 45, ("b(1, 1)", 1)),
         (RESTORED, 55, ("b(1, 1)", 2)),
         (RESTORED, None, ("b(2, 4)", 2)),
@@ -65,7 +69,7 @@ GAP = [(1, 1)], {1: range(1, 3), 2: range(5, 8)}, {2: (1, 5, FAILOVER)}
         ((*GAP[:2], {}), None, "a gap after"),  # the history is missing too
     ],
 )
-def test_what_a_restore_replays(state: Any, until_s: int | None, expected: Any) -> None:
+def test_what_a_restore_replays(state: Any, until_s: float | None, expected: Any) -> None:
     if isinstance(expected, str):
         with pytest.raises(ARCHIVE["Refused"], match=expected):
             archive(*state).plan_restore(until_s)

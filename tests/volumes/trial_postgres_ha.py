@@ -118,12 +118,16 @@ def test_data_come_in_and_back_and_a_listed_slot_follows_the_primary(tmp_path: P
         assert shop.as_admin(position) == before
 
 
-def test_empty_members_wait_for_the_only_one_with_data(tmp_path: Path) -> None:
-    with four_hosts(tmp_path, disk_bytes=0) as cluster:
+def test_empty_members_wait_for_the_only_one_with_data_which_replays_the_archive(tmp_path: Path) -> None:
+    with four_hosts(tmp_path, disk_bytes=0) as cluster, object_store(cluster):
         shop = Shop(cluster)
+        shop.back_up_to_object_store()
         shop.deploy()
+        shop.wait_backed_up()
+        shop.fairway("scale", f"{shop.db}=2")
+        cluster.wait(lambda: len(shop.members()) == 2, "the third has stopped")
         shop.client().query("create table orders as select 1")
-        shop.wait_whole()
+        shop.wait_archived()
         shop.fairway("down", "-f", str(shop.folder / "compose.yaml"))
         shop.fairway("volume", "rm", "shop/db-data.1", "shop/db-data.2", *(f"shop/db-locks.{n}" for n in (1, 2, 3)))
         placement = shop.folder / "placement.yaml"

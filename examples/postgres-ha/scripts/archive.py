@@ -75,14 +75,18 @@ class Archive:
         timeline = max([earlier[-1].timeline, *begun, *(number for number, _ in segments if until_s is None)])
         for later in sorted(number for number in histories if number > timeline):
             last = self._history(later)[-1]
-            timeline = later if (last.parent, last.reason) == (timeline, FAILOVER) else timeline
+            # A successor's log has the end of this one, unless the member that took over was behind the archive.
+            is_behind = any(its == timeline and number >= last.segment for its, number in segments)
+            if (last.parent, last.reason) == (timeline, FAILOVER) and not is_behind:
+                timeline = later
         forks = self._history(timeline) if timeline in histories else []
         usable = [e for e in earlier if e.timeline == timeline or any(_precedes(e, fork) for fork in forks)]
         backup = (usable or earlier)[-1]
         ends_s, is_whole = _end_of_log(backup, timeline, forks, segments)
-        if not is_whole and (until_s is None or until_s > ends_s):
+        is_beyond = until_s is not None and int(until_s) > ends_s  # the repository has whole seconds
+        if not is_whole and (until_s is None or is_beyond):
             raise Refused(f"The archive has a gap after {_time_text(ends_s)}. Choose an earlier time.")
-        if until_s is not None and until_s > ends_s:
+        if is_beyond:
             raise Refused(f"The archive ends at {_time_text(ends_s)}. Choose an earlier time, or `latest`.")
         return backup, timeline
 

@@ -64,6 +64,9 @@ def start() -> None:
             del settings["bootstrap"]  # it must copy the database, also if etcd forgets that there is one
     elif is_empty:  # the first member makes the database, and the others copy it
         settings["bootstrap"] |= first_start()
+    elif HAS_REPOSITORY and Archive(APP).backups:
+        say("etcd does not know which member has every commit, so this one first replays the archive.")
+        settings["postgresql"]["recovery_conf"] = from_archive(APP)
     RUNNING_SETTINGS.write_text(yaml.safe_dump(settings))
     subprocess.Popen(["member", "watch"])
     if HAS_REPOSITORY:
@@ -113,7 +116,7 @@ def first_start() -> Settings:
         return {}
     if not HAS_REPOSITORY:
         raise Refused("DB_RESTORE_TO is set, but there is no backup.env.")
-    recovery = {"restore_command": f'pgbackrest --stanza={RESTORE_FROM} archive-get %f "%p"'}
+    recovery = from_archive(RESTORE_FROM)
     until_s = None
     if RESTORE_TO != "latest":
         moment = subprocess.run(["date", "-ud", RESTORE_TO, "+%s.%N|%F %T.%N+00"], capture_output=True, check=False)
@@ -126,6 +129,10 @@ def first_start() -> Settings:
     recovery["recovery_target_timeline"] = "current" if timeline == backup.timeline else str(timeline)
     method = {"command": f"member restore {backup.label}", "no_params": True, "recovery_conf": recovery}
     return {"method": "restore", "restore": method}
+
+
+def from_archive(app: str) -> Settings:
+    return {"restore_command": f'pgbackrest --stanza={app} archive-get %f "%p"'}
 
 
 def restore(label: str) -> None:
