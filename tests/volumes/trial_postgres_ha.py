@@ -1,6 +1,6 @@
 """`examples/postgres-ha` through 100 faults, and after the loss of all hosts.
 
-`./run test -s tests/volumes/trial_postgres_ha.py` takes about 90 minutes. FAULTS=18 shortens it.
+`./run test -s tests/volumes/trial_postgres_ha.py` takes about 100 minutes. FAULTS=18 shortens it.
 """
 
 from __future__ import annotations
