@@ -101,7 +101,8 @@ def test_one_writer_no_stuck_claim_and_no_lost_volume(tmp_path):
             seen[fault.__name__] += 1
             healed_s = time.time()
             try:
-                slowest_s = max(slowest_s, site.wait(lambda: well(healed_s), "all write again", STUCK_S))  # noqa: B023
+                site.wait(lambda: well(healed_s), "all write again", STUCK_S)  # noqa: B023
+                slowest_s = max(slowest_s, time.time() - healed_s)
             except AssertionError:
                 print(site.fairway("ps", "-a").stdout, site.volumes())
                 raise
