@@ -190,7 +190,7 @@ def test_copies_on_btrfs_become_copies_on_ext4(site):
     first = site.home("faster/data")
     site.fairway("volume", "move", "faster/data", site.other(first))
     site.wait(lambda: site.ready("faster/s", 1, first), "it runs again")
-    assert site.sh("faster", "cat /data/file") == "kept\n"
+    assert site.sh("faster", "cat /data/file") == "kept"
 
 
 def test_a_drain_loses_nothing_and_a_stopped_daemon_is_fenced(site):
