@@ -12,7 +12,7 @@ from pathlib import Path
 
 from proto.storage_pb2 import Pool
 from spec.volumes.storage import IMAGE_BYTES_MIN
-from storage.drivers.extents import FICLONE
+from storage.extents import FICLONE
 
 FREE_STEPS = 64  # free space is told in such parts of the disk, so that it seldom changes
 

@@ -15,7 +15,7 @@ import trio
 
 from proto.process import durable
 from spec.volumes.storage import BTRFS, EXT4, XFS, is_incremental
-from storage.drivers import extents
+from storage import extents
 from storage.drivers.driver import Driver
 from storage.errors import InUse, StorageFailure
 from storage.image_files import IMAGE, INCOMING, detached, fill_holes, reserve

@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from proto.process import durable
-from storage.drivers.extents import CHUNK_BYTES, RANGE, data_ranges
 from storage.errors import StorageFailure
+from storage.extents import CHUNK_BYTES, RANGE, data_ranges
 from storage.image_files import IMAGE, INCOMING, detached, reserve
 from storage.tracking import marks, stream
 from storage.tracking.blocks import BLOCK_BYTES, Blocks

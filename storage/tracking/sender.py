@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
-from storage.drivers.extents import CHUNK_BYTES, RANGE, data_ranges
 from storage.errors import StorageFailure
+from storage.extents import CHUNK_BYTES, RANGE, data_ranges
 from storage.image_files import detached
 from storage.tracking import client, marks, stream
 from storage.tracking.blocks import Blocks, Span

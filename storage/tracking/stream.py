@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import IO
 
-from storage.drivers.extents import CHUNK_BYTES, RANGE, read_exactly
 from storage.errors import NoSpace, StorageFailure
+from storage.extents import CHUNK_BYTES, RANGE, read_exactly
 
 MAGIC = b"fairway tracked 1"
 RESERVE_BYTES, RESERVE_SHARE = 1 << 30, 0.02  # the smaller of them stays free on the disk

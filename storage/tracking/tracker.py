@@ -19,8 +19,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from proto.process import durable
-from storage.drivers.extents import FIFREEZE, FITHAW
 from storage.errors import StorageFailure
+from storage.extents import FIFREEZE, FITHAW
 from storage.tracking import marks
 from storage.tracking.blocks import Blocks
 from storage.tracking.client import READY, socket_path

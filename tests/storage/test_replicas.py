@@ -14,9 +14,9 @@ from lab import cgroups
 from proto.objects_pb2 import Volume
 from storage import fence, image_files, mounting
 from storage.drivers.btrfs import Btrfs
-from storage.drivers.extents import differences
 from storage.drivers.image import Image
 from storage.errors import StorageFailure
+from storage.extents import differences
 from storage.holds import Hold, Holds
 from storage.replica import Replica
 from tests.storage.replication import ONE, THREE, TWO, send, xfs_pool
