@@ -215,9 +215,11 @@ class VolumeCluster(ClusterModel):
                 yield f"a task of {service.app} is stopping"
             if service.removing:
                 yield f"{service.app} is being removed"
+            updated = (task for task in tasks if alive(task) and task.generation == service.generation)
+            held_up = any(map(self._may_wait, updated))  # then the update leaves the other slots as they are
             for slot in slots_of(service, nodes, tasks):
                 own = [task for task in tasks if task.slot == slot and alive(task)]
-                newest = all(task.generation == service.generation for task in own)
+                newest = held_up or all(task.generation == service.generation for task in own)
                 settled = own and (all(map(self._may_wait, own)) or (newest and all(map(self._runs, own))))
                 starting = any(task.node_id in up and not self._runs(task) for task in own)
                 if not settled and (starting or len(up) == len(nodes)):
