@@ -113,7 +113,7 @@ class Expectations:
         volume = self.cluster.volumes[name]
         assert await self.cluster.export(name, live=True) == self.files[volume.meta.id], name
         for snapshot, files in self.snapshots[volume.meta.id].items():
-            assert snapshot in [each.name for each in volume.snapshots], f"{name} has lost its snapshot {snapshot}"
+            assert snapshot in [each.name for each in volume.snapshots], f"{name} lacks {snapshot}: {volume}"
             assert await self.cluster.export(name, snapshot=snapshot) == files, f"snapshot {snapshot} of {name}"
 
     async def check_all(self) -> None:
@@ -122,8 +122,10 @@ class Expectations:
                 await self.check_volume(name)
 
     def _mounted(self, app: str) -> dict[int, objects.Volume]:
-        """By slot."""
-        tasks = (task for task in self.cluster.tasks() if task.app == app and alive(task))
+        """By slot. A task that an update has yet to replace does not count: that deploy must name its volume."""
+        newest = {(each.meta.id, each.generation) for each in self.cluster.store.table(objects.Service)}
+        own = (task for task in self.cluster.tasks() if task.app == app and alive(task))
+        tasks = (task for task in own if (task.service_id, task.generation) in newest)
         return {task.slot: volume for task in tasks if (volume := self.cluster.volume_of(task)) is not None}
 
     async def _check_told(self, app: str, before: dict[int, objects.Volume], warnings: list[str]) -> None:
