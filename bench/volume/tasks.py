@@ -16,7 +16,7 @@ PATH = "/data"
 Definition = Mapping[str, object]  # of a volume in a Compose file
 
 
-def image(file_system: str, size: str, **options: str) -> Definition:
+def image(file_system: str, size: str, **options: object) -> Definition:
     return {"driver": "image", "x-fairway": {"filesystem": file_system, "size": size, **options}}
 
 

@@ -48,10 +48,9 @@ def by_workload() -> Iterator[Row]:
 
 def with_a_copy() -> Iterator[Row]:
     """Each run lasts from one point to the next, so it includes a transfer."""
-    options = {"size": "3g", "copies": 1, "interval": f"{2 * POINT_SECONDS}s"}
     synced = Workload(WORKLOADS[-1].name, f"{WORKLOADS[-1].options} --runtime={POINT_SECONDS}")
     for name in ("ext4", "btrfs"):
-        volume = {"driver": "image", "x-fairway": {**options, "filesystem": name}}
+        volume = image(name, "3g", copies=1, interval=f"{2 * POINT_SECONDS}s")
         yield from _measure({f"copied-{name}": volume}, [synced], host_count=3)
 
 

@@ -54,7 +54,9 @@ _SIZED = Can.FILES | Can.LIMIT | Can.GROW
 DRIVERS = {
     LOCAL: DriverKind(Can.FILES | Can.MOVE, ("pool", "class", "owner")),
     IMAGE: DriverKind(
-        _SIZED | Can.MOVE, ("filesystem", "pool", "class", "copies", "interval", "lease", "owner"), ("size",)
+        _SIZED | Can.MOVE | Can.REPLICATE,
+        ("filesystem", "pool", "class", "copies", "interval", "lease", "owner"),
+        ("size",),
     ),
     MEMORY: DriverKind(_SIZED, ("owner",), ("size",)),
     BLOCK: DriverKind(Can.LIMIT, ("size", "pool", "class")),
@@ -63,7 +65,6 @@ DRIVERS = {
         _SIZED | Can.SNAPSHOT | Can.MOVE | Can.ATTACH, ("filesystem", "lease", "owner"), ("size", "plugin")
     ),
 }
-_OF_IMAGES = {EXT4: Can.REPLICATE, XFS: Can.REPLICATE, BTRFS: Can.REPLICATE | Can.SNAPSHOT}
 _SIZE_UNITS = (("g", 30), ("m", 20), ("k", 10), ("", 0))
 _NAME = Text(POOL_NAME, what="a name (letters, digits, _, ., = and -)")
 
@@ -129,7 +130,7 @@ def settled(storage: Storage) -> Storage:
 
 def capabilities(storage: Storage) -> Can:
     own = DRIVERS[driver_of(storage)].can
-    return own | _OF_IMAGES.get(file_system_of(storage), own) if storage.driver == IMAGE else own
+    return own | Can.SNAPSHOT if storage.driver == IMAGE and file_system_of(storage) == BTRFS else own
 
 
 def fails_over(storage: Storage) -> bool:
