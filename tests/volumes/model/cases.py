@@ -74,6 +74,28 @@ async def test_a_restored_cluster_finds_what_has_moved_and_keeps_later_snapshots
 
 
 @with_user
+async def test_a_restored_cluster_lists_the_snapshots_that_set_aside_data_have_now(user, cluster):
+    home = cluster.machines[(await deployed(user, "a", "btrfs with a copy")).node_id]
+    await cluster.cut(home)
+    await cluster.outlast_leases()
+    await user.check()
+    await cluster.boot(home)
+    await user.check()
+    lost = f"a/{cluster.volumes['a/data'].failover.kept_as}"
+    cluster.change(lost, snapshot="monday")
+    await cluster.settle()
+    backup = cluster.backup()
+    for change in ({"snapshot": "tuesday"}, {"remove_snapshot": "monday"}):
+        cluster.change(lost, **change)
+        await cluster.settle()
+    await cluster.restore(backup)
+    for machine in cluster.machines.values():
+        await cluster.boot(machine)
+    await cluster.settle()
+    assert [each.name for each in cluster.volumes[lost].snapshots] == ["tuesday"]
+
+
+@with_user
 async def test_prune_keeps_a_later_volume_of_the_same_name(user, cluster):
     first = await deployed(user, "a", "plain")
     backup = cluster.backup()

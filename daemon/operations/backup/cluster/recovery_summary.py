@@ -15,7 +15,7 @@ from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.backup_pb2 import BackupHeader
-from proto.storage_pb2 import VolumeSearch
+from proto.storage_pb2 import Claim, VolumeSearch
 from raft.recovery import StoredMember
 from raft.store import Store
 from spec.formatting import names_text
@@ -108,6 +108,8 @@ def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objec
         after.search.CopyFrom(VolumeSearch(since_unix_ms=now_unix_ms, restored=True))
         if not volume.conversion.copied:
             after.ClearField("conversion")
+    elif is_lost(volume) and volume.claim.state == Claim.STATE_ACTIVE:
+        after.claim.state = Claim.STATE_GRANTED  # its host opens it again, and reports which snapshots it has by now
     return after
 
 
