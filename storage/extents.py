@@ -115,17 +115,24 @@ def receive(image: str, bytes_max: str, parent: str = "") -> None:
     file, libc = _fresh(image), ctypes.CDLL(None, use_errno=True)
     if parent:
         fcntl.ioctl(file, FICLONE, os.open(parent, os.O_RDONLY))
-    while True:
-        offset, length, has_data = RANGE.unpack(read_exactly(sys.stdin.buffer, RANGE.size))
-        if length > CHUNK_BYTES or offset + length > int(bytes_max):
-            raise OSError("the stream is larger than the volume")
+    for offset, length, data in read_ranges(sys.stdin.buffer, int(bytes_max)):
         if not length:
             os.ftruncate(file, offset)
-            return
-        if has_data and os.pwrite(file, read_exactly(sys.stdin.buffer, length), offset) != length:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        if not has_data and libc.fallocate64(file, _PUNCH_HOLE, ctypes.c_int64(offset), ctypes.c_int64(length)):
+        elif data:
+            if os.pwrite(file, data, offset) != length:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        elif libc.fallocate64(file, _PUNCH_HOLE, ctypes.c_int64(offset), ctypes.c_int64(length)):
             raise OSError(os.strerror(ctypes.get_errno()))
+
+
+def read_ranges(source: IO[bytes], size_bytes_max: int) -> Iterator[tuple[int, int, bytes]]:
+    """Yields the offset, length and data of each range, the last one included."""
+    length = 1
+    while length:
+        offset, length, has_data = RANGE.unpack(read_exactly(source, RANGE.size))
+        if (has_data and length > CHUNK_BYTES) or offset + length > size_bytes_max:
+            raise OSError("the stream is larger than the volume")
+        yield offset, length, read_exactly(source, length) if has_data else b""
 
 
 def read_exactly(source: IO[bytes], count: int) -> bytes:

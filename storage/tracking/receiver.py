@@ -10,7 +10,7 @@ import contextlib
 import fcntl
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from proto.process import durable
@@ -21,6 +21,8 @@ from storage.tracking import marks, stream
 from storage.tracking.blocks import BLOCK_BYTES, Blocks
 
 PATCHING, JOURNAL = "patching", ".journal"
+
+Parts = Iterable[tuple[int, bytes]]  # offsets and their data
 
 
 def receive(folder: Path, size_bytes: str, parent: str) -> None:
@@ -48,14 +50,15 @@ def _write_journal(image: int, journal: stream.Spool, is_full: bool) -> None:
     journal.write(stream.MAGIC)
     reached = 0  # below it, the journal may already differ from the image
     for offset, length, data in stream.ranges(sys.stdin.buffer, os.fstat(image).st_size):
-        parts = iter([(offset, data)]) if data or not length else _zeros(image, offset, offset + length)
-        for part in parts:
-            for at, kept in _differences(image, *part) if is_full and length and offset >= reached else [part]:
-                journal.write(RANGE.pack(at, len(kept), bool(kept)) + kept)
+        parts: Parts = [(offset, data)] if data or not length else _zeros(image, offset, offset + length)
+        if is_full and length and offset >= reached:
+            parts = _differences(image, parts)
+        for at, kept in parts:
+            journal.write(RANGE.pack(at, len(kept), bool(kept)) + kept)
         reached = max(reached, offset + length)
 
 
-def _zeros(image: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
+def _zeros(image: int, start: int, end: int) -> Parts:
     """Yields zeros for the parts of a range in which the image has data."""
     for first, last, _ in data_ranges(image, start):
         if first >= end:
@@ -64,11 +67,14 @@ def _zeros(image: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
             yield offset, bytes(min(CHUNK_BYTES, min(last, end) - offset))
 
 
-def _differences(image: int, offset: int, new: bytes) -> Iterator[tuple[int, bytes]]:
-    old = os.pread(image, len(new), offset)
-    for at in range(0, len(new), BLOCK_BYTES) if old != new else ():
-        if (block := new[at : at + BLOCK_BYTES]) != old[at : at + BLOCK_BYTES]:
-            yield offset + at, block
+def _differences(image: int, parts: Parts) -> Parts:
+    """Yields the blocks of `parts` that the image does not have."""
+    for offset, new in parts:
+        if (old := os.pread(image, len(new), offset)) == new:
+            continue
+        for at in range(0, len(new), BLOCK_BYTES):
+            if (block := new[at : at + BLOCK_BYTES]) != old[at : at + BLOCK_BYTES]:
+                yield offset + at, block
 
 
 def commit(folder: Path, point: str) -> None:

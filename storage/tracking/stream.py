@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import IO
 
 from storage.errors import NoSpace, StorageFailure
-from storage.extents import CHUNK_BYTES, RANGE, read_exactly
+from storage.extents import read_exactly, read_ranges
 
 MAGIC = b"fairway tracked 1"
 RESERVE_BYTES, RESERVE_SHARE = 1 << 30, 0.02  # the smaller of them stays free on the disk
@@ -21,15 +21,10 @@ UNCHECKED_BYTES_MAX = 8 << 20
 
 
 def ranges(source: IO[bytes], size_bytes_max: int) -> Iterator[tuple[int, int, bytes]]:
-    """Yields the offset, length and data of each range, the last one included."""
+    """Checks the start of a stream, and returns its ranges."""
     if read_exactly(source, len(MAGIC)) != MAGIC:
         raise StorageFailure("the hosts do not agree yet on whether the volume has copies")
-    length = 1
-    while length:
-        offset, length, has_data = RANGE.unpack(read_exactly(source, RANGE.size))
-        if (has_data and length > CHUNK_BYTES) or offset + length > size_bytes_max:
-            raise StorageFailure("the stream is larger than the volume")
-        yield offset, length, read_exactly(source, length) if has_data else b""
+    return read_ranges(source, size_bytes_max)
 
 
 def apply(source: IO[bytes], image: int) -> None:
