@@ -33,5 +33,9 @@ class VolumeFull(NoSpace):
         self.path = path
 
 
+class NoTracker(StorageFailure):
+    """An image whose changed blocks should be tracked has no running tracker."""
+
+
 class InUse(StorageFailure):
     """An image that a loop device or a program still has."""

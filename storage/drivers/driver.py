@@ -25,6 +25,9 @@ class Driver:
     A *point* is a named, unchanging state of the volume. Points are what hosts send each other.
     """
 
+    # If it is set, the next host can build only on a point whose name ends with it, and `mark` unmounts for that point.
+    final_suffix = ""
+
     def __init__(self, volume: Volume, folder: Path, mount_point: Path) -> None:
         """`folder` is the volume's own, in its pool. `mount_point` is in memory, and need not exist."""
         self.volume = volume  # replaced as the cluster changes it

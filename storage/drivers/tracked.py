@@ -13,7 +13,7 @@ from proto.objects_pb2 import Volume
 from proto.process.child_program import python_command
 from proto.process.signals import Signal
 from storage.drivers.image import Image
-from storage.errors import InUse, StorageFailure
+from storage.errors import InUse, NoTracker, StorageFailure
 from storage.mounting import Command, device_at, run
 from storage.tracking import client, marks, receiver
 
@@ -21,6 +21,8 @@ log = logging.getLogger(__name__)
 
 
 class Tracked(Image):
+    final_suffix = marks.FINAL
+
     def __init__(self, volume: Volume, folder: Path, mount_point: Path) -> None:
         super().__init__(volume, folder, mount_point)
         self._transfers: set[trio.CancelScope] = set()
@@ -107,7 +109,7 @@ class Tracked(Image):
         with contextlib.ExitStack() as stack:
             try:
                 stack.enter_context(client.starting(self._image, self.mount_point, device))
-            except client.NoTracker as error:  # tasks still get their data, and the next point reports it
+            except NoTracker as error:  # tasks still get their data, and the next point reports it
                 log.warning("%s: %s", self._image, error)
             marks.forget(self.folder)
             yield
@@ -119,7 +121,7 @@ class Tracked(Image):
 
         def blocking() -> list[str]:
             if device := device_at(self.mount_point):
-                with contextlib.suppress(client.NoTracker):
+                with contextlib.suppress(NoTracker):
                     return ask_tracker()
                 with client.starting(self._image, self.mount_point, device):
                     return ask_tracker()

@@ -15,16 +15,12 @@ from pathlib import Path
 from typing import Any
 
 from proto.process.child_program import python_command
-from storage.errors import StorageFailure
+from storage.errors import NoTracker, StorageFailure
 
 ANSWER_S_MAX = 600.0  # it may have to sync the file system
 READY = "ready"
 
 Call = Callable[..., Any]  # takes the name of a method of tracker.Session, and its arguments by name
-
-
-class NoTracker(StorageFailure):
-    """The image has no running tracker."""
 
 
 @contextlib.contextmanager

@@ -21,7 +21,7 @@ from lab import disk as disks
 from proto.objects_pb2 import Volume
 from proto.process import durable
 from storage.drivers.tracked import Tracked
-from storage.errors import StorageFailure
+from storage.errors import NoTracker, StorageFailure
 from storage.replica import Replica
 from storage.tracking import client, receiver
 from storage.tracking.blocks import Blocks
@@ -169,7 +169,7 @@ def tracker_killed_while_frozen(source):
     with client.connected(image(source), source.driver.mount_point) as tracker:
         tracker("freeze")
         os.kill(tracker_id(source), signal.SIGKILL)
-        with pytest.raises(client.NoTracker):
+        with pytest.raises(NoTracker):
             tracker("thaw")
     trio.run(source.driver.points)
     write(source, "new")

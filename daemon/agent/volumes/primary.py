@@ -18,13 +18,11 @@ from daemon.state.volumes import uses
 from proto.objects_pb2 import Volume
 from proto.process import clock, ticker
 from proto.storage_pb2 import Claim, CopyHeader, VolumeCopy
-from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental, is_tracked
+from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
 from storage import volume_import
 from storage.drivers.driver import Driver
-from storage.errors import StorageFailure
+from storage.errors import NoTracker, StorageFailure
 from storage.replica import COPY_PREFIX, Missing
-from storage.tracking.client import NoTracker
-from storage.tracking.marks import FINAL
 
 POLL_INTERVAL_S = 0.1  # while it waits for other volumes or tasks of this host
 IDLE_S = 2.0  # a volume stays mounted, for the task that follows
@@ -72,13 +70,14 @@ class Primary(Role):
 
     @property
     def _ends_unmounted(self) -> bool:
-        """Returns whether it is time for the final point of a tracked image, on which the next host can build."""
+        """Returns whether it is time for a final point, on which the next host can build."""
         releasing = self.volume.claim.state == Claim.STATE_RELEASING
-        return is_tracked(self.volume.storage) and releasing and not self._has_users
+        return releasing and bool(self.driver.final_suffix) and not self._has_users
 
     @property
     def _has_final_point(self) -> bool:
-        return self._sending.newest is not None and self._sending.newest.name.endswith(FINAL)
+        newest = self._sending.newest
+        return newest is not None and newest.is_final
 
     @property
     def _growth(self) -> str:
@@ -316,9 +315,10 @@ class Primary(Role):
         await self._readable()
         await self._sending.prune()
         in_use, taken = self._in_use, clock.unix_ms()
-        name = f"{COPY_PREFIX}{self.report.claim:010}-{taken:014}-{new_id()[:8]}{FINAL if self._ends_unmounted else ''}"
+        suffix = self.driver.final_suffix if self._ends_unmounted else ""
+        name = f"{COPY_PREFIX}{self.report.claim:010}-{taken:014}-{new_id()[:8]}{suffix}"
         await self.driver.mark(name)
-        self._sending.newest, self._dirty = Point(name, taken), in_use
+        self._sending.newest, self._dirty = Point(name, taken, is_final=bool(suffix)), in_use
         self.changed.set()
 
     def _report_copies(self) -> None:

@@ -13,7 +13,7 @@ from daemon.agent.volumes.role import Role, format_error
 from daemon.node.rpc.relay import host_method, relay, with_first
 from proto.process.background_loops import innermost
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, WriteCopyRequest
-from spec.volumes.storage import full_name, is_tracked
+from spec.volumes.storage import full_name, is_incremental
 from storage.errors import StorageFailure
 from storage.replica import COPY_PREFIX
 
@@ -32,6 +32,7 @@ _NO_ROOM = grpc.StatusCode.RESOURCE_EXHAUSTED
 class Point:
     name: str
     taken_unix_ms: int
+    is_final: bool
 
 
 @dataclass
@@ -140,8 +141,8 @@ class Sending:
             sender.busy = True
             await self._readable()
             here = {*await role.driver.points()}
-            if is_tracked(role.volume.storage) and point.name not in here:
-                self.newest = None  # the role makes another
+            if is_incremental(role.volume.storage) and point.name not in here:
+                self.newest = None  # it was lost, and the role makes another
                 return False
             common = [name for name in here.intersection(there.points) if name.startswith(COPY_PREFIX)]
             parent = max((name for name in common if name != point.name and not sender.out_of_space), default="")

@@ -250,6 +250,10 @@ class FakeImage(_FakeDriver):
             (self.folder / "incoming").rename(self._points / point)
 
     @property
+    def final_suffix(self) -> str:
+        return FINAL if self._is_tracked else ""
+
+    @property
     def _is_tracked(self) -> bool:
         return is_tracked(self.volume.storage)
 
