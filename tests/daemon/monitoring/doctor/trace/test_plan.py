@@ -150,6 +150,22 @@ def world() -> World:
     return World()
 
 
+@pytest.mark.parametrize(("primaries", "said"), [(0, "is a standby"), (2, "is one of several primaries")])
+def test_a_service_without_exactly_one_primary_has_no_backend(world: World, primaries: int, said: str) -> None:
+    shop = app("shop", web=(A, "default"), db=(B, "default"))
+    shop.services["db"].MergeFrom(objects.ServiceSpec(replicas=2, stateful={"unordered": True}))
+    shop.services["db"].container.probes.primary.tcp.port = 8008
+    world.model.deploy(shop)
+    world.model.settle()
+    for task in [each for each in world.model.serving() if each.service == "db"]:
+        changed = objects.Task()
+        changed.CopyFrom(task)
+        changed.status.primary = task.slot <= primaries
+        world.model.apply(TransactionBuilder().update(changed))
+    (failed,) = (hop for hop in world.trace().hops if hop.outcome == HOP_OUTCOME_FAILED)
+    assert f"db.1 {said}" in str(failed) and f"db.2 {said}" in str(failed)
+
+
 def test_a_path_that_is_well_is_walked_to_its_end(world: World) -> None:
     reply = world.trace()
     assert [hop.hop for hop in reply.hops] == [
