@@ -109,9 +109,12 @@ class HostStorage(_message.Message):
     FILE_SYSTEMS_FIELD_NUMBER: _builtins.int
     PLUGINS_FIELD_NUMBER: _builtins.int
     WATCHDOG_FIELD_NUMBER: _builtins.int
+    LACKS_TRACING_FIELD_NUMBER: _builtins.int
     UNUSED_FIELD_NUMBER: _builtins.int
     watchdog: _builtins.bool
     """it resets where its fence fails"""
+    lacks_tracing: _builtins.bool
+    """its kernel cannot track the changed blocks of ext4 images"""
     @_builtins.property
     def pools(self) -> _containers.RepeatedCompositeFieldContainer[Global___Pool]: ...
     @_builtins.property
@@ -131,11 +134,12 @@ class HostStorage(_message.Message):
         file_systems: _abc.Iterable[_builtins.str] | None = ...,
         plugins: _abc.Iterable[Global___CsiPlugin] | None = ...,
         watchdog: _builtins.bool = ...,
+        lacks_tracing: _builtins.bool = ...,
         unused: _abc.Iterable[Global___UnusedData] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["file_systems", b"file_systems", "plugins", b"plugins", "pools", b"pools", "unused", b"unused", "watchdog", b"watchdog"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["file_systems", b"file_systems", "lacks_tracing", b"lacks_tracing", "plugins", b"plugins", "pools", b"pools", "unused", b"unused", "watchdog", b"watchdog"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,7 +10,7 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from proto.storage_pb2 import Pool
+from proto.storage_pb2 import HostStorage, Pool
 from spec.volumes.storage import IMAGE_BYTES_MIN
 from storage.extents import FICLONE
 
@@ -58,8 +58,18 @@ def _has_reflinks(folder: Path) -> bool:
     return True
 
 
-def file_systems() -> list[str]:
-    """That images can have here."""
-    if not Path("/dev/loop-control").exists():
-        return []
-    return [name for name in IMAGE_BYTES_MIN if shutil.which(f"mkfs.{name}")]
+def image_support(root: Path = Path("/")) -> HostStorage:
+    """Returns which file systems images can have here, and whether their changed blocks can be tracked."""
+    has_tracing = "\ttracefs\n" in _text(root / "proc/filesystems")
+    is_locked_down = "[confidentiality]" in _text(root / "sys/kernel/security/lockdown")
+    support = HostStorage(lacks_tracing=is_locked_down or not has_tracing)
+    if (root / "dev/loop-control").exists():
+        support.file_systems.extend(name for name in IMAGE_BYTES_MIN if shutil.which(f"mkfs.{name}"))
+    return support
+
+
+def _text(path: Path) -> str:
+    try:
+        return path.read_text()
+    except OSError:
+        return ""

@@ -12,7 +12,9 @@ from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Pool, Storage
 from spec.formatting import bytes_text
 from spec.rehearsal import END_COMMAND
-from spec.volumes.storage import BLOCK, CSI, DEFAULT_POOL, IMAGE, MEMORY, XFS, reservations
+from spec.volumes.storage import BLOCK, CSI, DEFAULT_POOL, IMAGE, MEMORY, XFS, is_tracked, reservations
+
+NO_TRACING = "no event tracing in the kernel (which copies of ext4 need)"
 
 Place = tuple[str, str]  # node id, and pool or CSI driver
 
@@ -84,6 +86,8 @@ class Pools:
             return self._csi_refusal(node, volume) or ""
         if asked.driver == IMAGE and asked.file_system not in has.file_systems:
             return _has(f"no mkfs.{asked.file_system} or no loop devices", "install it on {host}")
+        if is_tracked(asked) and has.lacks_tracing:
+            return _has(NO_TRACING, "choose `filesystem: btrfs`, or boot {host} with another kernel")
         fitting = [pool for pool in has.pools if _fits(pool, asked)]
         if not fitting:
             remedy = "add one to storage.pools in {host}'s fairwayd.toml"

@@ -7,7 +7,7 @@ from functools import partial
 from daemon.node.errors import Kind, Refused
 from daemon.state.claims import claim_folder, lease_ms_of
 from daemon.state.draft import Draft
-from daemon.state.pools import needs_reflinks
+from daemon.state.pools import NO_TRACING, needs_reflinks
 from proto.objects_pb2 import Node, Volume
 from proto.rules.levels import STORAGE_LEVEL, TRACKING_LEVEL
 from proto.storage_pb2 import Pool, Storage
@@ -128,10 +128,13 @@ def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume |
         if getattr(had, field) != getattr(asked, field):
             setattr(edited.storage, field, getattr(asked, field))
     require_level(draft, edited.storage)
-    for node, pool in _pools_of(draft, volume) if needs_reflinks(edited.storage) and not copied else ():
-        if not pool.reflinks:
+    for node, pool in () if copied else _pools_of(draft, volume):
+        if needs_reflinks(edited.storage) and not pool.reflinks:
             words = f"pool {pool.name} on {node.meta.name} is not on xfs or btrfs, which copies of xfs need"
             raise Refused(f"{name}: {words}; {way()}", Kind.NOT_POSSIBLE)
+        if is_tracked(edited.storage) and node.description.storage.lacks_tracing:
+            remedy = "move it to another host first, or choose `filesystem: btrfs`"
+            raise Refused(f"{name}: {node.meta.name} has {NO_TRACING}; {remedy}", Kind.NOT_POSSIBLE)
     if edited.HasField("storage") and (home := draft.store.get(Node, edited.node_id)) is not None:
         claim_folder(edited, home)
     if lease_ms_of(edited.storage) > edited.claim.lease_ms:  # a shorter one must wait for the next claim

@@ -148,9 +148,8 @@ class Disks:
                     nursery.start_soon(self._poll, place, changed)
             plugins, problems = await self._plugins.describe()
             found = [self._pools[name] for name in self._places]
-            watchdog = bool(self._config.watchdog)
-            systems = self._file_systems()
-            self._described = HostStorage(pools=found, file_systems=systems, plugins=plugins, watchdog=watchdog)
+            self._described = HostStorage(pools=found, plugins=plugins, watchdog=bool(self._config.watchdog))
+            self._described.MergeFrom(self._image_support())
             self._report()
             self._reports.conditions("storage", pool_conditions(found[1:], problems))  # the first has its own
             quiet = len(found) == 1 and not self._config.csi and found[0].free_bytes and not found[0].problem
@@ -168,5 +167,5 @@ class Disks:
         limiter = self._threads[place.name]
         return await trio.to_thread.run_sync(pools.describe, place, abandon_on_cancel=True, limiter=limiter)
 
-    def _file_systems(self) -> list[str]:
-        return pools.file_systems()
+    def _image_support(self) -> HostStorage:
+        return pools.image_support()

@@ -12,7 +12,7 @@ import trio
 from daemon.agent.reports import Reports
 from daemon.agent.volumes.disks import Disks
 from proto.objects_pb2 import Volume
-from proto.storage_pb2 import Pool
+from proto.storage_pb2 import HostStorage, Pool
 from spec.volumes.storage import IMAGE, IMAGE_BYTES_MIN, LOCAL, MEMORY, driver_of
 from storage.drivers.driver import Driver
 from storage.holds import Holds
@@ -82,8 +82,8 @@ class FakePools(Disks):
     async def _describe(self, place: PoolPlace) -> Pool:
         return await self._disks.describe(place)
 
-    def _file_systems(self) -> list[str]:
-        return [*IMAGE_BYTES_MIN]
+    def _image_support(self) -> HostStorage:
+        return HostStorage(file_systems=IMAGE_BYTES_MIN)
 
 
 class FakeRenewalThread:

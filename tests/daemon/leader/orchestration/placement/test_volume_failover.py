@@ -31,6 +31,24 @@ def test_copies_of_xfs_need_reflinks():
     assert "on xfs or btrfs" in model.alive()[0].status.message
 
 
+def test_copies_of_ext4_need_event_tracing():
+    plain = Storage(driver="image", size_bytes=GIB, file_system="ext4")
+    model = Model(data=plain)
+    for name in ("host-1", "host-2", "host-3"):
+        storage = {"file_systems": ["ext4"], "lacks_tracing": name == "host-1"}
+        model.change_node(name, description={"storage": storage})
+    model.run(6)
+    assert model.hosts() == ["host-1"]
+    model.app.volumes["data"].storage.copies = 1
+    with pytest.raises(Refused, match="host-1 has no event tracing"):
+        model.deploy(model.app)
+    model.change(move="host-3")
+    model.run(6)
+    model.deploy(model.app)
+    model.run(6)
+    assert (model.hosts(), [each.node_id for each in model.volume().copies]) == (["host-3"], ["node-host-2"])
+
+
 @pytest.mark.parametrize("removed", [False, True])
 def test_nobody_takes_over_before_the_lease_has_run_out(removed):
     model = Model(data=COPIED, wal=COPIED)
