@@ -19,6 +19,7 @@ from functools import lru_cache
 
 from net.addresses import PEER_DNS_ADDRESS
 from net.firewall.policy import Deciding
+from net.netlink.packet_log import LOGGED_BYTES
 from net.netlink.routes import pack_address
 from net.nftables import expressions as nft
 from net.nftables.families import Family
@@ -29,7 +30,6 @@ from proto.rules.addresses import parse_network
 
 LOG_GROUP = 7447  # of NFLOG
 LOGGED_PER_SECOND, LOGGED_BURST = 10, 20
-LOGGED_BYTES = 64  # of a packet: its headers
 RULE_COUNTERS_MAX = 100  # the kernel allows 128 expressions in a rule
 LOG_POLICIES_MAX = 4  # named in the prefix, which has 127 characters
 

@@ -1,0 +1,104 @@
+"""Receives the packets that `log group` rules pass on (NFLOG).
+
+Formats: the kernel's `include/uapi/linux/netfilter/nfnetlink_log.h`, RFC 791, RFC 8200.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import socket
+import struct
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import trio
+
+from net.errors import KernelError
+from net.netlink.socket import NETLINK_NETFILTER, attribute, attribute_map
+from net.policy import PROTOCOLS
+
+LOGGED_BYTES = 64  # of a packet: its headers
+DATAGRAMS_AT_ONCE_MAX = 256
+_PACKET, _CONFIG = 4 << 8, 4 << 8 | 1
+_HEADER = struct.Struct("=IHHII")
+_BIND, _COPY_PACKET = 1, 2
+_PAYLOAD, _PREFIX = 9, 10
+_DATAGRAM_BYTES_MAX = 1 << 16
+_REQUEST_ACKNOWLEDGE = 5
+_ERROR = 2
+_NAMES = {number: name for name, number in PROTOCOLS.items()} | {1: "icmp", 58: "icmpv6"}
+
+
+class LoggedPacket(NamedTuple):
+    prefix: str  # of the rule
+    source: str
+    target: str
+    protocol: str
+    port: int  # 0: the protocol has none
+
+
+class PacketLog(contextlib.AbstractContextManager["PacketLog"]):
+    def __init__(self, group: int) -> None:
+        """Raises OSError, or KernelError if the kernel has no NFLOG or another program listens to the group."""
+        with contextlib.ExitStack() as stack:
+            self._socket = stack.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER))
+            self._socket.bind((0, 0))
+            self._configure(group, attribute(1, struct.pack("B", _BIND)))
+            self._configure(group, attribute(2, struct.pack(">IBB", LOGGED_BYTES, _COPY_PACKET, 0)))
+            self._socket.setblocking(False)
+            stack.pop_all()
+
+    def __exit__(self, *_: object) -> None:
+        self._socket.close()
+
+    async def wait(self) -> None:
+        """Returns when there is something to read."""
+        await trio.lowlevel.wait_readable(self._socket)
+
+    def read(self) -> Iterator[LoggedPacket]:
+        """Yields the packets that have arrived, without waiting."""
+        for _ in range(DATAGRAMS_AT_ONCE_MAX):
+            try:
+                yield from read_packets(self._socket.recv(_DATAGRAM_BYTES_MAX))
+            except BlockingIOError:
+                return
+            except OSError as error:
+                if error.errno != errno.ENOBUFS:  # the kernel has dropped some
+                    raise
+
+    def _configure(self, group: int, setting: bytes) -> None:
+        body = struct.pack(">BBH", 0, 0, group) + setting
+        self._socket.send(_HEADER.pack(_HEADER.size + len(body), _CONFIG, _REQUEST_ACKNOWLEDGE, 1, 0) + body)
+        answer = self._socket.recv(_DATAGRAM_BYTES_MAX)
+        if _HEADER.unpack_from(answer)[1] == _ERROR and (code := -struct.unpack_from("=i", answer, _HEADER.size)[0]):
+            raise KernelError(f"listen to the NFLOG group {group}", code)
+
+
+def read_packets(data: bytes) -> Iterator[LoggedPacket]:
+    """Yields the packets in one datagram of the kernel."""
+    at = 0
+    while at + _HEADER.size <= len(data):
+        length, kind = struct.unpack_from("=IH", data, at)
+        if length < _HEADER.size:
+            return
+        if kind == _PACKET:
+            found = attribute_map(data[at + _HEADER.size + 4 : at + length])
+            if (ends := read_ends(found.get(_PAYLOAD, b""))) is not None:
+                yield LoggedPacket(found.get(_PREFIX, b"").rstrip(b"\0").decode(errors="replace"), *ends)
+        at += (length + 3) & ~3
+
+
+def read_ends(packet: bytes) -> tuple[str, str, str, int] | None:
+    """(source, target, protocol, port) of an IP packet; IPv6 extension headers are not looked behind."""
+    if len(packet) >= 20 and packet[0] >> 4 == 4:
+        number, start = packet[9], (packet[0] & 15) * 4
+        source, target = (socket.inet_ntop(socket.AF_INET, packet[at : at + 4]) for at in (12, 16))
+    elif len(packet) >= 40 and packet[0] >> 4 == 6:
+        number, start = packet[6], 40
+        source, target = (socket.inet_ntop(socket.AF_INET6, packet[at : at + 16]) for at in (8, 24))
+    else:
+        return None
+    name = _NAMES.get(number, str(number))
+    port = struct.unpack_from(">H", packet, start + 2)[0] if name in PROTOCOLS and len(packet) >= start + 4 else 0
+    return source, target, name, port
