@@ -19,6 +19,7 @@ from bench import (
     endpoints,
     fetch,
     goals,
+    host_loss,
     idle,
     logs,
     maintenance,
@@ -60,6 +61,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "pull": ("an image of 200 MB out of a registry, beside `ctr image pull` and skopeo", pull.measure),
     "maintenance": ("three hosts with 30 services, drained in turn, beside Docker Swarm", maintenance.measure),
     "recovery": ("how long traffic fails after a power cut, a new address or damage to the network", recovery.measure),
+    "host-loss": ("what clients of a route and a published port see when a host dies", host_loss.measure),
     "regions": ("a call to another region beside the bare link; the time to fail over", regions.measure),
     "rollout": ("a rolling update of ten tasks, two at a time, beside Docker Swarm", rollout.measure),
     "schedule": (

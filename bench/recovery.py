@@ -51,7 +51,7 @@ class Case:
 
 
 @contextlib.contextmanager
-def _power_cut(side: FairwaySide, host: str) -> Iterator[None]:
+def power_cut(side: FairwaySide, host: str) -> Iterator[None]:
     side.lab.kill(host)
     yield
     side.lab.start(host)
@@ -74,9 +74,9 @@ def _command(script: str) -> Fault:
 
 
 CASES = (
-    Case("power cut of a follower", _power_cut, "follower", "other", 8.0),
-    Case("power cut of the leader", _power_cut, "leader", "other", 8.0),
-    Case("power cut of the host with a floating address", _power_cut, "follower", "floating", 8.0),
+    Case("power cut of a follower", power_cut, "follower", "other", 8.0),
+    Case("power cut of the leader", power_cut, "leader", "other", 8.0),
+    Case("power cut of the host with a floating address", power_cut, "follower", "floating", 8.0),
     Case("new address of a follower", _new_address, "follower", "other", 2.0),
     Case("new address of the leader", _new_address, "leader", "other", 2.0),
     Case("nftables flushed", _command("nft flush ruleset"), "follower", "host", 2.0),
@@ -122,7 +122,7 @@ def _row(what: str, seconds: list[float], seconds_max: float) -> Row:
 
 
 def _until_replaced(side: FairwaySide, role: str) -> float:
-    _wait_balanced(side)
+    wait_balanced(side)
     other, *_, host = side.lab.hosts()
     side.fairway("raft", "transfer", host if role == "leader" else other)
     lost = next(node.meta.id for node in side.nodes() if node.meta.name == host)
@@ -133,17 +133,17 @@ def _until_replaced(side: FairwaySide, role: str) -> float:
         return False
 
     began = time.monotonic()
-    with _power_cut(side, host):
+    with power_cut(side, host):
         wait(replaced, "the lost tasks are replaced", WAIT_SECONDS_MAX)
         return time.monotonic() - began
 
 
-def _wait_balanced(side: FairwaySide) -> None:
+def wait_balanced(side: FairwaySide) -> None:
     wait(lambda: _is_balanced(side), "all hosts are ready and have their tasks", WAIT_SECONDS_MAX, POLL_SECONDS)
 
 
 def _one_run(side: FairwaySide, case: Case) -> float:
-    _wait_balanced(side)
+    wait_balanced(side)
     hosts = side.lab.hosts()
     host = hosts[-1]
     if case.entry == "floating":

@@ -21,6 +21,7 @@ from net.errors import KernelError
 from net.firewall.host_ports import HostPorts
 from net.firewall.policy_chains import policy_of_counter
 from net.firewall.rules import RulesetPlan
+from net.firewall.sampling import sampling_chains
 from net.model import DesiredNetwork
 from net.neighbours.firewalls import OtherFirewalls
 from net.nftables.ruleset import Ruleset, RulesetChange, repair
@@ -45,12 +46,23 @@ class Kernel:
         self.wireguard = WireGuard(prefix, WireGuardKeys(state_file.parent / "identity/wireguard"), run_folder)
         self._nftables = Nftables(table_name(prefix))
         self._connections = Connections()
-        self.new_plan = partial(RulesetPlan, tunnel, f"{prefix}t*", f"{prefix}w*", ports, site_interface(prefix))
+        self.new_plan = partial(
+            RulesetPlan, tunnel, f"{prefix}t*", f"{prefix}w*", ports, site_interface(prefix), self._can_log(tunnel)
+        )
         self._plan = self.new_plan()
         self.firewalls = OtherFirewalls(prefix)
         self._generation = -1  # of nftables after our last transaction; -1: compare with the kernel first
         self._overlay_known = False
         self.host_ports = HostPorts()
+
+    def _can_log(self, tunnel: str) -> bool:
+        """A kernel without the modules for that must still get the rest of the table."""
+        try:
+            self._nftables.check(Ruleset(sampling_chains(tunnel)))
+        except KernelError as error:
+            log.warning("%s; only the leader takes the tasks of a lost host out of load balancing", error)
+            return False
+        return True
 
     def close(self) -> None:
         self.overlay.close()

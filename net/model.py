@@ -237,6 +237,7 @@ class Counters:
     check_count: int = 0
     check_failure_count: int = 0
     connections_forgotten_count: int = 0  # requests to the kernel to forget connections to a removed task
+    silent_host_count: int = 0  # times that a host was suspected
     dns_query_count: int = 0
     dns_forwarded_count: int = 0
     dns_refused_count: int = 0  # over a limit: too many at once

@@ -30,12 +30,13 @@ from net.firewall.faults import FirewallFaults
 from net.firewall.policy_chains import policy_of_counter
 from net.firewall.policy_log import PolicyLog, counts_reply
 from net.kernel import Kernel
-from net.model import Counters, DesiredNetwork
+from net.model import Counters, DesiredNetwork, Host
 from net.nftables.ruleset import RulesetChange
 from net.nftables.table import Nftables, table_name
 from net.probes import attempts as path_attempts
 from net.probes.mtu import PathMtu
 from net.probes.observer import PathObserver, payload_bytes
+from net.probes.silent_hosts import SilentHosts
 from net.probes.socket import OnNote, ProbeSocket
 from net.slow_checks import SlowChecks
 from net.tasks.inside import InsideTasks
@@ -88,6 +89,7 @@ class Network:
         self._names = Answers()
         self._upstream = Upstream(self.counters, upstream_servers)
         self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
+        self.silent_hosts = SilentHosts(self._hosts, self.probes.probe, self.counters)
         self.path_mtu = PathMtu(self._probe_for, self._sizes, self._apply_path_mtus)
         self._observer = PathObserver(interface_prefix, run_folder, self.counters, self.probe, self._differences)
         self._slow_checks = SlowChecks(lambda: self._index.desired, self._note, lambda: self._serve_anew.set())
@@ -108,7 +110,7 @@ class Network:
             self.check,
             self.counters,
             lambda: any(self.encryption()),
-            lambda: len(self.desired.hosts) if self.desired else 0,
+            lambda: len(self._hosts()),
         )
         self.wait_touched = self._check_loop.wait_touched
         self._tunnel_address = ""
@@ -134,6 +136,7 @@ class Network:
             nursery.start_soon(self._end_lingering)
             nursery.start_soon(keep_running, "unanswered connections", self._unanswered.run)
             nursery.start_soon(self.probes.run)
+            nursery.start_soon(keep_running, "silent hosts", self.silent_hosts.run)
             nursery.start_soon(keep_running, "path MTU", self.path_mtu.run)
             nursery.start_soon(self._listen_to_policies)
             nursery.start_soon(keep_running, "listening ports", self._watch_listeners)
@@ -331,6 +334,9 @@ class Network:
     def suspect_upstreams(self) -> list[str]:
         """Returns the upstream name servers that left a task's last query unanswered."""
         return self._upstream.suspects()
+
+    def _hosts(self) -> Collection[Host]:
+        return self.desired.hosts if self.desired else ()
 
     def _addresses_of_hosts(self) -> Collection[str]:
         """Whose probes are answered: by underlay and by overlay."""

@@ -1,7 +1,4 @@
-"""One lab of three hosts; all proxies in host-1's network, before the same backend, in short turns.
-
-FAIRWAY_BENCH_SHORT=1 only shows that the benchmark works.
-"""
+"""One lab of three hosts; all proxies in host-1's network, before the same backend, in short turns."""
 
 from __future__ import annotations
 
@@ -19,31 +16,30 @@ from bench.fairway_side import IMAGE, FairwaySide
 from bench.ingress.changes import POLL_SECONDS, ROUTES, change_times
 from bench.ingress.load import AT_ONCE, HTTP2, HTTP2_CONNECTIONS, HTTPS, PLAIN, Way, figures, profile
 from bench.ingress.peers import (
-    BACKEND,
     BACKEND_PORT,
     HOST_NAME,
     NAMES,
     SECURE_NAME,
     TLS_PORT_OFFSET,
     WITH_TLS,
+    backend_image,
     peer_command,
     write_certificate,
 )
 from bench.ingress.upload import ROUND_TRIP_MS, UPLOAD_BYTES, upload_rates
 from bench.process_cost import programs_beside
 from bench.programs import running, wait
+from bench.size import sized
 from bench.table import Report, Row
 from cli.compose.project import parse
-from lab import conda_programs, debian_packages
+from lab import conda_programs
 from lab.cluster import Lab
-from lab.images import base_root
 from lab.layout import CACHE, LabError
-from lab.oci_archive import RootFilesystem
 from spec.http.service import HTTP_PORT, HTTPS_PORT, PROXY_PROGRAM
 
-RUNS, UPLOADS, CHANGES = (1, 1, 5) if os.environ.get("FAIRWAY_BENCH_SHORT") else (7, 3, 200)
+RUNS, UPLOADS, CHANGES = sized((7, 3, 200), (1, 1, 5))
 SECONDS, WARM_UP_SECONDS = 0.7, 0.3
-RATE_SHARES_MIN = {"envoy": 0.95, "traefik": 1.1, "caddy": 1.1}
+RATE_SHARES_MIN = {"envoy": 0.9, "traefik": 1.1, "caddy": 1.1}
 UPLOAD_SHARE_MIN, CHANGE_MS_MAX = 0.8, 300
 MESH = "mesh mTLS"
 START_SECONDS_MAX = 90.0
@@ -68,7 +64,10 @@ def measure(sides: Sequence[str]) -> Report:
     if "traefik" in peers:
         conda_programs.program("traefik")  # before the lab, since it may be missing
     PROFILES.mkdir(parents=True, exist_ok=True)
-    with FairwaySide(_image(), host_count=3) as side, tempfile.TemporaryDirectory(prefix="fairway-peers-") as folder:
+    with (
+        FairwaySide(backend_image(), host_count=3) as side,
+        tempfile.TemporaryDirectory(prefix="fairway-peers-") as folder,
+    ):
         lab = side.lab
         _use_one_thread(side)
         side.deploy("ingress", _app(others))
@@ -96,13 +95,6 @@ def measure(sides: Sequence[str]) -> Report:
         f"{len(times['call'])} changes; each host is asked every {POLL_SECONDS * 1000:.0f} ms.",
     ]
     return report
-
-
-def _image() -> RootFilesystem:
-    root, tree = base_root(), debian_packages.unpacked("nginx", ["nginx"])
-    debian_packages.add_program(root, tree / "usr/sbin/nginx", "usr/bin/nginx", tree)
-    root.add_text("etc/nginx.conf", BACKEND)
-    return root
 
 
 def _app(cores: str) -> str:

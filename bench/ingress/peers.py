@@ -15,6 +15,8 @@ from pathlib import Path
 from daemon.network.ingress.certificates.issuing import server_certificate
 from daemon.node.identity.certificates import CertificateAuthority
 from lab import conda_programs, debian_packages
+from lab.images import base_root
+from lab.oci_archive import RootFilesystem
 from net.proxy.syntax import Json, extension, http_filter, socket_address
 from proto.process import clock
 
@@ -44,6 +46,7 @@ http {
 _SITE = f"""server {{
     listen {BACKEND_PORT};
     location / {{ return 200 {"x" * 1024}; }}
+    location /once {{ keepalive_timeout 0; return 200 x; }}
     location {UPLOAD_PATH} {{
         client_max_body_size 0; proxy_pass http://127.0.0.1:{BACKEND_PORT}/;
         proxy_pass_request_body off; proxy_set_header Content-Length "";
@@ -138,6 +141,13 @@ def from_debian(program: str, package: str = "") -> list[str]:
     tree = debian_packages.unpacked(Path(program).name, [package or Path(program).name])
     libraries = ":".join(map(str, debian_packages.library_folders(tree)))
     return ["env", f"LD_LIBRARY_PATH={libraries}", str(tree / program)]
+
+
+def backend_image() -> RootFilesystem:
+    root, tree = base_root(), debian_packages.unpacked("nginx", ["nginx"])
+    debian_packages.add_program(root, tree / "usr/sbin/nginx", "usr/bin/nginx", tree)
+    root.add_text("etc/nginx.conf", BACKEND)
+    return root
 
 
 def write_certificate(folder: Path) -> None:

@@ -56,7 +56,7 @@ def addresses(parts: Parts) -> Iterator[Feature]:
 def routes(parts: Parts) -> Iterator[Feature]:
     proxy = parts.proxy
     yield Feature(
-        vital_loops=[proxy.run],
+        vital_loops=[proxy.run, partial(parts.network.silent_hosts.follow, proxy.changed)],
         followers=[proxy.changed],
         host_handlers=[RoutesApi(parts.voter, proxy.traffic)],
     )

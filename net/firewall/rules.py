@@ -27,6 +27,7 @@ from net.firewall.mesh import advance_mesh
 from net.firewall.own_ports import advance_own_ports, own_port_chains
 from net.firewall.policy_sets import PolicyElements
 from net.firewall.regions import advance_regions
+from net.firewall.sampling import sampling_chains
 from net.firewall.service_chains import balance_chain, group_chains
 from net.firewall.tenant_limits import TenantLimits
 from net.keyed import count
@@ -44,15 +45,23 @@ class RulesetPlan:
     """The desired table; `advance` moves it on and tells the difference."""
 
     def __init__(
-        self, tunnel: str, veths: str, wireguard: str = "fww*", ports: Sequence[int] = (), sites: str = "fwx1"
+        self,
+        tunnel: str,
+        veths: str,
+        wireguard: str = "fww*",
+        ports: Sequence[int] = (),
+        sites: str = "fwx1",
+        can_log: bool = True,
     ) -> None:
-        """`ports`: at which fairwayd serves TCP; `sites`: the device of the tunnel between sites."""
+        """`ports`: at which fairwayd serves TCP; `sites`: the device of the tunnel between sites; `can_log`:
+        whether the kernel can pass packets to fairwayd."""
         self.ruleset = Ruleset(sets=dict(FIXED_SETS), elements={name: {} for name in FIXED_SETS})
         self._tunnel = tunnel
         self._veths = veths
         self._wireguard = wireguard
         self._ports = ports
         self._sites = sites
+        self._can_log = can_log
         self._services: dict[str, ServiceRules] = {}
         self._place = ("", "")  # of this host: node and zone
         self._families: tuple[Family, ...] = ()
@@ -84,6 +93,7 @@ class RulesetPlan:
             fixed = fixed_chains(desired.config, desired.local, self._tunnel, self._veths, self._peer_count)
             fixed[vouch_plan.CHAIN] = vouch_plan.vouch(both, self._tunnel, self._veths, self._wireguard)
             fixed |= own_port_chains(desired.config, both, self._tunnel, self._veths)
+            fixed |= sampling_chains(self._tunnel) if self._can_log else {}
             advance_own_ports(desired, self._ports, steps)
             steps.fixed_set("names_at", name_elements(desired.local.tunnel_address))
             fixed[tunnel_senders.CHAIN] = tunnel_senders.tunnel_senders(desired.config, both, self._wireguard)

@@ -1,18 +1,38 @@
-"""Lists sockets through sock_diag(7). The formats are in the kernel's include/uapi/linux/inet_diag.h."""
+"""Lists and destroys sockets through sock_diag(7). The formats are in the kernel's include/uapi/linux/inet_diag.h."""
 
 from __future__ import annotations
 
+import errno
+import ipaddress
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 from net.errors import KernelError
 from net.netlink.socket import Netlink, Reply, Request
 
 NETLINK_SOCK_DIAG = 4
 BY_FAMILY, DESTROY = 20, 21
-ESTABLISHED, SYN_RECEIVED, UNCONNECTED, LISTEN = 1, 3, 7, 10
+ESTABLISHED, SYN_SENT, SYN_RECEIVED, UNCONNECTED, LISTEN = 1, 2, 3, 7, 10
 REQUEST = struct.Struct("=BBxxI48s")  # inet_diag_req_v2: family, protocol, states, and the socket's id
+_MESSAGE = struct.Struct("=BBxx48s12xI")  # the start of inet_diag_msg
+
+
+class TcpSocket(NamedTuple):
+    family: int
+    state: int
+    identity: bytes  # inet_diag_sockid
+    user_id: int
+
+    @property
+    def port(self) -> int:
+        return int.from_bytes(self.identity[:2])
+
+    @property
+    def peer(self) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+        address = ipaddress.ip_address(self.identity[20 : 24 if self.family == socket.AF_INET else 36])
+        return getattr(address, "ipv4_mapped", None) or address
 
 
 def list_sockets(netlink: Netlink, protocol: int, states: int) -> Iterator[Reply]:
@@ -23,3 +43,16 @@ def list_sockets(netlink: Netlink, protocol: int, states: int) -> Iterator[Reply
         except KernelError:
             if family == socket.AF_INET:  # otherwise, the host has no IPv6
                 raise
+
+
+def tcp_sockets(netlink: Netlink, states: int) -> list[TcpSocket]:
+    """Raises KernelError."""
+    return [TcpSocket(*_MESSAGE.unpack_from(each.body)) for each in list_sockets(netlink, socket.IPPROTO_TCP, states)]
+
+
+def destroy_sockets(netlink: Netlink, sockets: Iterable[TcpSocket]) -> None:
+    """Their owners get an error, and their peers a reset. Raises KernelError."""
+    bodies = (REQUEST.pack(each.family, socket.IPPROTO_TCP, 0, each.identity) for each in sockets)
+    for _, refusal in netlink.execute_all([Request(DESTROY, 0, body, "reset a connection") for body in bodies]):
+        if refusal.code not in (errno.ENOENT, errno.ESTALE):  # some have just ended by themselves
+            raise refusal

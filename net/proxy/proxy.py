@@ -8,10 +8,12 @@ import json
 import shutil
 import subprocess
 import time
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from net.errors import NetworkError
 from net.model import CROSSING_PORT, GATEWAY_PORT
+from net.netlink.sock_diag import NETLINK_SOCK_DIAG, SYN_SENT, destroy_sockets, tcp_sockets
+from net.netlink.socket import Netlink
 from net.proxy.memory import ListenerBudget
 from net.proxy.model import ProxySettings
 from net.proxy.passwords.process import PasswordChecker
@@ -80,6 +82,12 @@ class Proxy:
                 self._apply(wanted)
             elif self._files:
                 self.stop()
+
+    def abort_connects(self, addresses: Collection[str]) -> None:
+        """Makes requests that wait for a connection to one of these tasks go to another. Raises NetworkError."""
+        with Netlink(NETLINK_SOCK_DIAG) as netlink:
+            connecting = (each for each in tcp_sockets(netlink, 1 << SYN_SENT) if str(each.peer) in addresses)
+            destroy_sockets(netlink, (each for each in connecting if each.user_id == self._settings.user_id))
 
     def refusal(self, wanted: Configuration) -> str:
         """Returns why Envoy would refuse it, or "". Raises Inconclusive."""

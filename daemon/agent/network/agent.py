@@ -54,6 +54,7 @@ class NetworkAgent:
         with self._running:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(keep_running, "WireGuard reports", self._encryption.run)
+                nursery.start_soon(self._network.silent_hosts.follow, self.changed)
                 await self._keep_applied()
         self._stopped.set()
 
@@ -96,7 +97,7 @@ class NetworkAgent:
         revision = self._view.revision
         if retry := self._retries.take(started_s := trio.current_time()):
             self._desired.retry()
-        desired = self._desired.desired(self._view)
+        desired = self._desired.desired(self._view, self._network.silent_hosts.node_ids)
         if desired is None:
             return
         unreadable = self._desired.faults(self._view)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from dataclasses import replace
 from operator import is_
 from typing import Any, Generic, TypeVar
 
@@ -18,6 +19,7 @@ from daemon.state.tasks import ended, gone
 from net import model
 from net.firewall.faults import PLANNER
 from net.keyed import KeyedCollection
+from net.probes.silence import avoided
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem
 from proto.process.fault_boundary import FaultBoundary
@@ -88,8 +90,9 @@ class NetworkView:
         if self._values.boundary.faults or self._of_tasks.faults:
             self._reset_caches()
 
-    def desired(self, view: HostView) -> model.DesiredNetwork | None:
-        """Returns the desired network, or None while the cluster or this host's own node is unknown."""
+    def desired(self, view: HostView, silent: Collection[str] = ()) -> model.DesiredNetwork | None:
+        """Returns the desired network, or None while the cluster or this host's own node is unknown. `silent` has
+        the ids of the nodes to avoid."""
         clusters = self._all(view, "cluster", lambda item: _config(item.cluster, self._metadata_service))
         own = view.node(self._node_id) if clusters and clusters[0].stretched else None
         if (site := zone_of(own) if own is not None else None) != self._site:
@@ -100,12 +103,13 @@ class NetworkView:
             return None
         self._http.follow(view)
         self._calls.follow(view, self._http.services)
+        endpoints = self._endpoints.of(view)
         return model.DesiredNetwork(
             config=clusters[0],
             local=local,
             hosts=hosts,
             frontends=self._frontends.of(view),
-            endpoints=self._endpoints.of(view),
+            endpoints=endpoints.updated(replace(each, ready=False) for each in avoided(endpoints, silent)),
             networks=self._networks.of(view),
             tasks=self._all(view, "task", self._task),
             policies=self._all(view, "policy", lambda item: self._values.policy(item.policy)),

@@ -26,6 +26,7 @@ _NETWORK_HELP = {
     "check": "Comparisons of the kernel's network with the desired one.",
     "check_failure": "Failed comparisons of the kernel's network.",
     "connections_forgotten": "Requests to the kernel to forget the connections to a removed task.",
+    "silent_host": "Times that this host stopped balancing to another host that did not answer its pings.",
     "dns_query": "DNS queries of tasks.",
     "dns_forwarded": "DNS queries that were passed on to an upstream server.",
     "dns_refused": "DNS queries that were refused because too many were open.",

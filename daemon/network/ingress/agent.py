@@ -19,6 +19,7 @@ from daemon.network.ingress.traffic import Traffic
 from daemon.node.host.conditions import PROXY
 from daemon.node.host.view import HostView
 from net.errors import NetworkError
+from net.probes.silent_hosts import SilentHosts
 from net.proxy.faults import PLANNER, ProxyPlanner
 from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.passwords.process import PasswordChecker
@@ -49,6 +50,7 @@ class ProxyAgent:
         reports: Reports,
         sources: Callable[[], Sequence[Source]],
         open_proxy: Callable[[ProxySettings], Proxy],
+        silent_hosts: SilentHosts,
         copies: SecretCache | None = None,
     ) -> None:
         self.error = ""
@@ -56,7 +58,7 @@ class ProxyAgent:
         self._settings, self._view, self._reports = settings, view, reports
         self._secrets = ProxySecretCache(settings, sources, copies)
         self._desired = ProxyView(view, node_id, self._secrets.get)
-        self._open_proxy = open_proxy
+        self._open_proxy, self._silent_hosts = open_proxy, silent_hosts
         self._proxy: Proxy | None = None
         self._planner, self._retries = self._new_planner(), RetrySchedule()
         self._explained: tuple[Configuration | None, str] | None = None  # a plan that fails through no object's fault
@@ -152,7 +154,7 @@ class ProxyAgent:
         try:
             if retry:
                 self._desired.retry()
-            desired = self._desired.desired()
+            desired = self._desired.desired(self._silent_hosts.node_ids)
             if (cluster := self._view.cluster) is not None:
                 self._secrets.signer_pem = cluster.ca_certificate_pem
             if desired is not None and self._reports.proxy_revision is None:
@@ -193,7 +195,17 @@ class ProxyAgent:
             if explanation := await self._explain(failure, desired, wanted):
                 raise NetworkError(explanation) from None
             await self._install(await self._planned_with_secrets(desired, False))
-        self._applied, self._explained = desired, None
+        before, self._applied, self._explained = self._applied, desired, None
+        if desired is not None and (fresh := desired.avoided - (before.avoided if before else frozenset())):
+            await self._abort_connects(fresh)
+
+    async def _abort_connects(self, addresses: frozenset[str]) -> None:
+        """Aborts twice, since Envoy's threads take a new configuration a moment after it has reported that."""
+        for delay_s in (0, INTERVAL_S_MIN):
+            await trio.sleep(delay_s)
+            if self._proxy is not None:
+                with contextlib.suppress(NetworkError):  # a kernel without SOCK_DESTROY leaves them to their timeout
+                    await trio.to_thread.run_sync(self._proxy.abort_connects, addresses)
 
     async def _explain(self, failure: NetworkError, desired: DesiredProxy, wanted: Configuration | None) -> str:
         """Returns what is wrong with this host, or "" if objects are at fault. The planner then leaves them out."""

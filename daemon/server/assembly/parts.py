@@ -216,7 +216,14 @@ class Parts:
 
         sources = partial(secret_sources, voter, peers, link.leader, places.voters)
         self.proxy = ProxyAgent(
-            proxy_settings(config), node_id, view, reports, sources, machine.proxy, self._secret_cache("proxy")
+            proxy_settings(config),
+            node_id,
+            view,
+            reports,
+            sources,
+            machine.proxy,
+            network.silent_hosts,
+            self._secret_cache("proxy"),
         )
 
         holds = machine.holds()

@@ -6,6 +6,7 @@ tests/proxy/test_regions.py shows the same with Envoy. Certificates are not chec
 from __future__ import annotations
 
 import shutil
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from net.model import GATEWAY_PORT
@@ -42,6 +43,9 @@ class SimulatedProxy:
         owner.stop_listening(GATEWAY_PORT)
         if self._listener(GATEWAY) is not None:
             owner.listen(GATEWAY_PORT, lambda end: end.close())
+
+    def abort_connects(self, addresses: Collection[str]) -> None:
+        """A simulated call never waits for a connection."""
 
     def refusal(self, wanted: Configuration) -> str:
         return ""

@@ -18,6 +18,7 @@ from tests.simulated.world.sites import Device
 if TYPE_CHECKING:
     from tests.simulated.world.host import Host
     from tests.simulated.world.kernel.network import SimulatedNetwork
+    from tests.simulated.world.kernel.pings import SimulatedPings
 
 EXPIRY_LATE_S = (0.0, 0.02)
 
@@ -45,10 +46,12 @@ class Kernel:
         self.network: SimulatedNetwork | None = None  # of the daemon that runs
         self.observers: list[Callable[[str, str], None]] = []
         self.touched = trio.Event()  # by anyone but the daemon; then replaced
+        self.pings: SimulatedPings | None = None  # of the daemon that ran last
         # Faults, which stay until a test takes them back.
         self.apply_delay_s = 0.0
         self.apply_error = ""
         self.wireguard_problem = ""
+        self.ignores_pings = False
 
         self.system = SimulatedSystem(host)
         self.shell = Shell(host)

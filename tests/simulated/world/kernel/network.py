@@ -21,11 +21,13 @@ from net.nftables.ruleset import Ruleset
 from net.overlay.plan import mtu_bytes
 from net.overlay.wireguard_keys import WireGuardKeys
 from net.overlay.wireguard_plan import overhead_bytes
+from net.probes.silent_hosts import SilentHosts
 from net.probes.socket import OnNote
 from net.tasks.interfaces import Surroundings
 from net.tasks.networks import TaskNetworks
 from proto.doctor_pb2 import ObservePathRequest
 from tests.simulated.world.kernel.inside import SimulatedInsideTasks
+from tests.simulated.world.kernel.pings import SimulatedPings
 
 if TYPE_CHECKING:
     from tests.simulated.world.host import Host
@@ -46,6 +48,7 @@ class SimulatedNetwork(Network):
         upstreams = settings.dns_upstreams or (UPSTREAM_SERVER,)
         super().__init__(folders.state_folder, folders.run_folder, settings.interface_prefix, upstreams)
         self.probes = host.wires.probes(process, self._addresses_of_hosts, on_note)
+        self.silent_hosts = SilentHosts(self._hosts, self.probes.probe, self.counters, lambda _: SimulatedPings(host))
         self.inside = SimulatedInsideTasks(host)
         self._tasks = _TaskNetworks(host)
         self._host = host
@@ -58,6 +61,7 @@ class SimulatedNetwork(Network):
                 nursery.start_soon(self._check_loop._check_forever)
                 nursery.start_soon(self._end_lingering)
                 nursery.start_soon(self.probes.run)
+                nursery.start_soon(self.silent_hosts.run)
                 nursery.start_soon(self._hear_changes)
                 nursery.start_soon(self._watch_listeners)
                 task_status.started()

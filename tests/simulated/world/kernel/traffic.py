@@ -25,6 +25,8 @@ class Connection:
     ) -> None:
         """`reached`: where it has arrived already; by default the host's balancer chooses."""
         backend = reached[0] if reached else source.kernel.random.choice(_backends(source, service_id))
+        if not reached and source.kernel.pings is not None and source.kernel.applied.local.node_id != backend.node_id:
+            source.kernel.pings.sample(backend.address)
         self.container = reached[1] if reached else _reach(source, backend, port)
         self.container.connections += 1
         self._source, self._backend = source, backend
@@ -169,15 +171,19 @@ def _reach(source: Host, backend: Endpoint, port: int) -> Container:
 
 
 def _host_of(source: Host, backend: Endpoint) -> Host:
-    """Where the overlay leads, if packets pass both ways."""
-    known = source.kernel.applied
-    if known is not None and known.local.node_id == backend.node_id:
-        return source
-    address = next((each.address for each in known.hosts if each.node_id == backend.node_id), "") if known else ""
-    target = host_at(source, address)
-    if target is None or not _sends(source, target) or not _sends(target, source):
+    if (target := through_overlay(source, backend.node_id)) is None:
         raise ConnectionError(f"{source.name} does not reach {backend.task_name}")
     return target
+
+
+def through_overlay(source: Host, node_id: str) -> Host | None:
+    """Where the overlay leads, if packets pass both ways."""
+    known = source.kernel.applied
+    if known is not None and known.local.node_id == node_id:
+        return source
+    address = next((each.address for each in known.hosts if each.node_id == node_id), "") if known else ""
+    target = host_at(source, address)
+    return target if target is not None and _sends(source, target) and _sends(target, source) else None
 
 
 def _sends(source: Host, target: Host) -> bool:

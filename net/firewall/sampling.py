@@ -1,0 +1,31 @@
+"""Builds the chains that pass a sample of the TCP traffic for other hosts to fairwayd. Pure.
+
+net/probes/silent_hosts.py pings only the hosts that it sees here, so a host without traffic sends nothing.
+"""
+
+from __future__ import annotations
+
+import socket
+
+from net.firewall.chains import rule
+from net.netlink.packet_log import LOGGED_BYTES
+from net.nftables import expressions as nft
+from net.nftables.ruleset import OUTPUT, POSTROUTING, Chain, Hook
+
+LOG_GROUP = 7448  # of NFLOG
+SAMPLES_PER_SECOND_MAX, SAMPLES_BURST_MAX = 100, 20  # of each chain
+
+
+def sampling_chains(tunnel: str) -> dict[str, Chain]:
+    """A NAT chain sees only the first packet of a connection. The proxy also balances over open connections."""
+    sample = rule(
+        "tell fairwayd which hosts are in use",
+        nft.to_interface(tunnel),
+        nft.meta(nft.META_L4PROTO) + nft.compare(bytes([socket.IPPROTO_TCP])),
+        nft.limit(SAMPLES_PER_SECOND_MAX, SAMPLES_BURST_MAX),
+        nft.log(LOG_GROUP, "fairway", LOGGED_BYTES),
+    )
+    return {
+        "sample_connections": Chain((sample,), Hook("nat", POSTROUTING, 99)),
+        "sample_own_packets": Chain((sample,), Hook("filter", OUTPUT, 1)),
+    }

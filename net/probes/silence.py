@@ -1,0 +1,93 @@
+"""Decides which hosts are silent, from their answers to pings, and which endpoints to avoid because of that. Pure.
+
+Two rules limit the harm of a wrong suspicion. A host that has never answered is not suspected, since its firewall may
+drop pings. And a service always keeps a backend.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from typing import Protocol, TypeVar
+
+PING_INTERVAL_S = 0.05
+PINGS_MIN = 4  # that a host must leave unanswered
+TIMEOUT_S_MIN, TIMEOUT_S_MAX, TIMEOUT_ROUND_TRIPS = 0.19, 2.0, 3
+FAST_PINGS_MAX, SLOW_PING_INTERVAL_S = 60, 1.0
+AWAITED_HOSTS_MAX = 256
+
+
+@dataclass(slots=True)
+class _Awaited:
+    since_s: float
+    due_s: float  # of the next ping
+    pings: int = 0
+
+
+class Silence:
+    """Tracks hosts by their tunnel addresses."""
+
+    def __init__(self) -> None:
+        self.silent: set[str] = set()
+        self._awaited: dict[str, _Awaited] = {}
+        self._round_trip_s: dict[str, float] = {}  # of the hosts that are known to answer
+
+    @property
+    def due_s(self) -> float:
+        """Returns when `step` has something to do."""
+        return min((each.due_s for each in self._awaited.values()), default=math.inf)
+
+    def used(self, address: str, now_s: float) -> None:
+        """Notes that a packet was sent to the host, which now has to show that it is there."""
+        if address not in self._awaited and len(self._awaited) < AWAITED_HOSTS_MAX:
+            self._awaited[address] = _Awaited(now_s, now_s)
+
+    def answered(self, address: str, sent_s: float, now_s: float) -> None:
+        """Notes the answer to a ping that was sent at `sent_s`."""
+        if (awaited := self._awaited.get(address)) is not None and awaited.since_s <= sent_s <= now_s:
+            before_s = self._round_trip_s.get(address, 0.0)
+            self.forget(address)
+            self._round_trip_s[address] = max(now_s - sent_s, before_s / 2)
+
+    def forget(self, address: str) -> None:
+        """Ends a suspicion. The host is not suspected again until it has answered a ping."""
+        self._awaited.pop(address, None)
+        self._round_trip_s.pop(address, None)
+        self.silent.discard(address)
+
+    def step(self, now_s: float) -> list[str]:
+        """Updates `silent`, and returns the hosts to ping now. Pass in all answers first."""
+        due = [(address, each) for address, each in self._awaited.items() if each.due_s <= now_s]
+        for address, each in due:
+            if each.pings >= PINGS_MIN and now_s - each.since_s >= self._timeout_s(address):
+                if address in self._round_trip_s:
+                    self.silent.add(address)
+                else:
+                    del self._awaited[address]
+            each.pings += 1
+            each.due_s = now_s + (PING_INTERVAL_S if each.pings < FAST_PINGS_MAX else SLOW_PING_INTERVAL_S)
+        return [address for address, _ in due if address in self._awaited]
+
+    def _timeout_s(self, address: str) -> float:
+        round_trip_s = self._round_trip_s.get(address, math.inf)
+        return min(max(TIMEOUT_ROUND_TRIPS * round_trip_s, TIMEOUT_S_MIN), TIMEOUT_S_MAX)
+
+
+class Backend(Protocol):
+    @property
+    def service_id(self) -> str: ...
+    @property
+    def node_id(self) -> str: ...
+    @property
+    def ready(self) -> bool: ...
+
+
+B = TypeVar("B", bound=Backend)
+
+
+def avoided(endpoints: Iterable[B], silent_node_ids: Collection[str]) -> list[B]:
+    """Returns the ready endpoints on silent hosts whose services have a ready endpoint on another host."""
+    ready = [each for each in endpoints if each.ready] if silent_node_ids else []
+    served = {each.service_id for each in ready if each.node_id not in silent_node_ids}
+    return [each for each in ready if each.node_id in silent_node_ids and each.service_id in served]

@@ -1,0 +1,120 @@
+"""Finds the hosts that this host sends traffic to and that have stopped answering, long before the leader does."""
+
+from __future__ import annotations
+
+import bisect
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Collection
+
+import trio
+
+from net.errors import KernelError
+from net.model import Counters, Host
+from net.netlink.routes import pack_address
+from net.probes.pings import Pings
+from net.probes.silence import PING_INTERVAL_S, SLOW_PING_INTERVAL_S, Silence
+from proto.process.signals import Signal
+
+log = logging.getLogger(__name__)
+
+
+class SilentHosts:
+    """`probe` asks the daemon at an address for an echo, and returns None if there is none."""
+
+    def __init__(
+        self,
+        hosts: Callable[[], Collection[Host]],
+        probe: Callable[[str], Awaitable[float | None]],
+        counters: Counters,
+        open_pings: Callable[[contextlib.ExitStack], Pings] = Pings,
+    ) -> None:
+        self.node_ids: frozenset[str] = frozenset()
+        self._hosts, self._probe, self._counters, self._open_pings = hosts, probe, counters, open_pings
+        self._silence = Silence()
+        self._changed = Signal()
+        self._listed: Collection[Host] = ()
+        self._by_address: dict[str, Host] = {}  # by tunnel address
+        self._blocks: list[tuple[bytes, str]] = []  # the same addresses, packed and sorted
+
+    async def follow(self, changed: Callable[[], None]) -> None:
+        """Calls `changed` after each change of `node_ids`, until cancelled."""
+        known = self.node_ids
+        while True:
+            while self.node_ids == known:
+                await self._changed.next.wait()
+            known = self.node_ids
+            changed()
+
+    async def run(self) -> None:
+        """Runs until cancelled. Without traffic to other hosts it never wakes up."""
+        with contextlib.ExitStack() as stack:
+            try:
+                pings = self._open_pings(stack)
+            except (KernelError, OSError) as error:
+                log.warning("%s; only the leader takes the tasks of a lost host out of load balancing", error)
+                await trio.sleep_forever()
+            stack.callback(self._forget_all)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._clear_by_probes)
+                while True:
+                    self._poll(pings)
+                    await trio.sleep(PING_INTERVAL_S)
+                    if (due_s := self._silence.due_s) > trio.current_time():
+                        with trio.move_on_at(due_s):
+                            await pings.wait_for_traffic()
+
+    def _poll(self, pings: Pings) -> None:
+        silence, now_s = self._silence, trio.current_time()
+        self._follow_hosts()
+        for address, sent_s in pings.answers():
+            silence.answered(address, sent_s, now_s)
+        for address in sorted(pings.destinations()):
+            # A host's tunnel address begins its block, and an IPv6 address ends with the IPv4 one.
+            if position := bisect.bisect_right(self._blocks, pack_address(address)[-4:], key=lambda each: each[0]):
+                silence.used(self._blocks[position - 1][1], now_s)
+        for address in silence.step(now_s):
+            pings.send(address, now_s)
+        self._publish()
+
+    def _follow_hosts(self) -> None:
+        if (hosts := self._hosts()) is self._listed:
+            return
+        before, self._listed = self._by_address, hosts
+        self._by_address = {each.tunnel_address: each for each in hosts}
+        self._blocks = sorted((pack_address(each), each) for each in self._by_address)
+        for address, host in before.items():
+            if address not in self._by_address or self._by_address[address].node_id != host.node_id:
+                self._silence.forget(address)
+
+    async def _clear_by_probes(self) -> None:
+        """Ends the suspicion of a host whose daemon answers: its firewall has begun to drop pings."""
+
+        async def ask(address: str) -> None:
+            if await self._probe(address) is not None and address in self._silence.silent:
+                self._silence.forget(address)
+                self._publish()
+
+        while True:
+            while not self.node_ids:
+                await self._changed.next.wait()
+            await trio.sleep(SLOW_PING_INTERVAL_S)
+            async with trio.open_nursery() as nursery:
+                for address in sorted(self._silence.silent):
+                    nursery.start_soon(ask, address)
+
+    def _forget_all(self) -> None:
+        self._silence = Silence()
+        self._publish()
+
+    def _publish(self) -> None:
+        silent = {self._by_address[each].node_id: self._by_address[each].name for each in self._silence.silent}
+        if silent.keys() == self.node_ids:
+            return
+        for node_id in sorted(silent.keys() - self.node_ids):
+            self._counters.silent_host_count += 1
+            log.warning("%s does not answer pings; new connections avoid its tasks where others exist", silent[node_id])
+        if back := sorted(each.name for each in self._listed if each.node_id in self.node_ids - silent.keys()):
+            log.info("new connections no longer avoid %s", ", ".join(back))
+        self.node_ids = frozenset(silent)
+        self._changed.set()

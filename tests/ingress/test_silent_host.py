@@ -1,0 +1,69 @@
+"""A host that gets no answers from another leads routes and ports around it, while the leader sees nothing wrong."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import socket
+
+import pytest
+
+from daemon.node.identity.network_settings import VXLAN_PORT
+from tests.ingress.edge import HOSTS, SECONDS_MAX, service
+
+pytestmark = pytest.mark.lab
+
+PORT = 8471
+REQUESTS = 24
+
+
+def by_route(edge):
+    return edge.get("http://silent.test/").status
+
+
+def by_port(edge):
+    with contextlib.closing(http.client.HTTPConnection("silent.test")) as connection:
+        connection.sock = edge.inside(lambda: socket.create_connection((edge.lab.address("host-1"), PORT), SECONDS_MAX))
+        connection.request("GET", "/")
+        with connection.getresponse() as response:
+            return response.status
+
+
+def answered_pings(edge, host):
+    names, values = (
+        each.split() for each in edge.lab.run_in(host, ["grep", "^Icmp:", "/proc/net/snmp"]).stdout.splitlines()
+    )
+    return int(values[names.index("OutEchoReps")])
+
+
+def in_proxy(edge, address):
+    return f'"{address}"' in edge.lab.run_in("host-1", ["cat", "/run/fairway-proxy/clusters.json"]).stdout
+
+
+@contextlib.contextmanager
+def deaf_to(edge, host):
+    rule = f"ip saddr {edge.lab.address(host)} udp dport {VXLAN_PORT} drop"
+    edge.lab.run_in(
+        "host-1", ["nft", f"table ip deaf {{ chain in {{ type filter hook input priority -9; {rule}; }}; }}"]
+    )
+    try:
+        yield
+    finally:
+        edge.lab.run_in("host-1", ["nft", "delete table ip deaf"])
+
+
+def test_requests_that_wait_for_a_silent_host_go_to_another(edge):
+    web = service("web", routes=["silent.test"], pool={"max_requests_per_connection": 1})
+    web |= {"ports": [f"{PORT}:8000"], "deploy": {"mode": "global"}}
+    with edge.settings("host-1", f"[proxy]\nconnect_timeout_s = {4 * SECONDS_MAX}"):
+        edge.deploy("silent", {"web": web})
+        names = edge.cluster.node_names()
+        (lost,) = (each["address"] for each in edge.cluster.tasks("silent/web") if names[each["node_id"]] == HOSTS[2])
+        for ask in (by_route, by_port):
+            before = answered_pings(edge, HOSTS[2])
+            edge.until(lambda: ask(edge) == 200 and answered_pings(edge, HOSTS[2]) > before + 1, "it is pinged")  # noqa: B023
+            with deaf_to(edge, HOSTS[2]):
+                assert [ask(edge) for _ in range(REQUESTS)] == [200] * REQUESTS
+                edge.until(lambda: not in_proxy(edge, lost), "the proxy avoids its task")
+            edge.until(lambda: in_proxy(edge, lost), "the proxy uses its task again")
+        edge.cluster.let_go("silent")
