@@ -9,12 +9,12 @@ from __future__ import annotations
 import hashlib
 import hmac
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from copy import deepcopy
-from functools import cache
+from functools import cache, cached_property
 from typing import Any, TypeVar
 
-from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
 from daemon.node.identity.sealing import NONCE_BYTES, SealBroken, keys_in, seal, unseal
@@ -38,6 +38,10 @@ class VariableCipher:
         self._key = key
         self._opened: dict[tuple[bytes, str], Sequence[str]] = {}
         self._cached_bytes = 0
+
+    @property
+    def has_several_keys(self) -> bool:
+        return len({*keys_in(self._key)}) > 1
 
     def seal(self, message: Message, owner: str) -> None:
         """Seals in place all values that are in the clear. Those of different owners cannot be compared."""
@@ -69,11 +73,14 @@ class VariableCipher:
         self.seal(message, owner)
         return message
 
+    @cached_property
+    def _nonce_key(self) -> bytes:
+        return hmac.digest(keys_in(self._key)[0], f"{_CONTEXT}/nonce".encode(), "sha256")
+
     def _nonce(self, owner: str, names: Sequence[str], plain: bytes) -> bytes:
         """Derives the nonce from the content, as SIV does (RFC 5297): only equal contents share one."""
-        key = hmac.digest(keys_in(self._key)[0], f"{_CONTEXT}/nonce".encode(), "sha256")
         heading = StringList(values=[owner, *names]).SerializeToString()
-        return hmac.digest(key, b"%d:%b%b" % (len(heading), heading, plain), "sha256")[:NONCE_BYTES]
+        return hmac.digest(self._nonce_key, b"%d:%b%b" % (len(heading), heading, plain), "sha256")[:NONCE_BYTES]
 
     def _values(self, sealed: bytes, context: str) -> Sequence[str] | None:
         if (sealed, context) not in self._opened:
@@ -108,22 +115,25 @@ def mark_unreadable(message: Message) -> None:
             holder.sealed_environment = b""
 
 
-def holders_in(message: Any) -> Iterator[Any]:
-    """Yields the message and those of its parts that can have variables."""
-    if _FIELD in message.DESCRIPTOR.fields_by_name:
-        yield message
-    for field in _fields_with_holders(message.DESCRIPTOR):
-        if field.is_repeated:
-            parts = getattr(message, field.name)
-            for part in [parts[key] for key in sorted(parts)] if is_map(field) else parts:
-                yield from holders_in(part)
-        elif message.HasField(field.name):
-            yield from holders_in(getattr(message, field.name))
+def holders_in(message: Any) -> list[Any]:
+    """Returns the message and those of its parts that can have variables."""
+    is_holder, fields = _shape_of(message.DESCRIPTOR)
+    found = [message] if is_holder else []
+    for name, is_repeated, has_keys in fields:
+        if not is_repeated:
+            if message.HasField(name):
+                found += holders_in(getattr(message, name))
+        elif parts := getattr(message, name):
+            for part in [parts[key] for key in sorted(parts)] if has_keys else parts:
+                found += holders_in(part)
+    return found
 
 
 @cache
-def _fields_with_holders(descriptor: Descriptor) -> tuple[FieldDescriptor, ...]:
-    return tuple(each for each in descriptor.fields if each.message_type and _leads_to_holder(each.message_type, set()))
+def _shape_of(descriptor: Descriptor) -> tuple[bool, tuple[tuple[str, bool, bool], ...]]:
+    """Returns whether such a message has variables, and its fields that lead to one: name, is repeated, is a map."""
+    leading = (each for each in descriptor.fields if each.message_type and _leads_to_holder(each.message_type, set()))
+    return _FIELD in descriptor.fields_by_name, tuple((each.name, each.is_repeated, is_map(each)) for each in leading)
 
 
 def _leads_to_holder(descriptor: Descriptor, seen: set[Descriptor]) -> bool:

@@ -12,7 +12,7 @@ from copy import deepcopy
 from dataclasses import dataclass
 
 from daemon.leader.orchestration.services.revisions import start_rollout
-from daemon.node.identity.variable_sealing import VariableCipher
+from daemon.node.identity.variable_sealing import VariableCipher, is_sealed
 from daemon.state.draft import Draft
 from daemon.state.host_listeners import check_listeners
 from daemon.state.ports import PortLeases, settle_vip
@@ -58,7 +58,7 @@ class ServiceChanges:
         removed = [service for service in removed if not service.spec.job.once]  # one-off jobs are never in the file
         for name in dependencies_first(self.app.services):
             if name in known:
-                self._update(self.cipher.opened(known[name]))
+                self._update(self._opened(known[name]))
             else:
                 self._create(name)
         self.reply.changes.sort(key=lambda change: change.service)
@@ -97,6 +97,15 @@ class ServiceChanges:
 
     def start_rollout(self, before: objects.Service, after: objects.Service, reasons: list[str]) -> None:
         start_rollout(before, after, reasons, self.draft.now_unix_ms, together=len(self.app.services))
+
+    def _opened(self, service: objects.Service) -> objects.Service:
+        """Opens the spec. The revisions stay sealed unless a rotation is under way: a rollback compares them with the
+        spec by their sealed bytes, so all must be under one key."""
+        if self.cipher.has_several_keys:
+            return self.cipher.opened(service)
+        if is_sealed(service.spec):
+            self.cipher.open((service := deepcopy(service)).spec)
+        return service
 
     def _create(self, name: str) -> None:
         meta, spec = (

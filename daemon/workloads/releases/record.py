@@ -125,7 +125,8 @@ def _store(
         released.generation = service.generation
     for name, network in _networks_of(draft, app, services, earlier).items():
         release.networks[name].CopyFrom(network)
-    cipher.open(release)  # a spec may be sealed under a key that a rotation is about to drop
+    if cipher.has_several_keys:  # a spec may be sealed under a key that a rotation is about to drop
+        cipher.open(release)
     cipher.seal(release, owner_of_variables(release))
     if draft.size_bytes + release.ByteSize() > _TRANSACTION_BYTES_MAX:
         release.too_large = True
