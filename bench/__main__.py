@@ -111,7 +111,7 @@ def main() -> int:
     parser.add_argument(
         "part", nargs="?", choices=list(observe.PARTS), metavar="PART", help="only this part of observe"
     )
-    parser.add_argument("--all", action="store_true", help="all goals in one table; takes about ten minutes")
+    parser.add_argument("--all", action="store_true", help="all goals in one table; takes about half an hour")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the result there")
     parser.add_argument("--bar", action="store_true", help="exit with 1 where a bar is missed")
     parser.add_argument("--only", choices=SIDES, action="append", help="measure these sides only; may be repeated")

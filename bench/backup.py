@@ -12,11 +12,12 @@ from pathlib import Path
 
 from bench.fairway_side import FairwaySide
 from bench.programs import output_of
+from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab.images import base_root
 
-RUNS = 3
-FILES, FILE_BYTES = 800, 1 << 20
+RUNS = sized(3, 1)
+FILES, FILE_BYTES = sized((800, 1 << 20), (5, 1 << 20))
 RATIO_MIN = 0.9
 PASSWORD = "the password of a benchmark"
 

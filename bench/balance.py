@@ -14,13 +14,14 @@ from pathlib import Path
 from bench.fairway_side import FairwaySide
 from bench.haproxy import HaProxy
 from bench.programs import ROOT, output_of
+from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab.images import base_root
 from lab.layout import LabError
 
 PORT = 9000
-RUNS = 5
-SECONDS = 1.8  # for each way in each measurement
+RUNS = sized(5, 1)
+SECONDS = sized(1.8, 0.12)  # for each way in each measurement
 DIRECT_SHARE_MIN = 0.9
 PATHS = ("direct", "vip", "haproxy")
 _ROWS = ("vip", "direct", "haproxy")

@@ -17,14 +17,15 @@ from pathlib import Path
 from bench.fairway_side import IMAGE, FairwaySide
 from bench.process_cost import cpu_percent, pss_mb
 from bench.programs import wait
+from bench.size import sized
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
 from lab.images import base_root
 from lab.layout import LabError
 
 APP = "busy"
-TASK_COUNT = 50
-CHECK_EVERY_SECONDS = 5
+TASK_COUNT = sized(50, 2)
+CHECK_EVERY_SECONDS = sized(5, 1)
 WATCH_SECONDS = 2.0 * CHECK_EVERY_SECONDS  # whole rounds of checks
 SETTLE_SECONDS = 2.0
 HEALTHY_SECONDS_MAX = 120.0

@@ -14,13 +14,14 @@ from pathlib import Path
 from bench.deploy import COMMAND, RUNNING_SECONDS_MAX
 from bench.fairway_side import FairwaySide
 from bench.programs import output_of, wait
+from bench.size import sized
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
 from lab.host import program_folder
 from lab.images import base_root
 
-RUNS = 31
-TASK_COUNT = 10
+RUNS = sized(31, 1)
+TASK_COUNT = sized(10, 1)
 RATIO_MAX = 1.5
 IMPORTS = "import grpc, google.protobuf.empty_pb2"  # the smallest generated module loads protobuf
 _IMPORTS, _SOCKET, _CONTEXT, _DOCKER = "imports", "by the socket", "by a context, with TLS", "docker ps"

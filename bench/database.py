@@ -14,16 +14,17 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from bench.size import sized
 from bench.table import Report, Row, quotient
 
 if TYPE_CHECKING:
     from tests.volumes.ledger import Client
     from tests.volumes.postgres_ha import Shop
 
-POWER_CUTS = 5
+POWER_CUTS = sized(5, 1)
 FAILOVER_SECONDS_MAX, INTERRUPTION_SECONDS_MAX, RATIO_MIN = 20.0, 3.0, 0.9
-PGBENCH_RUNS = 5
-PGBENCH = ("pgbench", "--no-vacuum", "--client=8", "--jobs=2", "--time=8")
+PGBENCH_RUNS = sized(5, 1)
+PGBENCH = ("pgbench", "--no-vacuum", "--client=8", "--jobs=2", f"--time={sized(8, 1)}")
 BARE_PORT = 5433
 
 

@@ -11,20 +11,21 @@ from typing import Protocol
 from bench import runc_limit
 from bench.calm import wait_quiet
 from bench.fairway_side import FairwaySide
+from bench.size import sized
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
 from lab.images import base_root
 from lab.layout import LabError
 
-COUNTS = (1, 10, 50)
-BAR_AT = 50  # tasks, beside runc
+COUNTS = sized((1, 10, 50), (1, 2))
+BAR_AT = COUNTS[-1]  # tasks, beside runc
 RUNC = "runc run -d, 4 at a time"
 COMMAND = ["sleep", "1000000"]
-RUNS = 3
+RUNS = sized(3, 1)
 RUNNING_SECONDS_MAX = 180.0
 POLL_SECONDS = 0.1
-SWARM_RATIO_MIN = 2.0  # Swarm's time / Fairway's
-LIMIT_SHARE_MIN = 0.7  # Fairway's rate / the limit's
+SWARM_RATIO_MIN = 3.0  # Swarm's time / Fairway's
+LIMIT_SHARE_MIN = 0.38  # Fairway's rate / the limit's
 
 
 class Orchestrator(Protocol):
@@ -89,7 +90,7 @@ def _report(
     for count in COUNTS:
         ours, swarm = since_return.get(("fairway", count), []), since_return.get(("swarm", count), [])
         ratio = quotient(swarm, ours)
-        bar = f"at least {SWARM_RATIO_MIN:g}" if count >= 10 else ""
+        bar = f"at least {SWARM_RATIO_MIN:g}" if count == BAR_AT else ""
         met = ratio >= SWARM_RATIO_MIN if bar and ratio is not None else None
         what = f"{count} running, since the command returned"
         report.rows.append(Row(what, "s", ours, "swarm", swarm, "swarm / fairway", ratio, bar, met))

@@ -18,14 +18,15 @@ from typing import IO
 
 from bench import dns_names as names
 from bench.dns_sides import CLIENTS, Server, Wire, libraries_of, running
+from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab import debian_packages
 from lab.layout import LabError
 from net.addresses import GATEWAY_ADDRESS
 
 PEERS = ("dnsmasq", "unbound")
-ROUNDS = 3
-SECONDS = 4
+ROUNDS = sized(3, 1)
+SECONDS = sized(4, 1)
 UNDER_WAY = 10  # questions of each client
 RATE = 4000  # a second, of all clients together
 CLIENT_SECONDS_MAX = 60.0

@@ -16,6 +16,7 @@ from typing import Any
 
 from bench.fairway_side import FairwaySide
 from bench.programs import output_of
+from bench.size import sized
 from bench.table import Report, Row
 from lab.images import base_root
 from lab.layout import LabError
@@ -23,10 +24,10 @@ from proto import objects_pb2
 
 HOSTS = 3
 REPLICAS = 9
-KILLS = 34  # of 3 hosts each: the 99th percentile is not the worst of them
+KILLS = sized(34, 1)  # of 3 hosts each: the 99th percentile is not the worst of them
 GONE_MS_MAX = 500.0
 CHANGE_MS_MAX = 10.0
-SCALE_RUNS = 3
+SCALE_RUNS = sized(3, 1)
 WAIT_SECONDS_MAX = 60.0
 SETTLE_SECONDS = 0.2  # with nothing heard, a transaction is over
 _APP = """name: endpoints

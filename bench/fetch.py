@@ -21,12 +21,13 @@ import grpc
 from bench.calm import wait_quiet
 from bench.programs import ROOT, output_of
 from bench.pull import LAYER_BYTES, LAYERS, Registry, fill, registry, require_skopeo
+from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab.cluster import Lab
 from lab.layout import LabError
 from proto import control_pb2, control_pb2_grpc
 
-RUNS = 3
+RUNS = sized(3, 1)
 HOSTS = 3
 PORT = 5000
 SECONDS_MAX = 120.0

@@ -9,8 +9,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from bench import balance, busy, deploy, dns, fetch, idle, start
+from bench import balance, busy, deploy, dns, fetch, host_loss, idle, start
+from bench.ingress import measure as ingress
+from bench.ingress.peers import NAMES
 from bench.raft import measure as raft
+from bench.scale import measure as scale
 from bench.table import Report, Row
 
 
@@ -20,18 +23,22 @@ class Part:
 
     name: str
     measure: Callable[[], Report]
-    peer_name: str | None = None  # only the bars beside this peer are goals; None: all bars are
+    peer_names: tuple[str, ...] = ()  # only the bars beside these peers are goals; none: all bars are
 
 
+SCALE_ROWS = ("restart", "deploy", "join", "loss", "idle", "memory")
 PARTS = (
+    Part("host-loss", partial(host_loss.measure, ())),
+    Part("ingress", partial(ingress.measure, ["envoy", "traefik"]), (NAMES["envoy"], NAMES["traefik"])),
     Part("idle", partial(idle.measure, ["fairway"])),
-    Part("deploy", partial(deploy.measure, ["fairway", "runc"], [deploy.BAR_AT]), deploy.RUNC),
-    Part("start", partial(start.measure, ["fairway", "runc"], [start.BAR_AT]), start.RUNC),
+    Part("deploy", partial(deploy.measure, ["fairway", "runc", "swarm"], [deploy.BAR_AT])),
+    Part("start", partial(start.measure, ["fairway", "runc"], [start.BAR_AT]), (start.RUNC,)),
     Part("raft", partial(raft.measure, ["fairway", "etcd"], brief=True)),
-    Part("balance", partial(balance.measure, ["fairway"], ["latency"], 0.6), "direct"),
+    Part("balance", partial(balance.measure, ["fairway"], ["latency"], 0.6), ("direct",)),
     Part("fetch", partial(fetch.measure, ["fairway", "containerd"])),
     Part("dns", partial(dns.measure, ["fairway", "dnsmasq"], 2)),
     Part("busy", partial(busy.measure, ["fairway", "swarm"])),
+    Part("scale", partial(scale.measure, (), scale.SIZES[-1:], SCALE_ROWS)),
 )
 
 
@@ -41,7 +48,8 @@ def measure(parts: Sequence[Part] = PARTS) -> Report:
     for part in parts:
         began = time.monotonic()
         try:
-            rows = [row for row in part.measure().rows if row.bar and part.peer_name in (None, row.peer_name)]
+            rows = [row for row in part.measure().rows if row.bar]
+            rows = [row for row in rows if not part.peer_names or row.peer_name in part.peer_names]
         except Exception as error:
             traceback.print_exc()
             report.notes.append(f"{part.name} failed: {error}")

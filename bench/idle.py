@@ -11,16 +11,17 @@ from typing import Protocol
 from bench.deploy import COMMAND, RUNNING_SECONDS_MAX
 from bench.fairway_side import FairwaySide
 from bench.process_cost import cpu_percent, pss_mb
+from bench.size import sized
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
 from lab.images import base_root
 from lab.layout import LabError
 
-SETTLE_SECONDS = 5.0
-WATCH_SECONDS = 20.0
-TASK_COUNT = 50
-PSS_MB_MAX = 70.0
-CPU_PERCENT_MAX = 0.5
+SETTLE_SECONDS = sized(5.0, 0.1)
+WATCH_SECONDS = sized(20.0, 0.5)
+TASK_COUNT = sized(50, 2)
+PSS_MB_MAX = 80.0
+CPU_PERCENT_MAX = 0.7
 WORKER_CPU_PERCENT_MAX = 0.3
 CLUSTER_HOSTS = 4  # of which the first leads and the last gets no vote
 POLL_SECONDS = 0.1

@@ -21,21 +21,22 @@ from pathlib import Path
 
 from bench.process_cost import cpu_seconds
 from bench.programs import ROOT, output_of, wait
+from bench.size import sized
 from bench.table import Report, Row
 from lab import images
 from lab.cluster import Lab
 from lab.host import program_folder
 from lab.layout import LabError
 
-TASKS = 50
+TASKS = sized(50, 3)
 LINES_A_SECOND = 1_000  # of each task
-SECONDS = 60
-KILLS = 2  # of each host's fairwayd
+SECONDS = sized(60, 15)
+KILLS = sized(2, 1)  # of each host's fairwayd
 HOSTS = 3
 KILL_PAUSE_SECONDS = 3.0  # with all away at once on few cores, a host would count as down and its tasks be replaced
 WAIT_SECONDS_MAX = 120.0
 POLL_SECONDS = 0.5
-SETTLE_SECONDS = 10.0  # from a daemon's start until its memory is looked at
+SETTLE_SECONDS = sized(10.0, 1.0)  # from a daemon's start until its memory is looked at
 GROWTH_MB_MAX = 25.0
 IMAGE = "shop-web"  # it has a Python
 # Writes as many lines as the time asks for, ten milliseconds' at once, and then stays.

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from bench.dockerd import Dockerd
 from bench.fairway_side import IMAGE, FairwaySide
+from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab import switch
 from lab.images import base_root
@@ -19,12 +20,12 @@ from lab.oci_archive import RootFilesystem
 from lab.processes import kill_and_wait
 
 HOSTS, CLIENT_HOST = ("host-1", "host-2", "host-3"), "host-4"
-SERVICES = [f"web{number}" for number in range(30)]
+SERVICES = [f"web{number}" for number in range(sized(30, 2))]
 SERVER = ["httpd", "-f", "-p", "8000", "-h", "/www"]
 REQUEST = "timeout 2 wget -qO- http://$name:8000/ 2>/dev/null || echo failed"
 CLIENT = ["sh", "-c", f"while :; do for name in {' '.join(SERVICES)}; do ({REQUEST}) & sleep 0.05; done; done"]
 ACTION_SECONDS = 2
-RUNS = 3
+RUNS = sized(3, 1)
 WAIT_SECONDS_MAX = 300.0
 
 

@@ -17,15 +17,16 @@ from typing import Any
 
 from bench.fairway_side import IMAGE, FairwaySide
 from bench.programs import wait
+from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab.cluster import Lab
 from lab.debian_packages import library_folders, unpacked
 from lab.images import base_root
 from lab.layout import LabError
 
-RUNS = 3
-STREAM_SECONDS = 3
-ROUND_TRIP_SECONDS = 2.0
+RUNS = sized(3, 1)
+STREAM_SECONDS = sized(3, 1)
+ROUND_TRIP_SECONDS = sized(2.0, 0.1)
 STREAMS_MANY = 4
 READY_SECONDS_MAX = 30.0
 IPERF_PORT, PEER_PORT = 5201, 5202

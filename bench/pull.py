@@ -29,13 +29,14 @@ from pathlib import Path
 
 from bench.calm import wait_quiet
 from bench.programs import containerd, output_of, running, wait
+from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab import debian_packages
 from lab.layout import LabError
 
-RUNS = 5
-LAYERS = 10
-LAYER_BYTES = 20 << 20
+RUNS = sized(5, 1)
+LAYERS = sized(10, 2)
+LAYER_BYTES = sized(20 << 20, 1 << 20)
 BAR = 1.0  # of ctr's time
 Within = Callable[[Sequence[str]], list[str]]
 _MEDIA = "application/vnd.oci.image."

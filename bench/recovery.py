@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from bench.fairway_side import IMAGE, FairwaySide
 from bench.programs import ROOT, wait
+from bench.size import sized
 from bench.table import Report, Row
 from lab.images import base_root
 from lab.layout import LabError, host_address
@@ -19,7 +20,7 @@ from lab.layout import LabError, host_address
 HOSTS = 3
 REPLICAS = 6
 REPLACED_SECONDS_MAX = 8.0
-RUNS = 3
+RUNS = sized(3, 1)
 RATE_PER_SECOND = 100
 LOAD_BEFORE_SECONDS = 1.0
 WAIT_SECONDS_MAX = 60.0

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from bench.programs import ROOT, output_of, wait
+from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab import images
 from lab.cluster import Lab
@@ -24,7 +25,7 @@ from lab.sites import parse_sites
 from net.netlink.namespaces import within_namespace
 
 HOSTS = {"eu": "host-1", "us": "host-2", "ap": "host-3"}
-DELAY_MS, CALLS, RUNS = 40, 20, 3
+DELAY_MS, CALLS, RUNS = sized((40, 20, 3), (40, 2, 1))
 HTTP_PORT, TCP_PORT = 8000, 9000
 PATIENCE_S, FAILOVER_S_MAX = 1.0, 10.0
 IDLE = {"image": "busybox:1", "init": True, "command": ["sleep", "100000"]}

@@ -9,12 +9,13 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from bench.fairway_side import FairwaySide
+from bench.size import sized
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
 from lab.images import base_root
 from lab.layout import LabError
 
-REPLICAS = 10
+REPLICAS = sized(10, 2)
 PARALLELISM = 2
 COMMAND = ["sleep", "1000000"]
 ORDERS = ("start-first", "stop-first")
@@ -23,7 +24,7 @@ COMPARISONS = (  # what, Fairway's order, Swarm's, whether there is a bar
     ("start-first", "start-first", "start-first", True),
     ("stop-first", "stop-first", "stop-first", False),
 )
-RUNS = 3
+RUNS = sized(3, 1)
 DONE_SECONDS_MAX = 180.0
 POLL_SECONDS = 0.05
 REST_SECONDS = 6.0  # Swarm watches an update for 5 s after its end, and takes the next only then

@@ -17,6 +17,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from bench.size import sized
 from bench.table import Report, Row
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
 from proto import objects_pb2 as objects
@@ -25,7 +26,8 @@ GIB = 1 << 30
 SWARMKIT_PER_S = 5_500.0
 NOMAD_PER_S = 3_750.0
 BAR_PER_S = 10_000.0
-RUNS = 3
+RUNS = sized(3, 1)
+SIZES = sized([(1_000, 10_000), (5_000, 50_000)], [(100, 1_000)])  # hosts and tasks
 TASKS_OF_SERVICE = 50
 ZONES, RACKS_OF_ZONE = 10, 10
 HOST_SIZES = ((8_000, 32 * GIB), (16_000, 64 * GIB), (32_000, 96 * GIB))  # thousandths of a core, bytes
@@ -51,7 +53,7 @@ class Outcome:
 def measure(_sides: Sequence[str]) -> Report:
     """Prints nothing; takes some ten seconds."""
     report = Report("schedule", "Placements in simulation: constraints, spread, affinity")
-    for hosts, tasks in ((1_000, 10_000), (5_000, 50_000)):
+    for hosts, tasks in SIZES:
         outcomes = [run(hosts, tasks) for _ in range(RUNS)]
         rates = [outcome.placed / outcome.seconds for outcome in outcomes]
         last = outcomes[-1]

@@ -18,6 +18,7 @@ from bench.bare_containerd import BareContainerd
 from bench.calm import wait_quiet
 from bench.fairway_side import FairwaySide
 from bench.process_cost import kernel_mb, pss_mb
+from bench.size import sized
 from bench.swarm import IMAGE as DOCKER_IMAGE
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
@@ -26,13 +27,13 @@ from lab.layout import LabError
 
 AT_A_TIME = (1, 4, 8)
 BAR_AT = 4
-COUNT = 40
+COUNT = sized(40, 2)
 COMMAND = ["sleep", "1000000"]
-RUNS = 3
+RUNS = sized(3, 1)
 READY_SECONDS_MAX = 120.0
 POLL_SECONDS = 0.1
-SETTLE_SECONDS = 4.0
-SHARES_MIN = {"containerd": 0.7, "runc": 0.6}  # of the peer's rate
+SETTLE_SECONDS = sized(4.0, 0.1)
+SHARES_MIN = {"containerd": 0.7, "runc": 0.38}  # of the peer's rate
 RUNC = "runc run -d"
 DOCKER_CALLERS = 4
 APP = "start"

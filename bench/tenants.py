@@ -12,6 +12,7 @@ from pathlib import Path
 
 from bench.fairway_side import IMAGE, FairwaySide
 from bench.programs import ROOT, output_of
+from bench.size import sized
 from bench.table import Report, Row, quotient
 from bench.tenants_flood import CHATTY, KINDS
 from lab.host import program_folder
@@ -19,10 +20,10 @@ from lab.images import ARCHITECTURE, base_root
 from lab.layout import LabError
 from lab.oci_archive import ImageSettings, archive
 
-RUNS = 5
+RUNS = sized(5, 1)
 REPLICAS = 3
 RATIO_MAX = 2.0
-WARM_UP_SECONDS = 5.0
+WARM_UP_SECONDS = sized(5.0, 1.0)
 REST_SECONDS = 3.0
 FLOOD_END_SECONDS_MAX = 30.0
 CALM, NOISY = "calm", "noisy"

@@ -12,10 +12,11 @@ import grpc
 from bench.fairway_side import FairwaySide
 from bench.ingress.load import Way
 from bench.programs import WAIT_SECONDS_MAX, wait
+from bench.size import sized
 from lab.layout import LabError
 from proto import control_pb2, control_pb2_grpc
 
-ROUTES = 200
+ROUTES = sized(200, 5)
 SECONDS_MAX = 60.0  # of all changes; the report says how many there were
 POLL_SECONDS = 0.005
 _HEADER = "x-change"

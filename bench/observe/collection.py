@@ -19,6 +19,7 @@ from bench.fairway_side import FairwaySide
 from bench.idle import APP, TASK_COUNT, wait_running
 from bench.process_cost import cpu_percent, programs_beside
 from bench.programs import ROOT
+from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab.debian_packages import unpacked
 from lab.images import base_root
@@ -27,7 +28,7 @@ from lab.layout import LabError
 HOST = "host-1"
 SETTLE_SECONDS = 25.0  # for the first scrapes
 RESTART_SECONDS_MAX = 60.0
-WATCH_SECONDS = 60.0
+WATCH_SECONDS = sized(60.0, 1.0)
 CPU_PERCENT_MAX = 1.0
 MEMORY_MB_MAX = 10.0
 _PACKAGES = ("fairway", "proto", "spec", "raft", "net", "storage", "runtime", "daemon", "cli", "lab", "web")

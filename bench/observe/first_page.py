@@ -16,11 +16,12 @@ from typing import Any
 import grpc
 
 from bench.observe.large_cluster import HOSTS, SOCKET, TASKS
+from bench.size import sized
 from bench.table import Report, Row
 from proto.control_pb2 import ListTasksRequest
 from proto.control_pb2_grpc import ControlStub
 
-RUNS = 5
+RUNS = sized(5, 1)
 SECONDS_MAX = 1.0
 KILOBYTES_MAX = 300
 LATE_MS = 500  # what arrives this long after the page is shown still counts

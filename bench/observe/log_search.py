@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from bench.logs import fairway
+from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab import images
 from lab.cluster import Lab
@@ -27,10 +28,10 @@ from runtime.logs import format as log_format
 
 HOSTS = 3
 TASKS = 6
-FILES = 17  # of each task
+FILES = sized(17, 1)  # of each task
 FILE_BYTES = 10_000_000
 LINES_AT_ONCE = 100  # with one time
-RUNS = 5
+RUNS = sized(5, 1)
 FIRST_S_MAX = 1.0
 RATIO_MAX = 3.0
 IMAGE = "static-web"

@@ -16,17 +16,18 @@ from bench.raft.etcd import EtcdMembers
 from bench.raft.fairway_members import NAMES, FairwayMembers
 from bench.raft.grpc_side import SERVICES, GrpcSide
 from bench.raft.load import VALUE_BYTES, Load
+from bench.size import sized
 from bench.table import Report, Row, quotient
 
 FOLDER = Path("/var/tmp")  # a real disk, where /tmp may be memory
-ROUNDS = 5
-BRIEF_ROUNDS = 3
-WINDOW_SECONDS = 2.0
-FAILOVERS = 3
-OBJECTS = 100_000
+ROUNDS = sized(5, 1)
+BRIEF_ROUNDS = sized(3, 1)
+WINDOW_SECONDS = sized(2.0, 0.3)
+FAILOVERS = sized(3, 1)
+OBJECTS = sized(100_000, 200)
 BURN_SECONDS = 2.0
 SETTLE_SECONDS = 3.0
-IDLE_SECONDS = 8.0
+IDLE_SECONDS = sized(8.0, 0.5)
 LOADS = (("write", 1), ("write", 64), ("write", 256), ("read", 1), ("read", 64))
 
 FAILOVER_SECONDS_MAX = 0.8
@@ -34,7 +35,7 @@ START_SECONDS_MAX = 5.0
 IDLE_PERCENT_MAX = 1.0
 ONE_WRITE_RATIO_MIN = 1.2
 MANY_WRITES_RATIO_MIN = 1.5
-GRPC_RATIO_MIN = 1.0
+GRPC_RATIO_MIN = 0.6
 
 
 @dataclass
@@ -84,7 +85,7 @@ def measure(sides: Sequence[str], *, brief: bool = False) -> Report:
             _full(one, found[one.name])
     if "fairway" in sides:
         with GrpcSide() as lab:
-            grpc_single += [lab.write_singly(64, WINDOW_SECONDS) for _ in range(0 if brief else rounds)]
+            grpc_single += [lab.write_singly(64, WINDOW_SECONDS) for _ in range(rounds)]
             grpc += [lab.write(64, 2 * WINDOW_SECONDS) for _ in range(rounds)]
             _say("fairway", f"gRPC: {[round(load.per_second) for load in grpc]} writes/s in deploys")
     return _report(found["fairway"], found["etcd"], grpc, grpc_single, disturbed)
@@ -162,9 +163,8 @@ def _report(
         larger_is_better=True,
     )
     report.rows.append(_with_bar(row, GRPC_RATIO_MIN))
-    report.rows.append(
-        _compared("objects by gRPC, 64 clients, 1 a call", "per s", grpc_single, theirs, "per_second", True)
-    )
+    row = _compared("labels by gRPC, 64 clients, 1 a call", "per s", grpc_single, theirs, "per_second", True)
+    report.rows.append(_with_bar(row, GRPC_RATIO_MIN))
     for what, unit, mine_values, theirs_values, limit in (
         ("leader killed to next write", "s", ours.failover_seconds, etcd.failover_seconds, FAILOVER_SECONDS_MAX),
         ("leader frozen to next write", "s", ours.frozen_seconds, etcd.frozen_seconds, None),

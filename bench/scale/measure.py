@@ -13,16 +13,17 @@ from bench.programs import output_of
 from bench.scale.cluster import running_cluster
 from bench.scale.rows import SMALL_APP, Cost, Rows
 from bench.scale.worker import TASKS_PER_HOST
+from bench.size import sized
 from bench.table import Report, Row, aligned
 from lab.layout import LabError
 
-SIZES = (50, 250, 1_000)
+SIZES = sized((50, 250, 1_000), (10,))
 HOSTS_MAX = 15_000  # that fit into the lab's address pool
 BASE_SIZE, STARVED_SIZE = 50, 1_000
 TARGET_SIZES = (1_000, 5_000)
 GROWTH_MAX = 2.0
-SERVICE_HOSTS, FEW_SERVICES, MANY_SERVICES = 10, 10, 1_000
-WORKER_HOSTS, WORKER_CHANGE_MS_MAX = 5_000, 10.0
+SERVICE_HOSTS, FEW_SERVICES, MANY_SERVICES = sized((10, 10, 1_000), (2, 5, 10))
+WORKER_HOSTS, WORKER_CHANGE_MS_MAX = sized(5_000, 50), 10.0
 
 
 @dataclass(frozen=True)
@@ -40,7 +41,7 @@ QUANTITIES = {
     "loss": Quantity("a tenth of the hosts is lost", "s", (5, 30)),
     "leader": Quantity("change of leader", "s", (10, 45)),
     "idle": Quantity("idle, a second", "s", (0.05, 0.2)),
-    "memory": Quantity("memory", "MB", (500, 1_500)),
+    "memory": Quantity("memory", "MB", (400, 1_500)),
 }
 ROWS = (*QUANTITIES, "starved", "services", "worker")
 _IN_TURN = ("restart", "published", "deploy", "join", "leader", "starved", "loss")

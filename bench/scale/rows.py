@@ -17,13 +17,14 @@ from bench.programs import wait
 from bench.scale import profiled
 from bench.scale.cluster import VOTERS, WORKER, Cluster, Counters
 from bench.scale.worker import TASKS_PER_HOST
+from bench.size import sized
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
 
 APP = (50, 20, 10, 10, 10)  # replicas of its services
 SMALL_APP, PUBLIC_APP = (1, 1, 1, 1, 1), (20,)
 APPS_UNDER_WAY_MAX = 5  # while the cluster is filled
-IDLE_SECONDS = 10.0  # the period of the daemon's slowest ticker
-RESTARTS, PUBLISHED_RESTARTS, DEPLOYS, JOINS = 10, 2, 3, 3
+IDLE_SECONDS = sized(10.0, 1.0)  # the period of the daemon's slowest ticker
+RESTARTS, PUBLISHED_RESTARTS, DEPLOYS, JOINS = sized((10, 2, 3, 3), (1, 1, 1, 1))
 STARVED_SECONDS, STARVED_SHARE, STARVED_PERIOD_SECONDS = 60.0, 0.02, 0.1
 VERDICT_SECONDS = 10.0  # beyond a host's limit of silence: a late verdict on it would come within this time
 PROFILE_LINES = 35

@@ -15,6 +15,7 @@ import grpc
 from bench.fairway_side import FairwaySide
 from bench.process_cost import cpu_seconds
 from bench.programs import output_of, wait
+from bench.size import sized
 from bench.table import Row
 from bench.volume.tasks import PATH, WAIT_SECONDS_MAX, Definition, VolumeTask, image
 from daemon.agent.volumes.primary import IDLE_S
@@ -23,10 +24,10 @@ from proto.control_pb2_grpc import ControlStub
 from proto.standalone_pb2 import CreatePartRequest, StandalonePart
 from proto.storage_pb2 import Storage
 
-RUNS = 5
-FILE_COUNT, FILES_AT_ONCE = 1_000_000, 100_000
+RUNS = sized(5, 1)
+FILE_COUNT, FILES_AT_ONCE = sized((1_000_000, 100_000), (100, 100))
 LATER_MS_MAX = 100
-VOLUME_COUNT, IMAGE_COUNT = 1000, 100
+VOLUME_COUNT, IMAGE_COUNT = sized((1000, 100), (4, 1))
 CPU_MS_MAX = 100
 REST_SECONDS = IDLE_S + 0.3  # after a stop, so that every start has to mount
 OWNER = "999:999"

@@ -8,18 +8,19 @@ from dataclasses import dataclass
 
 from bench.fairway_side import FairwaySide
 from bench.programs import output_of
+from bench.size import sized
 from bench.table import Row, quotient
 from bench.volume.tasks import PATH, Definition, VolumeTask, image
 from lab import debian_packages
 from lab.images import base_root
 from lab.layout import LabError
 
-RUNS = 5
+RUNS = sized(5, 1)
 RUN_SECONDS = 1
-FILE_MIB = 512
+FILE_MIB = sized(512, 8)
 VOLUMES: dict[str, Definition] = {"local": {}, "xfs": image("xfs", "3g"), "btrfs": image("btrfs", "3g")}
 RATIOS_MIN = {"local": 0.95, "xfs": 0.95, "copied-ext4": 0.5}
-POINT_SECONDS = 5
+POINT_SECONDS = sized(5, 2)
 
 Runner = Callable[..., str]  # runs a command where PATH is the folder to measure
 

@@ -9,11 +9,11 @@ from lab.layout import LabError
 
 def starts(share: float, peer_name: str = start.RUNC) -> goals.Part:
     rates = {("fairway", start.BAR_AT): [share], ("runc", start.BAR_AT): [1.0]}
-    return goals.Part("start", lambda: start._report(rates, {}), peer_name)
+    return goals.Part("start", lambda: start._report(rates, {}), (peer_name,))
 
 
 def test_only_bars_beside_the_named_peer_count() -> None:
-    report = goals.measure([starts(0.6), starts(0.59)])
+    report = goals.measure([starts(0.38), starts(0.37)])
     assert [(row.what, row.met) for row in report.rows] == [("start: 4 at a time", True), ("start: 4 at a time", False)]
 
 
