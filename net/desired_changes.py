@@ -29,6 +29,7 @@ class Change:
     # (networks, address, +1 or -1) of endpoints
     memberships: list[tuple[tuple[str, ...], str, int]] = field(default_factory=list)
     withdrawn: list[str] = field(default_factory=list)  # addresses that get no new connections any more
+    avoided: bool = False  # some get none for now, because their host is silent
     gone: list[str] = field(default_factory=list)  # addresses whose task is no more
     vanished: list[str] = field(default_factory=list)  # the same, but it was not withdrawn first
     demoted: list[str] = field(default_factory=list)  # addresses whose task is no longer a primary
@@ -50,6 +51,7 @@ class Change:
             services=self.services | later.services,
             memberships=later.memberships,
             withdrawn=self.withdrawn + later.withdrawn,
+            avoided=self.avoided or later.avoided,
             gone=self.gone + later.gone,
             vanished=self.vanished + later.vanished,
             demoted=self.demoted + later.demoted,
@@ -134,6 +136,7 @@ class DesiredIndex:
                     change.demoted.append(before.address)
             if after is not None:
                 self._count(after, +1, change)
+                change.avoided |= after.avoided
                 self._by_service[after.service_id][after.task_id] = after
 
     def _count(self, endpoint: Endpoint, step: int, change: Change) -> None:

@@ -167,6 +167,7 @@ class Endpoint:
     hostname: str = ""  # that its service has given it
     primary: bool = False  # it claims the role; when that ends, its balanced connections are reset
     standby: bool = False  # not ready only because it is not the primary
+    avoided: bool = False  # its host is silent: it gets no new connections here, but keeps its names and UDP flows
 
 
 @dataclass(frozen=True, slots=True)

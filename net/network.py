@@ -89,7 +89,7 @@ class Network:
         self._names = Answers()
         self._upstream = Upstream(self.counters, upstream_servers)
         self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
-        self.silent_hosts = SilentHosts(self._hosts, self.probes.probe, self.counters)
+        self.silent_hosts = SilentHosts(self._hosts, self._has_endpoints, self.probes.probe, self.counters)
         self.path_mtu = PathMtu(self._probe_for, self._sizes, self._apply_path_mtus)
         self._observer = PathObserver(interface_prefix, run_folder, self.counters, self.probe, self._differences)
         self._slow_checks = SlowChecks(lambda: self._index.desired, self._note, lambda: self._serve_anew.set())
@@ -338,6 +338,9 @@ class Network:
     def _hosts(self) -> Collection[Host]:
         return self.desired.hosts if self.desired else ()
 
+    def _has_endpoints(self, node_id: str) -> bool:
+        return node_id in self._index.endpoint_hosts
+
     def _addresses_of_hosts(self) -> Collection[str]:
         """Whose probes are answered: by underlay and by overlay."""
         return self._index.host_addresses
@@ -397,7 +400,8 @@ class Network:
             raise NetworkError(f"the firewall cannot be updated: {describe(error)}: {error}") from error
         self._pending = None
         self._tasks.admit(index.tasks)
-        if change.withdrawn or change.vanished or change.settings:  # after a restart, any may have gone meanwhile
+        # After a restart, which changes the settings, any backend may have gone meanwhile.
+        if change.withdrawn or change.avoided or change.vanished or change.settings:
             self._unanswered.backends_removed()
         self.counters.connections_forgotten_count += len(change.withdrawn) + len(change.gone)
         for each in words:

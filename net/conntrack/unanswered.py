@@ -66,11 +66,11 @@ class UnansweredConnections:
 
 
 def to_former_backends(entries: Collection[Entry], desired: DesiredNetwork) -> set[Entry]:
-    """The entries that lead to a task's address without a ready endpoint; pure.
+    """The entries that lead to a task's address without a ready endpoint, or to an avoided one; pure.
 
     UDP is left out: it needs no answer, and it moves as soon as its endpoint is withdrawn (connections.py).
     """
-    ready = {endpoint.address for endpoint in desired.endpoints if endpoint.ready}
+    ready = {endpoint.address for endpoint in desired.endpoints if endpoint.ready and not endpoint.avoided}
     pool = ipaddress.IPv4Network(desired.config.host_pool)
 
     def is_former_backend(address: str) -> bool:

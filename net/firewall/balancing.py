@@ -49,7 +49,7 @@ def draw_of(balance: Balance) -> str:
 
 def slots(balance: Balance, endpoints: Iterable[Endpoint], local: Host) -> tuple[Endpoint, ...]:
     """The ready endpoints, each in as many slots as its share; empty where none is ready."""
-    ready = sorted((each for each in endpoints if each.ready), key=_by_task)
+    ready = sorted((each for each in endpoints if each.ready and not each.avoided), key=_by_task)
     if not ready:
         return ()
     if balance.local_first:

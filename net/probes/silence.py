@@ -1,7 +1,7 @@
 """Decides which hosts are silent, from their answers to pings, and which endpoints to avoid because of that. Pure.
 
-Two rules limit the harm of a wrong suspicion. A host that has never answered is not suspected, since its firewall may
-drop pings. And a service always keeps a backend.
+Three rules limit the harm of a wrong suspicion. A host that has never answered is not suspected, since its firewall
+may drop pings. One that was suspected is spared for a while, longer each time. And a service always keeps a backend.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ PINGS_MIN = 4  # that a host must leave unanswered
 TIMEOUT_S_MIN, TIMEOUT_S_MAX, TIMEOUT_ROUND_TRIPS = 0.19, 2.0, 3
 FAST_PINGS_MAX, SLOW_PING_INTERVAL_S = 60, 1.0
 AWAITED_HOSTS_MAX = 256
+SPARED_S_MIN, SPARED_S_MAX = 1.0, 600.0
+RECURRING_S_MAX = 10.0  # after that time, a suspicion that ends within this one doubles it
 
 
 @dataclass(slots=True)
@@ -32,6 +34,7 @@ class Silence:
         self.silent: set[str] = set()
         self._awaited: dict[str, _Awaited] = {}
         self._round_trip_s: dict[str, float] = {}  # of the hosts that are known to answer
+        self._spared: dict[str, tuple[float, float]] = {}  # until when, and for how long
 
     @property
     def due_s(self) -> float:
@@ -47,24 +50,34 @@ class Silence:
         """Notes the answer to a ping that was sent at `sent_s`."""
         if (awaited := self._awaited.get(address)) is not None and awaited.since_s <= sent_s <= now_s:
             before_s = self._round_trip_s.get(address, 0.0)
-            self.forget(address)
-            self._round_trip_s[address] = max(now_s - sent_s, before_s / 2)
+            self.forget(address, now_s)
+            was_read_soon = awaited.pings < FAST_PINGS_MAX
+            self._round_trip_s[address] = max(now_s - sent_s, before_s / 2) if was_read_soon else before_s
 
-    def forget(self, address: str) -> None:
+    def forget(self, address: str, now_s: float) -> None:
         """Ends a suspicion. The host is not suspected again until it has answered a ping."""
+        if address in self.silent:
+            until_s, for_s = self._spared.get(address, (-math.inf, 0.0))
+            for_s = min(2 * for_s, SPARED_S_MAX) if now_s < until_s + RECURRING_S_MAX else SPARED_S_MIN
+            self._spared[address] = now_s + for_s, for_s
         self._awaited.pop(address, None)
         self._round_trip_s.pop(address, None)
         self.silent.discard(address)
+
+    def remove(self, address: str) -> None:
+        """Drops all that is known of a host."""
+        self.forget(address, 0.0)
+        self._spared.pop(address, None)
 
     def step(self, now_s: float) -> list[str]:
         """Updates `silent`, and returns the hosts to ping now. Pass in all answers first."""
         due = [(address, each) for address, each in self._awaited.items() if each.due_s <= now_s]
         for address, each in due:
             if each.pings >= PINGS_MIN and now_s - each.since_s >= self._timeout_s(address):
-                if address in self._round_trip_s:
-                    self.silent.add(address)
-                else:
+                if address not in self._round_trip_s:
                     del self._awaited[address]
+                elif now_s >= self._spared.get(address, (now_s, 0.0))[0]:
+                    self.silent.add(address)
             each.pings += 1
             each.due_s = now_s + (PING_INTERVAL_S if each.pings < FAST_PINGS_MAX else SLOW_PING_INTERVAL_S)
         return [address for address, _ in due if address in self._awaited]

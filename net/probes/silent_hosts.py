@@ -25,12 +25,14 @@ class SilentHosts:
     def __init__(
         self,
         hosts: Callable[[], Collection[Host]],
+        has_endpoints: Callable[[str], bool],
         probe: Callable[[str], Awaitable[float | None]],
         counters: Counters,
         open_pings: Callable[[contextlib.ExitStack], Pings] = Pings,
     ) -> None:
         self.node_ids: frozenset[str] = frozenset()
         self._hosts, self._probe, self._counters, self._open_pings = hosts, probe, counters, open_pings
+        self._has_endpoints = has_endpoints
         self._silence = Silence()
         self._changed = Signal()
         self._listed: Collection[Host] = ()
@@ -47,7 +49,7 @@ class SilentHosts:
             changed()
 
     async def run(self) -> None:
-        """Runs until cancelled. Without traffic to other hosts it never wakes up."""
+        """Runs until cancelled. It sleeps while there is no traffic to other hosts, and none is silent."""
         with contextlib.ExitStack() as stack:
             try:
                 pings = self._open_pings(stack)
@@ -85,14 +87,16 @@ class SilentHosts:
         self._blocks = sorted((pack_address(each), each) for each in self._by_address)
         for address, host in before.items():
             if address not in self._by_address or self._by_address[address].node_id != host.node_id:
-                self._silence.forget(address)
+                self._silence.remove(address)
 
     async def _clear_by_probes(self) -> None:
-        """Ends the suspicion of a host whose daemon answers: its firewall has begun to drop pings."""
+        """Ends the suspicion of a host that has no tasks left, and of one whose daemon answers: its firewall has
+        begun to drop pings."""
 
-        async def ask(address: str) -> None:
-            if await self._probe(address) is not None and address in self._silence.silent:
-                self._silence.forget(address)
+        async def ask(host: Host) -> None:
+            is_over = not self._has_endpoints(host.node_id) or await self._probe(host.tunnel_address) is not None
+            if is_over and host.tunnel_address in self._silence.silent:
+                self._silence.forget(host.tunnel_address, trio.current_time())
                 self._publish()
 
         while True:
@@ -101,7 +105,7 @@ class SilentHosts:
             await trio.sleep(SLOW_PING_INTERVAL_S)
             async with trio.open_nursery() as nursery:
                 for address in sorted(self._silence.silent):
-                    nursery.start_soon(ask, address)
+                    nursery.start_soon(ask, self._by_address[address])
 
     def _forget_all(self) -> None:
         self._silence = Silence()

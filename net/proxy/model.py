@@ -110,7 +110,7 @@ class DesiredProxy:
     services: Sequence[Frontend]
     secret: Callable[[SecretName], bytes | None]  # None: not at hand
     endpoints: Mapping[str, Sequence[Endpoint]] = field(default_factory=dict)  # by service id
-    avoided: frozenset[str] = frozenset()  # addresses of those that are not ready only because their host is silent
+    abortable: frozenset[str] = frozenset()  # addresses on silent hosts, whose waiting requests would be retried
     serves_ingress: bool = True
     certificates: Mapping[str, Certificate] = field(default_factory=dict)  # by host name
     challenges: Mapping[str, bytes] = field(default_factory=dict)  # host name -> certificate and key for TLS-ALPN-01

@@ -28,7 +28,7 @@ class PlannedHosts:
     def begin(self, parts: Parts) -> None:
         """Before each plan."""
         desired = parts.desired
-        own = ("services", "endpoints", "avoided", "secret", "crossings", "offers", "closed_routes")
+        own = ("services", "endpoints", "abortable", "secret", "crossings", "offers", "closed_routes")
         around = [parts.settings, *(getattr(desired, e.name) for e in dataclasses.fields(desired) if e.name not in own)]
         self._before, self._now = self._now, {}
         if around != self._around:

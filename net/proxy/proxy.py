@@ -26,6 +26,8 @@ from proto.process.fault_boundary import Inconclusive
 TAKEN_S_MAX = 5.0
 POLL_S = 0.005
 OFFER_AGAIN_S = 15.0  # listeners that were not taken: their port may be free by then
+ABORTS_AT_ONCE_MAX, BETWEEN_ABORTS_S = 8, 0.02  # so that their retries stay within the budget of their clusters
+ABORTS_MAX = 200  # any others wait for their timeout
 _VERSIONS = "/stats?format=json&type=TextReadouts"
 
 
@@ -87,7 +89,10 @@ class Proxy:
         """Makes requests that wait for a connection to one of these tasks go to another. Raises NetworkError."""
         with Netlink(NETLINK_SOCK_DIAG) as netlink:
             connecting = (each for each in tcp_sockets(netlink, 1 << SYN_SENT) if str(each.peer) in addresses)
-            destroy_sockets(netlink, (each for each in connecting if each.user_id == self._settings.user_id))
+            own = [each for each in connecting if each.user_id == self._settings.user_id][:ABORTS_MAX]
+            for first in range(0, len(own), ABORTS_AT_ONCE_MAX):
+                time.sleep(BETWEEN_ABORTS_S if first else 0)
+                destroy_sockets(netlink, own[first : first + ABORTS_AT_ONCE_MAX])
 
     def refusal(self, wanted: Configuration) -> str:
         """Returns why Envoy would refuse it, or "". Raises Inconclusive."""

@@ -61,9 +61,18 @@ def test_a_broken_path_is_avoided_until_it_works_again(cluster: Cluster, client:
     cluster.links.partition([client.host], [cluster.followers()[1]])
     client.send(20)
     assert (client.backends, client.failure) == (REPLICAS - 2, "")
+    assert len(client.host.kernel.resolve("tasks.web.site.fairway.internal")) == REPLICAS
     cluster.links.heal()
     cluster.sleep(3)
     assert client.backends == REPLICAS
+
+
+def test_a_lost_host_is_no_longer_pinged_once_its_tasks_are_replaced(cluster: Cluster, client: Client) -> None:
+    cluster.followers()[1].cut_power()
+    client.send(1)
+    assert client.host.kernel.network.silent_hosts.node_ids
+    cluster.poll(lambda: not client.host.kernel.network.silent_hosts.node_ids, "the suspicion has ended")
+    assert (client.backends, client.failure) == (REPLICAS, "")
 
 
 def test_a_daemon_that_is_frozen_leaves_its_host_in_the_balancing(cluster: Cluster, client: Client) -> None:

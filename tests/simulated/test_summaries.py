@@ -227,7 +227,7 @@ def test_a_follower_sends_only_changes_also_across_an_election(cluster: Cluster,
 
 def test_rows_have_the_urls_of_routes_and_ports(alone: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(validation, "refusal", lambda *_: "")  # a simulation has no Envoy to ask
-    monkeypatch.setattr(ProxyView, "desired", lambda *_: None)
+    monkeypatch.setattr(ProxyView, "desired", lambda _self: None)
     alone.deploy(SHOP.replace("11", "1"))
     alone.deploy(SITE, "--detach")
     address = all_rows(alone, kind="KIND_NODE")[0].node.address

@@ -109,7 +109,7 @@ class NetworkView:
             local=local,
             hosts=hosts,
             frontends=self._frontends.of(view),
-            endpoints=endpoints.updated(replace(each, ready=False) for each in avoided(endpoints, silent)),
+            endpoints=endpoints.updated(replace(each, avoided=True) for each in avoided(endpoints, silent)),
             networks=self._networks.of(view),
             tasks=self._all(view, "task", self._task),
             policies=self._all(view, "policy", lambda item: self._values.policy(item.policy)),

@@ -32,7 +32,7 @@ _NO_ROOM = grpc.StatusCode.RESOURCE_EXHAUSTED
 class Point:
     name: str
     taken_unix_ms: int
-    is_final: bool
+    is_final: bool = False
 
 
 @dataclass

@@ -20,6 +20,7 @@ from daemon.node.host.conditions import PROXY
 from daemon.node.host.view import HostView
 from net.errors import NetworkError
 from net.probes.silent_hosts import SilentHosts
+from net.proxy.avoiding import avoiding
 from net.proxy.faults import PLANNER, ProxyPlanner
 from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.passwords.process import PasswordChecker
@@ -154,7 +155,8 @@ class ProxyAgent:
         try:
             if retry:
                 self._desired.retry()
-            desired = self._desired.desired(self._silent_hosts.node_ids)
+            if (desired := self._desired.desired()) is not None:
+                desired = avoiding(desired, self._silent_hosts.node_ids)
             if (cluster := self._view.cluster) is not None:
                 self._secrets.signer_pem = cluster.ca_certificate_pem
             if desired is not None and self._reports.proxy_revision is None:
@@ -196,16 +198,14 @@ class ProxyAgent:
                 raise NetworkError(explanation) from None
             await self._install(await self._planned_with_secrets(desired, False))
         before, self._applied, self._explained = self._applied, desired, None
-        if desired is not None and (fresh := desired.avoided - (before.avoided if before else frozenset())):
+        if desired is not None and (fresh := desired.abortable - (before.abortable if before else frozenset())):
             await self._abort_connects(fresh)
 
     async def _abort_connects(self, addresses: frozenset[str]) -> None:
-        """Aborts twice, since Envoy's threads take a new configuration a moment after it has reported that."""
-        for delay_s in (0, INTERVAL_S_MIN):
-            await trio.sleep(delay_s)
-            if self._proxy is not None:
-                with contextlib.suppress(NetworkError):  # a kernel without SOCK_DESTROY leaves them to their timeout
-                    await trio.to_thread.run_sync(self._proxy.abort_connects, addresses)
+        await trio.sleep(INTERVAL_S_MIN)  # Envoy's threads take a configuration a moment after it has reported that
+        if self._proxy is not None:
+            with contextlib.suppress(NetworkError):  # a kernel without SOCK_DESTROY leaves them to their timeout
+                await trio.to_thread.run_sync(self._proxy.abort_connects, addresses)
 
     async def _explain(self, failure: NetworkError, desired: DesiredProxy, wanted: Configuration | None) -> str:
         """Returns what is wrong with this host, or "" if objects are at fault. The planner then leaves them out."""

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from copy import deepcopy
+from collections.abc import Callable
 
 from daemon.agent.network.http_services import HttpServices
 from daemon.agent.network.region_calls import RegionCalls
@@ -13,12 +12,11 @@ from daemon.node.host.view import HostView
 from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.routes import serves_ingress
 from net import ipv6_support
-from net.probes.silence import avoided
 from net.proxy.faults import PLANNER
 from net.proxy.model import DesiredProxy, SecretName, mesh_port
 from proto.formats.authorities import bundle_of
 from proto.http_pb2 import CHALLENGE_KIND_TLS_ALPN
-from proto.objects_pb2 import Endpoint, Task
+from proto.objects_pb2 import Task
 from proto.process.fault_boundary import RoundFaultBoundary
 from spec.tenants import domain_owners
 
@@ -47,8 +45,8 @@ class ProxyView:
         self._calls.retry()
         self._verdicts.retry()
 
-    def desired(self, silent: Collection[str] = ()) -> DesiredProxy | None:
-        """Returns the desired state, or None if no service uses the proxy. `silent` has the nodes to avoid, by id."""
+    def desired(self) -> DesiredProxy | None:
+        """Returns the desired state, or None if no service uses the proxy."""
         view, http = self._view, self._http
         http.follow(view)
         self._calls.follow(view, http.services)
@@ -72,13 +70,10 @@ class ProxyView:
             )
         }
         self._of_proofs.end_round()
-        endpoints = http.endpoints(view)
-        left_out = frozenset(each.address for of_one in endpoints.values() for each in avoided(of_one, silent))
         return DesiredProxy(
             services=http.services,
             secret=self._secret,
-            endpoints={service_id: _withdrawn(of_one, left_out) for service_id, of_one in endpoints.items()},
-            avoided=left_out,
+            endpoints=http.endpoints(view),
             serves_ingress=serves_ingress(node),
             certificates=certificates,
             challenges={host: pem for (host, _), pem in self._proofs.items()},
@@ -133,16 +128,3 @@ class ProxyView:
         elif not local:
             self._of_calls.reset()
         return self._reach[1]
-
-
-def _withdrawn(endpoints: Sequence[Endpoint], addresses: frozenset[str]) -> Sequence[Endpoint]:
-    """Returns the endpoints with those at these addresses as not ready; the same object if there are none."""
-    if not addresses or addresses.isdisjoint(each.address for each in endpoints):
-        return endpoints
-    return [_unready(each) if each.address in addresses else each for each in endpoints]
-
-
-def _unready(endpoint: Endpoint) -> Endpoint:
-    copy = deepcopy(endpoint)
-    copy.ready = False
-    return copy

@@ -13,6 +13,7 @@ import trio.testing
 
 from net.conntrack import unanswered
 from net.conntrack.entries import Entry
+from net.desired_changes import DesiredIndex
 from net.model import DesiredNetwork
 from net.netlink.socket import Request
 from tests.net.world import CLIENT, CONFIG, ENDPOINTS, FRONTENDS, HOSTS, NETWORKS, ipv6
@@ -41,6 +42,15 @@ def entry(backend: str, protocol: int = socket.IPPROTO_TCP, number: int = 0) -> 
 )
 def test_only_connections_to_former_backends_are_forgotten(connection: Entry, forgotten: bool) -> None:
     assert bool(unanswered.to_former_backends([connection], DESIRED)) == forgotten
+
+
+def test_an_avoided_backend_loses_its_unanswered_connections_but_is_not_withdrawn() -> None:
+    index, avoiding = DesiredIndex(), replace(DESIRED, endpoints=(WITHDRAWN, replace(READY, avoided=True)))
+    index.advance(DESIRED)
+    change = index.advance(avoiding)
+    assert (change.avoided, change.withdrawn) == (True, [])  # a withdrawal would move its UDP flows
+    assert unanswered.to_former_backends([entry(READY.address)], avoiding)
+    assert index.advance(replace(DESIRED, endpoints=(WITHDRAWN,))).vanished == [READY.address]
 
 
 def test_a_handshake_that_is_under_way_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:

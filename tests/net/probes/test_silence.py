@@ -66,6 +66,27 @@ def test_a_host_that_stays_silent_is_pinged_once_a_second() -> None:
     assert (silence.due_s - now_s, silence.silent) == (pytest.approx(1), {HOST})
 
 
+def test_a_host_that_answers_one_ping_a_second_is_suspected_ever_more_rarely() -> None:
+    silence, began_s, answered_s = known(0.001), [], 0.0
+    for now_s in (1 + tick * PING_INTERVAL_S * 1.01 for tick in range(12_000)):
+        silence.used(HOST, now_s)
+        was_silent = bool(silence.silent)
+        pinged = silence.step(now_s)
+        began_s += [now_s] * (bool(silence.silent) and not was_silent)
+        if pinged and now_s >= answered_s + 1:
+            silence.answered(HOST, now_s, answered_s := now_s)
+    assert len(began_s) <= 10 and began_s[-1] - began_s[-2] > 200
+
+
+def test_an_answer_that_waited_for_a_slow_poll_is_no_round_trip() -> None:
+    silence = known(0.001)
+    seconds_until_silent(silence, 1)
+    for _ in range(limits.FAST_PINGS_MAX):
+        silence.step(now_s := silence.due_s)
+    silence.answered(HOST, now_s, now_s + 1)
+    assert seconds_until_silent(silence) < 0.3
+
+
 def test_the_number_of_awaited_hosts_is_bounded() -> None:
     silence = Silence()
     for number in range(2 * limits.AWAITED_HOSTS_MAX):

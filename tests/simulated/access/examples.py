@@ -212,7 +212,7 @@ def stop_at_the_hosts(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     monkeypatch.setattr(SimulatedNetwork, "observe_path", AsyncMock(return_value=PathObservation()))
     monkeypatch.setattr(DoctorAgent, "read_policy_counts", AsyncMock(return_value=ReadPolicyCountsReply()))
     monkeypatch.setattr(validation, "refusal", refusal)
-    monkeypatch.setattr(ProxyView, "desired", lambda *_: None)
+    monkeypatch.setattr(ProxyView, "desired", lambda _self: None)
     monkeypatch.setattr(Traffic, "read", read_traffic)
     monkeypatch.setattr(VoterContext, "forward_to", forward_to)
     return passed_on

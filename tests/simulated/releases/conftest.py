@@ -17,7 +17,7 @@ from tests.simulated.world.cluster import Cluster
 def _without_programs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(git, "_git", fake_git)
     monkeypatch.setattr(validation, "refusal", lambda *_: "")
-    monkeypatch.setattr(ProxyView, "desired", lambda *_: None)
+    monkeypatch.setattr(ProxyView, "desired", lambda _: None)
 
 
 @pytest.fixture

@@ -48,7 +48,9 @@ class SimulatedNetwork(Network):
         upstreams = settings.dns_upstreams or (UPSTREAM_SERVER,)
         super().__init__(folders.state_folder, folders.run_folder, settings.interface_prefix, upstreams)
         self.probes = host.wires.probes(process, self._addresses_of_hosts, on_note)
-        self.silent_hosts = SilentHosts(self._hosts, self.probes.probe, self.counters, lambda _: SimulatedPings(host))
+        self.silent_hosts = SilentHosts(
+            self._hosts, self._has_endpoints, self.probes.probe, self.counters, lambda _: SimulatedPings(host)
+        )
         self.inside = SimulatedInsideTasks(host)
         self._tasks = _TaskNetworks(host)
         self._host = host

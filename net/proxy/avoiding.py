@@ -1,0 +1,41 @@
+"""Takes the tasks of silent hosts out of the proxy's balancing, as far as a wrong suspicion would do no harm. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from copy import deepcopy
+from dataclasses import replace
+
+from net.probes.silence import avoided
+from net.proxy.model import DesiredProxy
+from proto.objects_pb2 import Endpoint, Frontend
+
+
+def avoiding(desired: DesiredProxy, silent_node_ids: Collection[str]) -> DesiredProxy:
+    """Services with a sticky cookie keep their tasks, since their sessions would not move back."""
+    if not silent_node_ids:
+        return desired
+    endpoints, abortable = dict(desired.endpoints), set[str]()
+    doubtful_apps = {(each.tenant, each.app) for each in desired.services if not _retries_connects(each)}
+    for service in desired.services:
+        own = endpoints.get(service.service_id, ())
+        if not service.http.sticky_cookie and (left_out := {each.address for each in avoided(own, silent_node_ids)}):
+            endpoints[service.service_id] = [_unready(each) if each.address in left_out else each for each in own]
+            if (service.tenant, service.app) not in doubtful_apps:
+                abortable |= left_out
+    return replace(desired, endpoints=endpoints, abortable=frozenset(abortable))
+
+
+def _retries_connects(service: Frontend) -> bool:
+    """Returns whether every request that fails to connect is sure to be retried. Routes also lead to other services
+    of their app."""
+    http = service.http
+    if http.retry_budget_millionths or http.HasField("mesh") or service.HasField("export"):
+        return False
+    return not any(route.HasField("retries") or route.HasField("external_auth") for route in http.routes)
+
+
+def _unready(endpoint: Endpoint) -> Endpoint:
+    copy = deepcopy(endpoint)
+    copy.ready = False
+    return copy

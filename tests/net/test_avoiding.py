@@ -1,0 +1,30 @@
+"""Which tasks of a silent host the proxy leaves out, and for which of them it aborts waiting connections."""
+
+from __future__ import annotations
+
+import pytest
+
+from net.proxy.avoiding import avoiding
+from net.proxy.model import DesiredProxy
+from proto.objects_pb2 import Endpoint, Frontend
+
+
+@pytest.mark.parametrize(
+    ("own", "sibling", "is_left_out", "is_aborted"),
+    [
+        ({}, {}, True, True),
+        ({"sticky_cookie": "task"}, {}, False, False),
+        ({"retry_budget_millionths": 100_000}, {}, True, False),
+        ({"mesh": {}}, {}, True, False),
+        ({}, {"routes": [{"retries": {"attempts": 2}}]}, True, False),  # a POST would not be retried
+        ({}, {"routes": [{"external_auth": {"service": "web"}}]}, True, False),
+    ],
+)
+def test_a_wrong_suspicion_must_cost_no_session_and_no_request(own, sibling, is_left_out, is_aborted):
+    services = [Frontend(service_id=name, app="shop", http=http) for name, http in (("web", own), ("api", sibling))]
+    tasks = [Endpoint(service_id="web", node_id=node, address=f"at {node}", ready=True) for node in ("up", "silent")]
+    desired = DesiredProxy(services, lambda _: None, {"web": tasks})
+    found = avoiding(desired, {"silent"})
+    assert [each.ready for each in found.endpoints["web"]] == [True, not is_left_out]
+    assert found.abortable == ({"at silent"} if is_aborted else set())
+    assert tasks[1].ready and avoiding(desired, ()) is desired
