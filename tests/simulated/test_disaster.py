@@ -124,6 +124,7 @@ def test_a_lost_voter_is_replaced_after_the_limit_and_told_when_it_returns(
     make_cluster: Callable[..., Cluster],
 ) -> None:
     cluster = make_cluster(hosts=4, timing=TimingConfig(voter_replace_ms=5000))
+    cluster.wait(lambda: len(voting(cluster)) == 3, "the last voter has heard of its vote", 1)
     (spare,) = set(cluster.hosts) - voting(cluster)
     gone = next(host for host in cluster.followers() if host is not spare)
     left = [host for host in cluster.hosts if host is not gone]
