@@ -12,7 +12,7 @@ from setuptools.command.build_py import build_py
 from setuptools.command.editable_wheel import editable_wheel
 
 CODE = ("proto", "spec", "raft", "net", "storage", "runtime", "daemon", "cli", "lab", "web")
-DATA = ("docs", "packaging")
+DATA = ("docs", "examples", "packaging")
 
 
 def packages(*folders: str) -> list[str]:

@@ -50,7 +50,8 @@ INSTALLED = (
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("wheel")
     source = folder / "source"
-    left_out = shutil.ignore_patterns(".*", "tests", "build", "*.egg-info", "__pycache__", "node_modules")
+    hidden = (".git", ".[!dg]*")  # the examples need their .dockerignore, .gitattributes and .gitignore
+    left_out = shutil.ignore_patterns(*hidden, "tests", "build", "*.egg-info", "__pycache__", "node_modules")
     shutil.copytree(ROOT, source, ignore=left_out)
     for lock in (source / "packaging").glob("*.lock"):
         lock.write_text("")
