@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from typing import Any
 
 from bench.fairway_side import IMAGE, FairwaySide
 from bench.ingress.peers import BACKEND_PORT, backend_image
@@ -41,6 +42,7 @@ def measure(_sides: Sequence[str]) -> Report:
         side.deploy("site", json.dumps({"name": "site", "services": {"web": SERVICE}}))
         for way in PATHS:
             results = [_one_run(side, way, leads=run % 2 == 1) for run in range(RUNS)]
+            report.notes += [f"{way}: failures by reason: {each['reasons']}" for each in results if each["failed"]]
             failed = [each["failed"] for each in results]
             slowest = [each["latency_ms_max"] / 1000 for each in results]
             bars = {ROUTE: ("none", f"under {ROUTE_SECONDS_MAX} s"), PUBLISHED: ("none", "")}.get(way, ("", ""))
@@ -60,7 +62,7 @@ def _row(what: str, unit: str, values: list[float], bar: str, met: bool) -> Row:
     return Row(what, unit, values, "", [], "", None, bar, met if bar else None)
 
 
-def _one_run(side: FairwaySide, way: str, leads: bool) -> dict[str, float]:
+def _one_run(side: FairwaySide, way: str, leads: bool) -> dict[str, Any]:
     wait_balanced(side)
     entry, *_, lost = side.lab.hosts()
     side.fairway("raft", "transfer", lost if leads else entry)
