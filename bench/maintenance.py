@@ -98,7 +98,7 @@ def _swarm_hosts(stack: contextlib.ExitStack, root: RootFilesystem) -> dict[str,
     stack.callback(kill_and_wait, hub)
     for number, name in enumerate((*HOSTS, CLIENT_HOST), 1):
         host = hosts[name] = stack.enter_context(Dockerd(name))
-        switch.connect(hub, host.first_process, name, host_address(number), switch.MAIN_BRIDGE)
+        switch.connect(hub, host.first_process, name, host_address(number))
         (host.folder / "rootfs.tar").write_bytes(root.layer())
         host.docker("import", str(host.folder / "rootfs.tar"), IMAGE)
         if number == 1:
