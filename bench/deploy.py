@@ -24,7 +24,7 @@ COMMAND = ["sleep", "1000000"]
 RUNS = sized(3, 1)
 RUNNING_SECONDS_MAX = 180.0
 POLL_SECONDS = 0.1
-SWARM_RATIO_MIN = 3.0  # Swarm's time / Fairway's
+SWARM_RATIOS_MIN = {10: 2.0, BAR_AT: 3.0}  # Swarm's time / Fairway's, by the number of tasks
 LIMIT_SHARE_MIN = 0.38  # Fairway's rate / the limit's
 
 
@@ -90,8 +90,8 @@ def _report(
     for count in COUNTS:
         ours, swarm = since_return.get(("fairway", count), []), since_return.get(("swarm", count), [])
         ratio = quotient(swarm, ours)
-        bar = f"at least {SWARM_RATIO_MIN:g}" if count == BAR_AT else ""
-        met = ratio >= SWARM_RATIO_MIN if bar and ratio is not None else None
+        bar = f"at least {SWARM_RATIOS_MIN[count]:g}" if ours and count in SWARM_RATIOS_MIN else ""
+        met = ratio >= SWARM_RATIOS_MIN[count] if bar and ratio is not None else None
         what = f"{count} running, since the command returned"
         report.rows.append(Row(what, "s", ours, "swarm", swarm, "swarm / fairway", ratio, bar, met))
         ours, swarm = since_start.get(("fairway", count), []), since_start.get(("swarm", count), [])
