@@ -25,7 +25,8 @@ ANSWER_S_MAX = 20.0
 STALLED_S_MAX = 600.0  # without a chunk, or until the receiver has written all to disk
 FAILURES_UNREPORTED_MAX = 2
 BACK_OFF_S, BACK_OFF_S_MAX = 0.5, 5.0
-_NO_ROOM = grpc.StatusCode.RESOURCE_EXHAUSTED
+REFUSED_PAUSE_FACTOR, REFUSED_PAUSE_S_MAX = 9, 600.0  # times the duration of the attempt
+_NO_ROOM, _NOT_POSSIBLE = grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.FAILED_PRECONDITION
 
 
 @dataclass(frozen=True)
@@ -45,6 +46,13 @@ class _Sender:
     busy: bool = False
     failures: int = 0  # in a row
     out_of_space: bool = False  # the copy had no room for the changes beside its last point
+
+
+def _pause_s(failures: int, code: grpc.StatusCode | None, took_s: float) -> float:
+    """A host that keeps refusing a long transfer, as for lack of room, must not keep both disks busy all the time."""
+    is_refused = failures > FAILURES_UNREPORTED_MAX and code in (_NO_ROOM, _NOT_POSSIBLE)
+    refused_s = min(REFUSED_PAUSE_FACTOR * took_s, REFUSED_PAUSE_S_MAX) if is_refused else 0.0
+    return max(min(BACK_OFF_S * failures, BACK_OFF_S_MAX), refused_s)
 
 
 class Sending:
@@ -76,7 +84,9 @@ class Sending:
     def try_again(self) -> None:
         """Forgets failures: the target of a move may just have come back from a reboot."""
         for each in self._senders.values():
-            each.failures, each.told.problem = 0, ""
+            if each.failures:
+                each.failures, each.told.problem = 0, ""
+                self._role.changed.set()
 
     @property
     def busy(self) -> bool:
@@ -107,19 +117,21 @@ class Sending:
             while True:
                 while self.newest in (None, sender.has):
                     await role.changed.next.wait()
+                began_s, code = trio.current_time(), None
                 try:
                     if await self._update(sender):
                         sender.failures, sender.told.problem, sender.out_of_space = 0, "", False
                 except* Exception as errors:  # also one that comes in a group with the cancellation of this sender
                     error = innermost(errors)
                     sender.failures += 1
-                    sender.out_of_space = isinstance(error, grpc.aio.AioRpcError) and error.code() == _NO_ROOM
+                    code = error.code() if isinstance(error, grpc.aio.AioRpcError) else None
+                    sender.out_of_space = code == _NO_ROOM
                     if sender.failures > FAILURES_UNREPORTED_MAX and not sender.told.problem:
                         sender.told.problem = format_error(error)
                         logger.warning("volume %s cannot be copied: %s", full_name(role.volume), sender.told.problem)
                 sender.busy = False
                 role.changed.set()
-                with trio.move_on_after(min(BACK_OFF_S * sender.failures, BACK_OFF_S_MAX)):
+                with trio.move_on_after(_pause_s(sender.failures, code, trio.current_time() - began_s)):
                     while sender.failures:
                         await role.changed.next.wait()
         del self._senders[sender.told.id]

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+import grpc
+import pytest
 import trio
 import trio.testing
 
 from daemon.agent.volumes.replication import Point, Sending
+from proto.objects_pb2 import Volume
 from proto.process.signals import Signal
 from proto.storage_pb2 import VolumeCopy
 from storage.errors import StorageFailure
@@ -31,3 +34,38 @@ def test_transfer_that_fails_as_its_copy_is_dropped_ends_quietly() -> None:
         return sending.copies(clean=True)
 
     assert trio.run(main) == []
+
+
+class FailingAfterAMinute(Sending):
+    code: grpc.StatusCode
+    attempts = 0
+
+    async def _update(self, sender: object) -> None:
+        self.attempts += 1
+        await trio.sleep(60)
+        raise grpc.aio.AioRpcError(self.code, grpc.aio.Metadata(), grpc.aio.Metadata(), "no")
+
+
+@pytest.mark.parametrize(
+    ("code", "attempts"),
+    [
+        (grpc.StatusCode.RESOURCE_EXHAUSTED, 8),
+        (grpc.StatusCode.FAILED_PRECONDITION, 8),
+        (grpc.StatusCode.UNAVAILABLE, 56),
+    ],
+)
+def test_a_refused_transfer_is_repeated_rarely_but_at_once_for_a_move(code: grpc.StatusCode, attempts: int) -> None:
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            role = SimpleNamespace(changed=Signal(), volume=Volume())
+            sending = FailingAfterAMinute(role, trio.lowlevel.checkpoint, nursery)
+            sending.code, sending.newest = code, Point("copy-1", 1)
+            sending.follow([VolumeCopy(id="copy", node_id="node")])
+            await trio.sleep(3615)
+            assert sending.attempts == attempts
+            sending.try_again()
+            await trio.testing.wait_all_tasks_blocked()
+            assert sending.attempts == attempts + 1
+            sending.follow([])
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.01))
