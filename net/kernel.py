@@ -21,7 +21,7 @@ from net.errors import KernelError
 from net.firewall.host_ports import HostPorts
 from net.firewall.policy_chains import policy_of_counter
 from net.firewall.rules import RulesetPlan
-from net.firewall.sampling import sampling_chains
+from net.firewall.sampling import WITHOUT_SAMPLES, sampling_chains
 from net.model import DesiredNetwork
 from net.neighbours.firewalls import OtherFirewalls
 from net.nftables.ruleset import Ruleset, RulesetChange, repair
@@ -60,7 +60,7 @@ class Kernel:
         try:
             self._nftables.check(Ruleset(sampling_chains(tunnel)))
         except KernelError as error:
-            log.warning("%s; only the leader takes the tasks of a lost host out of load balancing", error)
+            log.warning("%s; %s", error, WITHOUT_SAMPLES)
             return False
         return True
 

@@ -14,19 +14,16 @@ from typing import NamedTuple
 
 import trio
 
-from net.errors import KernelError
-from net.netlink.socket import NETLINK_NETFILTER, attribute, attribute_map
+from net.netlink.socket import NETLINK_NETFILTER, Netlink, Request, attribute, attribute_map, messages
 from net.policy import PROTOCOLS
 
 LOGGED_BYTES = 64  # of a packet: its headers
 DATAGRAMS_AT_ONCE_MAX = 256
 _PACKET, _CONFIG = 4 << 8, 4 << 8 | 1
-_HEADER = struct.Struct("=IHHII")
 _BIND, _COPY_PACKET = 1, 2
 _PAYLOAD, _PREFIX = 9, 10
 _DATAGRAM_BYTES_MAX = 1 << 16
-_REQUEST_ACKNOWLEDGE = 5
-_ERROR = 2
+_BUFFER_BYTES = 104 << 10  # the kernel doubles it, to its own default
 _NAMES = {number: name for name, number in PROTOCOLS.items()} | {1: "icmp", 58: "icmpv6"}
 
 
@@ -41,13 +38,17 @@ class LoggedPacket(NamedTuple):
 class PacketLog(contextlib.AbstractContextManager["PacketLog"]):
     def __init__(self, group: int) -> None:
         """Raises OSError, or KernelError if the kernel has no NFLOG or another program listens to the group."""
-        with contextlib.ExitStack() as stack:
-            self._socket = stack.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER))
-            self._socket.bind((0, 0))
-            self._configure(group, attribute(1, struct.pack("B", _BIND)))
-            self._configure(group, attribute(2, struct.pack(">IBB", LOGGED_BYTES, _COPY_PACKET, 0)))
-            self._socket.setblocking(False)
-            stack.pop_all()
+        settings = (
+            attribute(1, struct.pack("B", _BIND)),
+            attribute(2, struct.pack(">IBB", LOGGED_BYTES, _COPY_PACKET, 0)),
+        )
+        with Netlink(NETLINK_NETFILTER) as netlink:
+            for setting in settings:
+                body = struct.pack(">BBH", 0, 0, group) + setting
+                netlink.execute(Request(_CONFIG, 0, body, f"listen to the NFLOG group {group}"))
+            self._socket = socket.socket(fileno=netlink.dup_fd())
+        self._socket.setblocking(False)
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)  # old packets are of no use
 
     def __exit__(self, *_: object) -> None:
         self._socket.close()
@@ -67,26 +68,14 @@ class PacketLog(contextlib.AbstractContextManager["PacketLog"]):
                 if error.errno != errno.ENOBUFS:  # the kernel has dropped some
                     raise
 
-    def _configure(self, group: int, setting: bytes) -> None:
-        body = struct.pack(">BBH", 0, 0, group) + setting
-        self._socket.send(_HEADER.pack(_HEADER.size + len(body), _CONFIG, _REQUEST_ACKNOWLEDGE, 1, 0) + body)
-        answer = self._socket.recv(_DATAGRAM_BYTES_MAX)
-        if _HEADER.unpack_from(answer)[1] == _ERROR and (code := -struct.unpack_from("=i", answer, _HEADER.size)[0]):
-            raise KernelError(f"listen to the NFLOG group {group}", code)
-
 
 def read_packets(data: bytes) -> Iterator[LoggedPacket]:
     """Yields the packets in one datagram of the kernel."""
-    at = 0
-    while at + _HEADER.size <= len(data):
-        length, kind = struct.unpack_from("=IH", data, at)
-        if length < _HEADER.size:
-            return
-        if kind == _PACKET:
-            found = attribute_map(data[at + _HEADER.size + 4 : at + length])
+    for _, message, _ in messages(data):
+        if message.kind == _PACKET:
+            found = attribute_map(message.body, 4)
             if (ends := read_ends(found.get(_PAYLOAD, b""))) is not None:
                 yield LoggedPacket(found.get(_PREFIX, b"").rstrip(b"\0").decode(errors="replace"), *ends)
-        at += (length + 3) & ~3
 
 
 def read_ends(packet: bytes) -> tuple[str, str, str, int] | None:

@@ -91,6 +91,17 @@ def attribute_map(data: bytes, start: int = 0) -> dict[int, bytes]:
     return dict(attributes(data, start))
 
 
+def messages(data: bytes) -> Iterator[tuple[int, Reply, int]]:
+    """Yields the sequence number, content and flags of each message in a datagram."""
+    offset = 0
+    while offset + _HEADER.size <= len(data):
+        length, kind, flags, sequence, _ = _HEADER.unpack_from(data, offset)
+        if length < _HEADER.size:
+            return
+        yield sequence, Reply(kind, data[offset + _HEADER.size : offset + length]), flags
+        offset += (length + 3) & ~3
+
+
 class Netlink:
     """A netlink socket in the network namespace of the thread that makes it."""
 
@@ -165,7 +176,7 @@ class Netlink:
         self._send(b"".join(parts), begin.description)
         first_error: KernelError | None = None
         while True:
-            for _, sequence, reply, flags in self._receive(begin.description):
+            for sequence, reply, flags in self._receive(begin.description):
                 if reply.kind != _NLMSG_ERROR or sequence not in by_sequence:
                     continue
                 code, detail = _error_of(reply.body, flags)
@@ -195,7 +206,7 @@ class Netlink:
         self._sequence += 1
         self._send(self._pack(request, request.flags | NLM_F_REQUEST), request.description)
         while True:
-            for _, sequence, reply, flags in self._receive(request.description):
+            for sequence, reply, flags in self._receive(request.description):
                 if sequence != self._sequence:
                     continue
                 if reply.kind != _NLMSG_ERROR:
@@ -215,25 +226,17 @@ class Netlink:
         except OSError as error:
             raise KernelError(description, error.errno or errno.EIO) from error
 
-    def _receive(self, description: str) -> list[tuple[int, int, Reply, int]]:
+    def _receive(self, description: str) -> list[tuple[int, Reply, int]]:
         try:
             data = self._socket.recv(_RECEIVE_BYTES)
         except OSError as error:
             raise KernelError(description, error.errno or errno.ETIMEDOUT, "no answer") from error
-        messages = []
-        offset = 0
-        while offset + 16 <= len(data):
-            length, kind, flags, sequence, _ = _HEADER.unpack_from(data, offset)
-            if length < 16:
-                break
-            messages.append((offset, sequence, Reply(kind, data[offset + 16 : offset + length]), flags))
-            offset += (length + 3) & ~3
-        return messages
+        return list(messages(data))
 
     def _acknowledgements(self, chunk: Sequence[Request], first: int) -> Iterator[tuple[Request, KernelError]]:
         missing = len(chunk)
         while missing:
-            for _, sequence, reply, flags in self._receive(chunk[0].description):
+            for sequence, reply, flags in self._receive(chunk[0].description):
                 index = sequence - first
                 if reply.kind != _NLMSG_ERROR or not 0 <= index < len(chunk):
                     continue
@@ -248,7 +251,7 @@ class Netlink:
         replies: list[Reply] = []
         consistent = True
         while True:
-            for _, sequence, reply, flags in self._receive(request.description):
+            for sequence, reply, flags in self._receive(request.description):
                 if sequence != self._sequence:
                     continue
                 consistent = consistent and not flags & _NLM_F_DUMP_INTR

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Collection
 import trio
 
 from net.errors import KernelError
+from net.firewall.sampling import WITHOUT_SAMPLES
 from net.model import Counters, Host
 from net.netlink.routes import pack_address
 from net.probes.pings import Pings
@@ -54,7 +55,7 @@ class SilentHosts:
             try:
                 pings = self._open_pings(stack)
             except (KernelError, OSError) as error:
-                log.warning("%s; only the leader takes the tasks of a lost host out of load balancing", error)
+                log.warning("%s; %s", error, WITHOUT_SAMPLES)
                 await trio.sleep_forever()
             stack.callback(self._forget_all)
             async with trio.open_nursery() as nursery:
