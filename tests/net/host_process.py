@@ -12,6 +12,7 @@ import os
 import sys
 import traceback
 from multiprocessing.connection import Connection
+from operator import attrgetter
 from pathlib import Path
 
 import trio
@@ -64,7 +65,7 @@ async def serve(test: Connection, network: Network) -> bool:
             return True
         method, arguments = asked
         try:
-            result = set_constant if method == "set_constant" else getattr(network, method)
+            result = set_constant if method == "set_constant" else attrgetter(method)(network)
             if callable(result):
                 result = result(*arguments)
             if hasattr(result, "__await__"):

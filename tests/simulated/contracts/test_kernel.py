@@ -7,6 +7,7 @@ import socket
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -101,7 +102,7 @@ class FakeNetwork:
 
     def call(self, method: str, *arguments: Any) -> Any:
         async def ask() -> Any:
-            result = getattr(self._network, method)
+            result = attrgetter(method)(self._network)
             result = result(*arguments) if callable(result) else result
             return await result if hasattr(result, "__await__") else result
 
