@@ -40,6 +40,7 @@ class Database:
 
     def __init__(self, cluster: Cluster) -> None:
         self.elects = True
+        self.ready_members_min = 1  # that must run before one becomes ready
         self.history: list[str] = []
         self._cluster = cluster
         self._known: list[Container] = []
@@ -89,7 +90,7 @@ class Database:
             role = "standby" if gone.files.get(PRIMARY) is None else "primary"
             self.history.append(f"{role} stops" + " while another is not ready" * bool(unready))
         self._known = members
-        for each in members:
+        for each in members if len(members) >= self.ready_members_min else ():
             if now_s >= each.started_s + CATCH_UP_S and each.read("/tmp/caught-up") is None:
                 each.write("/tmp/caught-up")
                 each.write(READY)

@@ -14,6 +14,7 @@ from tests.simulated.primary import DB, PRIMARY, PROBE, READY, Database, compose
 from tests.simulated.world.cluster import Cluster
 
 ORDERLY = ["standby stops", "standby stops", "hand-over", "standby stops"]
+STEP_BYTES = 1 << 29
 
 
 @pytest.fixture
@@ -330,3 +331,27 @@ def test_removing_a_volume_names_those_of_its_members(cluster: Cluster, db: Data
     assert (
         "fairway volume rm shop/data.1 shop/data.2 shop/data.3" in cluster.fairway("volume", "rm", "shop/data").stderr
     )
+
+
+@pytest.mark.parametrize("stopped_count", [3, 2])
+def test_a_restart_starts_all_members_that_were_stopped_for_a_full_disk(
+    cluster: Cluster, db: Database, stopped_count: int
+) -> None:
+    """A standby cannot become ready alone, so none may wait for another."""
+    stopped = [db.primary, *db.standbys][:stopped_count]
+    meters = {each: cluster.host_of(db.task_of(each)).disk_meter for each in stopped}
+    written = dict.fromkeys(stopped, 0)
+    while running := [each for each in stopped if each.running]:
+        for each in running:
+            written[each] += STEP_BYTES * meters[each].write(each, "/data", STEP_BYTES)
+        cluster.sleep(0.1)
+    cluster.sleep(30)
+    assert len(db.members) == 3 - stopped_count
+    for each in stopped:
+        assert meters[each].write(each, "/data", -written[each])
+    db.ready_members_min = 3
+    for each in db.members:
+        each.remove(READY)
+        each.remove("/tmp/caught-up")
+    cluster.fairway("restart", DB, "--timeout", "100s")
+    assert db.is_whole() and len(db.members) == 3
