@@ -7,7 +7,6 @@ import socket
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
-from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -102,7 +101,7 @@ class FakeNetwork:
 
     def call(self, method: str, *arguments: Any) -> Any:
         async def ask() -> Any:
-            result = attrgetter(method)(self._network)
+            result = getattr(self._network, method)
             result = result(*arguments) if callable(result) else result
             return await result if hasattr(result, "__await__") else result
 

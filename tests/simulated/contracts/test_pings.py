@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
+from operator import attrgetter
 from pathlib import Path
 
 import pytest
@@ -13,9 +14,9 @@ from net.model import DesiredNetwork
 from net.probes.pings import Pings
 from tests.net import world
 from tests.simulated.contracts.signatures import assert_same_signatures
-from tests.simulated.contracts.test_kernel import KINDS, FakeNetwork
 from tests.simulated.world.host import Host
 from tests.simulated.world.kernel import traffic
+from tests.simulated.world.kernel.network import SimulatedNetwork
 from tests.simulated.world.kernel.pings import SimulatedPings
 from tests.simulated.world.links import Links
 from tests.simulated.world.simulation import Simulation, simulated
@@ -30,15 +31,23 @@ class FakeHosts:
         self._hosts = [Host(simulation, self._links, each.ordinal, folder) for each in world.HOSTS]
         known = tuple(replace(each, address=host.address) for each, host in zip(world.HOSTS, self._hosts, strict=True))
         config = replace(world.CONFIG, ipv6_prefix="")
-        networks = [FakeNetwork(host) for host in self._hosts]
-        for network, local in zip(networks, known, strict=True):
-            network.call(
-                "apply", DesiredNetwork(config, local, known, world.FRONTENDS, world.ENDPOINTS, world.NETWORKS)
-            )
-        self.call, self.heal = networks[0].call, self._links.heal
+        for host, local in zip(self._hosts, known, strict=True):
+            host.process = host.new_process("fairwayd")
+            network = SimulatedNetwork(host, host.process, None)
+            host.process.start(network.run)
+            simulation.sleep(0)
+            desired = DesiredNetwork(config, local, known, world.FRONTENDS, world.ENDPOINTS, world.NETWORKS)
+            simulation.call(network.apply, desired)
+        self.heal = self._links.heal
 
-    def wait(self, condition, what: str) -> None:
-        self._simulation.wait(condition, what)
+    def wait(self, condition: Callable[[], object], what: str) -> None:
+        until_s = self._simulation.now_s + world.DEADLINE_SECONDS
+        while not condition():
+            assert self._simulation.now_s < until_s, what
+            self._simulation.sleep(0.02)
+
+    def call(self, name: str) -> object:
+        return attrgetter(name)(self._hosts[0].kernel.network)
 
     def connect(self) -> None:
         with contextlib.suppress(ConnectionError):
@@ -75,7 +84,7 @@ class RealHosts:
 Hosts = FakeHosts | RealHosts
 
 
-@pytest.fixture(params=KINDS)
+@pytest.fixture(params=["fake", pytest.param("real", marks=pytest.mark.root)])
 def hosts(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Hosts]:
     """The first host has sent traffic to the third, which has answered its pings."""
     with contextlib.ExitStack() as stack:
