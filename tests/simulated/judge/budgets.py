@@ -159,7 +159,8 @@ class Budgets:
         begun, now = set(), {task.meta.id: task for task in decision.after}
         for slot in touched & on_the_way - updating:
             had = [task for task in decision.before if task.slot == slot and wanted(task)]
-            if had and all(serving(task) and decision.is_old(now.get(task.meta.id, task)) for task in had):
+            served = all(task in decision.served_before for task in had)
+            if had and served and all(decision.is_old(now.get(task.meta.id, task)) for task in had):
                 begun.add(slot)
         updating |= begun
         if begun and (limit := decision.config.parallelism):
