@@ -1,7 +1,7 @@
 """Serves the leader's side of host sessions: receives reports, commits them, and sends instructions.
 
-Reports of all hosts that arrive within a few milliseconds share one transaction. distribution/ decides what is sent,
-to whom and when.
+Reports of all hosts that arrive within a few milliseconds share one transaction, and that time grows while many hosts
+report. distribution/ decides what is sent, to whom and when.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 import trio
 
 from daemon.leader import copies
+from daemon.leader.distribution.holding import RecentHosts, hold_s_for
 from daemon.leader.distribution.outboxes import Outbox, Outboxes
 from daemon.leader.feature_level.plan import why_too_old
 from daemon.leader.liveness.heartbeats import heartbeat_ms_of
@@ -38,7 +39,7 @@ from spec.alerts import SYMPTOMS_MAX
 
 logger = logging.getLogger(__name__)
 
-BATCH_WAIT_S = 0.004
+BATCH_WAIT_S_MIN, BATCH_WAIT_S_MAX = 0.004, 0.25
 COPY_POLL_S = 0.05
 ORIGINAL_HEARTBEATS_MAX = 2.5
 UNDECIDED_HEARTBEATS = 5  # longer than a host pauses between attempts
@@ -108,6 +109,7 @@ class Sessions:
         self.written: dict[str, dict[str, int]] = {}  # by node id: the bytes of each tenant outside sized volumes
         self.why_too_old: dict[str, str] = {}  # node id -> why its build is refused
         self._over = False
+        self._reporters = RecentHosts()
         self._reports_in, self._reports_out = trio.open_memory_channel[QueuedReport](REPORTS_WAITING_MAX)
 
     @property
@@ -262,6 +264,7 @@ class Sessions:
             self._outboxes.confirm(session.node_id, report.network_revision)
             if _needs_commit(report):
                 session.committing += 1
+                self._reporters.count([[session.node_id]], trio.current_time())
                 await self._reports_in.send(QueuedReport(session, report))
             else:
                 session.acknowledged_sequence = max(session.acknowledged_sequence, report.sequence)
@@ -356,7 +359,7 @@ class Sessions:
     async def commit_reports(self) -> None:
         """Commits the next reports together."""
         batch = [await self._reports_out.receive()]
-        await trio.sleep(BATCH_WAIT_S)
+        await trio.sleep(self._batch_wait_s())
         while len(batch) < REPORTS_AT_ONCE_MAX:
             try:
                 batch.append(self._reports_out.receive_nowait())
@@ -376,6 +379,13 @@ class Sessions:
             session.committing -= 1
             session.acknowledged_sequence = max(session.acknowledged_sequence, reported.report.sequence)
             session.notify()
+
+    def _batch_wait_s(self) -> float:
+        """A host has one report under way, so a longer wait also merges the steps of its tasks into fewer reports."""
+        if self.reports_waiting() >= REPORTS_AT_ONCE_MAX:
+            return BATCH_WAIT_S_MIN
+        hold_s = hold_s_for(self._reporters.count((), trio.current_time()))
+        return min(max(hold_s, BATCH_WAIT_S_MIN), BATCH_WAIT_S_MAX)
 
 
 def _needs_commit(report: HostReport) -> bool:

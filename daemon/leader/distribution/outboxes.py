@@ -16,6 +16,7 @@ import trio
 
 from daemon.leader.distribution.confirmations import ANY, COMMON
 from daemon.leader.distribution.entries import Entries
+from daemon.leader.distribution.holding import RecentHosts, hold_s_for
 from daemon.leader.distribution.plan import Delivery, Distribution, Pace
 from daemon.leader.variable_keys import OpenVariables
 from proto.host_pb2 import HostInstruction, HostState, SerialisedState
@@ -23,11 +24,7 @@ from proto.process.fault_boundary import FaultBoundary
 from raft.store import Store
 
 CHANGES_AT_ONCE_MAX = 1_024
-UNHELD_HOSTS_MAX = 32
-HOLD_S_PER_HOST = 0.001
-HOLD_S_MAX = 2.0
 PROMPT_S_MAX = 0.05  # in which the replacement of a task that has failed is usually placed
-RECENT_WINDOW_S = 0.5
 CHANGES_PENDING_MAX = 256  # of one session, before they are merged
 ENTRIES_PENDING_MAX = 20_000  # of one session after that, before it gets the complete state instead
 COMPLETE_BYTES_MAX = 64 << 20  # of complete states in flight
@@ -53,21 +50,6 @@ class Outbox:
     def is_due(self) -> bool:
         """Returns whether an instruction is due."""
         return self.wake.is_set() or self.digests is not None
-
-
-class _RecentHosts:
-    """Counts the hosts with recent endpoint changes: many changes for a few hosts each cost as much as one for all."""
-
-    def __init__(self) -> None:
-        self._hosts: set[str] = set()
-        self._count_before, self._until_s = 0, -math.inf
-
-    def count(self, deliveries: list[Delivery], now_s: float) -> int:
-        if now_s >= self._until_s:
-            self._count_before = len(self._hosts) if now_s < self._until_s + RECENT_WINDOW_S else 0
-            self._hosts, self._until_s = set(), now_s + RECENT_WINDOW_S
-        self._hosts.update(*(each.node_ids or () for each in deliveries if each.pace is not Pace.AT_ONCE))
-        return max(len(self._hosts), self._count_before)
 
 
 class CompleteStates:
@@ -114,7 +96,7 @@ class Outboxes:
         self._outboxes: dict[str, Outbox] = {}
         self._reported: dict[str, int] = {}  # by node id, of those in session
         self._held: list[tuple[float, str]] = []  # a heap: when it is due, node id
-        self._crowd = _RecentHosts()
+        self._crowd = RecentHosts()
         self._waiting: dict[str, dict[str, None]] = {}  # topic -> hosts to notify when it progresses
         self.complete_states = CompleteStates()
 
@@ -204,7 +186,7 @@ class Outboxes:
                 batch = await self._changes.gathered(CHANGES_AT_ONCE_MAX)
         self._partly_applied = True
         deliveries, now_s = self._plan.advance(batch), trio.current_time()
-        crowd = self._crowd.count(deliveries, now_s)
+        crowd = self._crowd.count((each.node_ids or () for each in deliveries if each.pace is not Pace.AT_ONCE), now_s)
         for delivery in deliveries:
             self._queue(delivery, crowd, now_s)
         self._wake_waiting()
@@ -221,9 +203,7 @@ class Outboxes:
 
     def _queue(self, delivery: Delivery, crowd: int, now_s: float) -> None:
         node_ids = self._outboxes if delivery.node_ids is None else delivery.node_ids
-        hosts = max(len(node_ids), crowd)
-        held = delivery.pace is not Pace.AT_ONCE and hosts > UNHELD_HOSTS_MAX
-        hold_s = min(hosts * HOLD_S_PER_HOST, HOLD_S_MAX) if held else 0.0
+        hold_s = 0.0 if delivery.pace is Pace.AT_ONCE else hold_s_for(max(len(node_ids), crowd))
         soonest_s = now_s + (min(hold_s, PROMPT_S_MAX) if delivery.pace is Pace.PROMPT else hold_s)
         for node_id in node_ids:
             outbox = self._outboxes.get(node_id)

@@ -13,7 +13,7 @@ import trio.testing
 
 from daemon.agent.network.withdrawals import Withdrawals
 from daemon.agent.reports import Reports
-from daemon.leader.distribution.outboxes import HOLD_S_MAX
+from daemon.leader.distribution.holding import HOLD_S_MAX
 from daemon.leader.loops import Loop, Loops
 from daemon.leader.sessions import Sessions
 from daemon.node.errors import Refused

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from daemon.leader.distribution.outboxes import HOLD_S_PER_HOST, PROMPT_S_MAX
+from daemon.leader.distribution.holding import HOLD_S_PER_HOST
+from daemon.leader.distribution.outboxes import PROMPT_S_MAX
 from daemon.leader.distribution.plan import Distribution
 from daemon.leader.loops import PAUSE_S_MIN
 from daemon.node.host.view import HostView

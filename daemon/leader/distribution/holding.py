@@ -1,0 +1,31 @@
+"""Decides how long the leader gathers changes that concern many hosts before it handles them together. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+
+UNHELD_HOSTS_MAX = 32
+HOLD_S_PER_HOST = 0.001
+HOLD_S_MAX = 2.0
+RECENT_WINDOW_S = 0.5
+
+
+def hold_s_for(host_count: int) -> float:
+    return min(host_count * HOLD_S_PER_HOST, HOLD_S_MAX) if host_count > UNHELD_HOSTS_MAX else 0.0
+
+
+class RecentHosts:
+    """Counts the hosts with recent changes: many changes for a few hosts each cost as much as one for all."""
+
+    def __init__(self) -> None:
+        self._hosts: set[str] = set()
+        self._count_before, self._until_s = 0, -math.inf
+
+    def count(self, node_ids: Iterable[Iterable[str]], now_s: float) -> int:
+        """Adds these groups of hosts, and returns the count."""
+        if now_s >= self._until_s:
+            self._count_before = len(self._hosts) if now_s < self._until_s + RECENT_WINDOW_S else 0
+            self._hosts, self._until_s = set(), now_s + RECENT_WINDOW_S
+        self._hosts.update(*node_ids)
+        return max(len(self._hosts), self._count_before)
