@@ -20,6 +20,7 @@ import grpc
 from bench.fairway_side import IMAGE
 from bench.programs import ROOT, output_of
 from bench.scale.fleet import ADDRESSES
+from daemon.leader.distribution.holding import hold_s_for
 from lab import formation
 from lab.cluster import Lab
 from lab.host import FAIRWAYD_CONFIG, program_folder, tail
@@ -37,10 +38,20 @@ CALL_SECONDS_MAX = 120.0
 WAIT_SECONDS_MAX = 300.0
 POLL_SECONDS = 0.1
 QUIET_SECONDS = 0.5
-HELD_SECONDS_PER_HOST, HELD_SECONDS_MAX = 0.001, 2.0  # by the leader, of a change that is for all hosts
 _PASSING = (grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.UNAVAILABLE)
 
 Counters = dict[str, Any]  # of the fleet; one that was never counted is 0
+
+
+def deploy_request(name: str, replicas: Sequence[int], published: int = 0) -> control.DeployAppRequest:
+    """Returns the request for an app with a service for each of `replicas`. `published` is a port of the first."""
+    app = control.AppSpec(name=name, tenant="default")
+    for number, count in enumerate(replicas):
+        spec = app.services[f"service-{number}"]
+        spec.replicas, spec.container.image = count, IMAGE
+        spec.ports.add(protocol="tcp", target=80, published=0 if number else published)
+        spec.networks.append("default")
+    return control.DeployAppRequest(app=app)
 
 
 class Cluster:
@@ -83,14 +94,7 @@ class Cluster:
         self.fleet("join", count, self.lab.address(self.leader() or VOTERS[0]), self._token)
 
     def deploy(self, name: str, replicas: Sequence[int], published: int = 0) -> None:
-        """An app with a service for each of `replicas`. `published`: a port of its first service."""
-        app = control.AppSpec(name=name, tenant="default")
-        for number, count in enumerate(replicas):
-            spec = app.services[f"service-{number}"]
-            spec.replicas, spec.container.image = count, IMAGE
-            spec.ports.add(protocol="tcp", target=80, published=0 if number else published)
-            spec.networks.append("default")
-        self._ask("DeployApp", control.DeployAppRequest(app=app))
+        self._ask("DeployApp", deploy_request(name, replicas, published))
         self.tasks += sum(replicas)
 
     def remove(self, name: str, replicas: Sequence[int]) -> None:
@@ -116,7 +120,7 @@ class Cluster:
     def settle(self, also: Callable[[Counters], bool] = lambda _: True, wholly: bool = True) -> None:
         """Until all hosts are in session, all tasks are ready, and no host was told of a change for a moment.
         `wholly`: for so long that the leader holds none back."""
-        held_s = min(self.fleet()["hosts"] * HELD_SECONDS_PER_HOST, HELD_SECONDS_MAX) + QUIET_SECONDS if wholly else 0
+        held_s = hold_s_for(self.fleet()["hosts"]) + QUIET_SECONDS if wholly else 0
         self.wait(
             lambda now: (
                 (now["connected"], now["ready"]) == (now["hosts"], self.tasks)

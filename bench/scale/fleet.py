@@ -10,6 +10,7 @@ It reads one command a line, as a JSON list, and answers each with its counters:
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import ipaddress
 import json
@@ -19,26 +20,50 @@ import resource
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
+import grpc
 import trio
 
 from bench.scale.datagrams import Datagrams
-from bench.scale.host import Host, Shared, spread_ticks
+from bench.scale.host import Host, Machine, Shared, spread_ticks
 from daemon.node.errors import Refused
+from daemon.node.rpc.peers import Peers
 from lab.layout import SWITCH_ADDRESS
 from proto.process import grpc_trio
+from proto.process.sockets import Sockets
 
 ADDRESSES = ipaddress.ip_network("10.98.0.0/16")
 JOINS_AT_ONCE, JOIN_TRIES_MAX = 8, 5
 OPENING_MAX = 8  # first sessions at once
 
 
+@dataclass
+class _LabMachine:
+    address: str
+    datagrams: Datagrams
+    sockets: Sockets = field(default_factory=Sockets)
+
+    def peers(self, ca_pem: bytes, key_pem: bytes, certificate_pem: bytes) -> Peers:
+        return Peers(lambda: grpc.ssl_channel_credentials(ca_pem, key_pem, certificate_pem))
+
+    async def tell(self, address: str, content: bytes, seconds_max: float) -> bytes | None:
+        return await self.datagrams.tell(self.address, address, content, seconds_max)
+
+    def later(self, seconds: float, act: Callable[[], object]) -> None:
+        asyncio.get_running_loop().call_later(seconds, act)
+
+
 class Fleet:
-    def __init__(self, nursery: trio.Nursery) -> None:
-        self._nursery = nursery
-        self._shared = Shared(Datagrams())
+    """`new_machine` gets the number of a new host, and `cut_off` the addresses of those that lose power."""
+
+    def __init__(
+        self, nursery: trio.Nursery, new_machine: Callable[[int], Machine], cut_off: Callable[[list[str]], None]
+    ) -> None:
+        self._nursery, self._new_machine, self._cut_off = nursery, new_machine, cut_off
+        self._shared = Shared()
         self._hosts: list[Host] = []  # that have power
         self._numbered = 0
         self._random = random.Random(1)
@@ -46,7 +71,7 @@ class Fleet:
     async def join(self, count: int, voter: str, token: str) -> None:
         numbers = range(self._numbered + 1, self._numbered + count + 1)
         self._numbered += count
-        new = [Host(f"simulated-{number}", str(ADDRESSES[number]), self._shared) for number in numbers]
+        new = [Host(f"simulated-{number}", self._new_machine(number), self._shared) for number in numbers]
         waiting, began_s = iter(new), trio.current_time()
 
         async def join_in_turn() -> None:
@@ -69,7 +94,7 @@ class Fleet:
 
     async def lose(self, count: int) -> None:
         lost = self._random.sample(self._hosts, count)
-        _ip([f"route add blackhole {host.address()} table local" for host in lost])
+        self._cut_off([host.address() for host in lost])
         for host in lost:
             host.power.cancel()
             self._hosts.remove(host)
@@ -111,9 +136,14 @@ def _ip(lines: Sequence[str]) -> None:
     subprocess.run(["ip", "-batch", "-"], input="\n".join(lines) + "\n", text=True, check=True, timeout=60)
 
 
+def _cut_off(addresses: list[str]) -> None:
+    _ip([f"route add blackhole {address} table local" for address in addresses])
+
+
 async def _serve() -> None:
     async with trio.open_nursery() as nursery, trio.lowlevel.FdStream(os.dup(0)) as commands:
-        fleet = Fleet(nursery)
+        datagrams = Datagrams()
+        fleet = Fleet(nursery, lambda number: _LabMachine(str(ADDRESSES[number]), datagrams), _cut_off)
         async for line in commands:  # the next one is sent only after the answer
             name, *arguments = json.loads(line)
             await getattr(fleet, name)(*arguments)

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextvars
 import random
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
-import grpc
 import trio
 
-from bench.scale.datagrams import Datagrams
 from bench.scale.instructions import read_instruction
 from daemon.agent.network.withdrawals import Withdrawals
 from daemon.agent.reports import Reports
@@ -56,23 +54,32 @@ def spread_ticks() -> None:
 class Shared:
     """What all hosts of the process have in common."""
 
-    datagrams: Datagrams
     counts: Counter[str] = field(default_factory=Counter)
     changed_s: float = 0.0  # when a host was last told of a change, on trio's clock
 
 
-@dataclass
-class _Sender:
-    """In place of the host's ProbeSocket."""
+class Machine(Protocol):
+    """Connects one host to a lab or to a simulated cluster."""
 
-    tell: Any
+    @property
+    def address(self) -> str: ...
+
+    @property
+    def sockets(self) -> Sockets: ...
+
+    def peers(self, ca_pem: bytes, key_pem: bytes, certificate_pem: bytes) -> Peers: ...
+
+    async def tell(self, address: str, content: bytes, seconds_max: float) -> bytes | None:
+        """Does what `ProbeSocket.tell` does."""
+
+    def later(self, seconds: float, act: Callable[[], object]) -> None: ...
 
 
 class Host:
     """The `SessionHost` of a simulated worker."""
 
-    def __init__(self, name: str, address: str, shared: Shared) -> None:
-        self.name, self._address, self._shared = name, address, shared
+    def __init__(self, name: str, machine: Machine, shared: Shared) -> None:
+        self.name, self._machine, self._address, self._shared = name, machine, machine.address, shared
         self.power = trio.CancelScope()
         self.ready: dict[str, str] = {}  # task id -> app
         self._apps: dict[str, str] = {}  # the same of all tasks
@@ -93,7 +100,7 @@ class Host:
             memory_bytes=32 << 30,
             cgroup_version="v2",
             feature_level=FEATURE_LEVEL,
-            addresses=[address],
+            addresses=[self._address],
             permissions=objects.HostPermissions(),
         )
         self._reports.description(self._description)
@@ -113,9 +120,10 @@ class Host:
             join_port=CONFIG.join.port,
             description=self._description,
         )
-        reply, greeting = await ask(voter, CONFIG.join.port, [token.ca_sha256], request, unix_ms(), Sockets())
-        pems = bundle_of(greeting), keys.private_key_pem(key), reply.certificate_pem
-        self._peers = Peers(lambda: grpc.ssl_channel_credentials(*pems))
+        reply, greeting = await ask(
+            voter, CONFIG.join.port, [token.ca_sha256], request, unix_ms(), self._machine.sockets
+        )
+        self._peers = self._machine.peers(bundle_of(greeting), keys.private_key_pem(key), reply.certificate_pem)
         voters = [Leader(node.meta.id, node.address, node.api_port) for node in reply.nodes]
         heartbeat_ms = CONFIG.timing.heartbeat_ms
         self.connection = LeaderConnection(
@@ -143,9 +151,10 @@ class Host:
     def _open_line(self, to: Leader) -> Transport:
         self._shared.counts["sessions"] += 1
         channel = self._peers.channel(to.node_id, to.address, to.api_port)
-        session = channel.stream_stream("/fairway.v1.Host/Session", self._written, self._read)
-        sender = _Sender(partial(self._shared.datagrams.tell, self._address))
-        return RemoteTransport(session(), cast(Any, sender), to.address)
+        session = channel.stream_stream(
+            "/fairway.v1.Host/Session", request_serializer=self._written, response_deserializer=self._read
+        )
+        return RemoteTransport(session(), cast(Any, self._machine), to.address)
 
     def _written(self, report: HostReport) -> bytes:
         self._shared.counts["reports"] += 1
@@ -214,7 +223,7 @@ class Host:
             if wanted:
                 self._shared.counts["tasks_started"] += 1
                 self._set(task_id, objects.TASK_STATE_PREPARING)
-                asyncio.get_running_loop().call_later(START_S, self._set, task_id, objects.TASK_STATE_RUNNING)
+                self._machine.later(START_S, partial(self._set, task_id, objects.TASK_STATE_RUNNING))
             else:
                 self._set(task_id, objects.TASK_STATE_EXITED)
         elif not wanted and self._statuses[task_id].state < objects.TASK_STATE_STOPPING:

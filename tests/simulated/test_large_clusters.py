@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from ipaddress import IPv4Network
+from pathlib import Path
 
 import pytest
 
 from cli.failure import EXIT_USAGE
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from tests.simulated import at_size
 from tests.simulated.site import APP, WEB, deploy_site
 from tests.simulated.world.cluster import Cluster
 
@@ -130,3 +132,13 @@ def test_a_follower_answers_reads_with_all_that_was_committed(
     cluster.links.partition([follower])
     assert "no leader" in cluster.fairway("ps", host=follower, ok=False).stderr
     cluster.make_whole()
+
+
+@pytest.mark.release
+def test_the_benchmark_of_large_clusters_runs_in_the_simulated_cluster(tmp_path: Path) -> None:
+    rows = at_size.measure(10, tmp_path)
+    started = {name: row["tasks_started"] for name, row in rows.items()}
+    assert started.pop("loss") > 0
+    assert started == {"fill": 100, "idle": 0, "restart": 1, "deploy": 100, "join": 0, "leader": 0}
+    assert (rows["idle"]["commits"], rows["idle"]["instructions"]) == (0, 0)
+    assert rows["fill"]["leader_s"] > 0

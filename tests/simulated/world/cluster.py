@@ -78,13 +78,20 @@ class Cluster:
         host.start_daemon()
         return host
 
-    def add_host(self, *, worker: bool = False, labels: dict[str, str] | None = None, **settings: object) -> Host:
-        """The first one founds the cluster, the others join it."""
+    def add_host(
+        self,
+        *,
+        worker: bool = False,
+        labels: dict[str, str] | None = None,
+        pools: objects.NetworkSettings | None = None,
+        **settings: object,
+    ) -> Host:
+        """The first one founds the cluster, with `pools`, and the others join it."""
         host = self.new_host(**settings)
         local = LocalStub(host.wires.local_channel())
         if self._founded is None:
             name = self.name or "simulated"
-            request = control.InitialiseRequest(cluster_name=name, address=host.address, labels=labels)
+            request = control.InitialiseRequest(cluster_name=name, address=host.address, labels=labels, network=pools)
             self._founded = self.call(local.Initialise, request, wait_for_ready=True)
         else:
             token = self._founded.worker_token if worker else self._founded.voter_token

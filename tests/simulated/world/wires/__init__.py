@@ -92,7 +92,7 @@ class DaemonWires:
         self._nursery: trio.Nursery | None = None  # of the portal
 
     def peers(self, tls: NodeTls) -> Peers:
-        return SimulatedPeers(self._owner, tls)
+        return SimulatedPeers(self._owner, lambda: _credentials(tls))
 
     def portal(self, nursery: trio.Nursery) -> DirectPortal:
         self._nursery = nursery
@@ -123,8 +123,8 @@ class DaemonWires:
 
 
 class SimulatedPeers(Peers):
-    def __init__(self, owner: Owner, tls: NodeTls) -> None:
-        super().__init__(lambda: _credentials(tls))
+    def __init__(self, owner: Owner, credentials: Callable[[], Credentials]) -> None:
+        super().__init__(credentials)
         self._owner = owner
 
     def _open(self, where: str, options: list[tuple[str, Any]]) -> AsyncChannel:
