@@ -132,7 +132,7 @@ CLUSTER: tuple[Command, ...] = (
         "Install Fairway on hosts over SSH, and join them to the cluster.",
         (
             "fairway node add root@host-2 root@host-3",
-            "fairway node add anna@host-6:2222 --role worker --from fairway_0.12.1_amd64.deb",
+            "fairway node add anna@host-6:2222 --role worker --from fairway_0.12.2_amd64.deb",
         ),
         (
             option("hosts", metavar="USER@HOST", nargs="+", help="root, or a user with sudo and no password prompt"),
