@@ -25,7 +25,7 @@ ANSWER_S_MAX = 20.0
 STALLED_S_MAX = 600.0  # without a chunk, or until the receiver has written all to disk
 FAILURES_UNREPORTED_MAX = 2
 BACK_OFF_S, BACK_OFF_S_MAX = 0.5, 5.0
-REFUSED_PAUSE_FACTOR, REFUSED_PAUSE_S_MAX = 9, 600.0  # times the duration of the attempt
+REFUSED_PAUSE_FACTOR, REFUSED_PAUSE_S_MAX = 9, 600.0  # times the duration of the transfer
 _NO_ROOM, _NOT_POSSIBLE = grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.FAILED_PRECONDITION
 
 
@@ -45,14 +45,16 @@ class _Sender:
     stored_unix_ms: int = 0  # the copy's age, as the cluster had it last
     busy: bool = False
     failures: int = 0  # in a row
+    refusals: int = 0  # the latest of those failures that were refusals of the other host
+    sending_since_s: float | None = None  # in this attempt
     out_of_space: bool = False  # the copy had no room for the changes beside its last point
 
-
-def _pause_s(failures: int, code: grpc.StatusCode | None, took_s: float) -> float:
-    """A host that keeps refusing a long transfer, as for lack of room, must not keep both disks busy all the time."""
-    is_refused = failures > FAILURES_UNREPORTED_MAX and code in (_NO_ROOM, _NOT_POSSIBLE)
-    refused_s = min(REFUSED_PAUSE_FACTOR * took_s, REFUSED_PAUSE_S_MAX) if is_refused else 0.0
-    return max(min(BACK_OFF_S * failures, BACK_OFF_S_MAX), refused_s)
+    def pause_s(self, now_s: float) -> float:
+        """A host that keeps refusing a long transfer, as for lack of room, must not keep both disks busy."""
+        pause_s = min(BACK_OFF_S * self.failures, BACK_OFF_S_MAX)
+        if self.refusals <= FAILURES_UNREPORTED_MAX or self.sending_since_s is None:
+            return pause_s
+        return max(pause_s, min(REFUSED_PAUSE_FACTOR * (now_s - self.sending_since_s), REFUSED_PAUSE_S_MAX))
 
 
 class Sending:
@@ -85,7 +87,7 @@ class Sending:
         """Forgets failures: the target of a move may just have come back from a reboot."""
         for each in self._senders.values():
             if each.failures:
-                each.failures, each.told.problem = 0, ""
+                each.failures, each.refusals, each.told.problem = 0, 0, ""
                 self._role.changed.set()
 
     @property
@@ -117,21 +119,22 @@ class Sending:
             while True:
                 while self.newest in (None, sender.has):
                     await role.changed.next.wait()
-                began_s, code = trio.current_time(), None
+                sender.sending_since_s = None
                 try:
                     if await self._update(sender):
-                        sender.failures, sender.told.problem, sender.out_of_space = 0, "", False
+                        sender.failures, sender.refusals, sender.told.problem, sender.out_of_space = 0, 0, "", False
                 except* Exception as errors:  # also one that comes in a group with the cancellation of this sender
                     error = innermost(errors)
                     sender.failures += 1
                     code = error.code() if isinstance(error, grpc.aio.AioRpcError) else None
                     sender.out_of_space = code == _NO_ROOM
+                    sender.refusals = sender.refusals + 1 if code in (_NO_ROOM, _NOT_POSSIBLE) else 0
                     if sender.failures > FAILURES_UNREPORTED_MAX and not sender.told.problem:
                         sender.told.problem = format_error(error)
                         logger.warning("volume %s cannot be copied: %s", full_name(role.volume), sender.told.problem)
                 sender.busy = False
                 role.changed.set()
-                with trio.move_on_after(_pause_s(sender.failures, code, trio.current_time() - began_s)):
+                with trio.move_on_after(sender.pause_s(trio.current_time())):
                     while sender.failures:
                         await role.changed.next.wait()
         del self._senders[sender.told.id]
@@ -161,12 +164,12 @@ class Sending:
             sender.needs = {parent, point.name}
         has = {*there.points}
         if there.newest != point.name:
-            await self._send(channel, self._header(point.name, parent))
+            await self._send(sender, channel, self._header(point.name, parent))
             has = has if parent else set()
         sender.needs, sender.told.taken_unix_ms = {point.name}, point.taken_unix_ms
         for snapshot in role.volume.snapshots:
             if snapshot.id in here - has and not snapshot.discard:
-                await self._send(channel, self._header(snapshot.id, point.name, snapshot=True))
+                await self._send(sender, channel, self._header(snapshot.id, point.name, snapshot=True))
         sender.has = point
         return True
 
@@ -174,7 +177,7 @@ class Sending:
         role = self._role
         return CopyHeader(volume_id=role.id, claim=role.report.claim, point=point, parent=parent, snapshot=snapshot)
 
-    async def _send(self, channel: grpc.aio.Channel, header: CopyHeader) -> None:
+    async def _send(self, sender: _Sender, channel: grpc.aio.Channel, header: CopyHeader) -> None:
         put, get = trio.open_memory_channel[WriteCopyRequest | None](CHUNKS_AHEAD_MAX)
 
         async def read(stalled: trio.CancelScope) -> None:
@@ -188,6 +191,7 @@ class Sending:
         try:
             with trio.move_on_after(STALLED_S_MAX) as stalled:
                 async with self._role.host.transfers, trio.open_nursery() as nursery:
+                    sender.sending_since_s = trio.current_time()
                     nursery.start_soon(read, stalled)
                     await relay(
                         channel, host_method("WriteCopy"), with_first(WriteCopyRequest(start=header), get.receive)

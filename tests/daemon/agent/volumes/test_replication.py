@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import cycle
 from types import SimpleNamespace
+from typing import Any
 
 import grpc
 import pytest
@@ -37,29 +40,31 @@ def test_transfer_that_fails_as_its_copy_is_dropped_ends_quietly() -> None:
 
 
 class FailingAfterAMinute(Sending):
-    code: grpc.StatusCode
+    codes: Iterator[grpc.StatusCode]
     attempts = 0
 
-    async def _update(self, sender: object) -> None:
+    async def _update(self, sender: Any) -> None:
         self.attempts += 1
+        sender.sending_since_s = trio.current_time()
         await trio.sleep(60)
-        raise grpc.aio.AioRpcError(self.code, grpc.aio.Metadata(), grpc.aio.Metadata(), "no")
+        raise grpc.aio.AioRpcError(next(self.codes), grpc.aio.Metadata(), grpc.aio.Metadata(), "no")
 
 
 @pytest.mark.parametrize(
-    ("code", "attempts"),
+    ("codes", "attempts"),
     [
-        (grpc.StatusCode.RESOURCE_EXHAUSTED, 8),
-        (grpc.StatusCode.FAILED_PRECONDITION, 8),
-        (grpc.StatusCode.UNAVAILABLE, 56),
+        (["RESOURCE_EXHAUSTED"], 8),
+        (["FAILED_PRECONDITION"], 8),
+        (["UNAVAILABLE"], 56),
+        (["UNAVAILABLE", "UNAVAILABLE", "FAILED_PRECONDITION"], 56),
     ],
 )
-def test_a_refused_transfer_is_repeated_rarely_but_at_once_for_a_move(code: grpc.StatusCode, attempts: int) -> None:
+def test_a_refused_transfer_is_repeated_rarely_but_at_once_for_a_move(codes: list[str], attempts: int) -> None:
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             role = SimpleNamespace(changed=Signal(), volume=Volume())
             sending = FailingAfterAMinute(role, trio.lowlevel.checkpoint, nursery)
-            sending.code, sending.newest = code, Point("copy-1", 1)
+            sending.codes, sending.newest = cycle(grpc.StatusCode[each] for each in codes), Point("copy-1", 1)
             sending.follow([VolumeCopy(id="copy", node_id="node")])
             await trio.sleep(3615)
             assert sending.attempts == attempts
