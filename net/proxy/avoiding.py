@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from copy import deepcopy
 from dataclasses import replace
 
 from net.probes.silence import avoided
+from net.proxy.clusters import is_canary
 from net.proxy.model import DesiredProxy
 from proto.objects_pb2 import Endpoint, Frontend
 
@@ -19,11 +20,17 @@ def avoiding(desired: DesiredProxy, silent_node_ids: Collection[str]) -> Desired
     doubtful_apps = {(each.tenant, each.app) for each in desired.services if not _retries_connects(each)}
     for service in desired.services:
         own = endpoints.get(service.service_id, ())
-        if not service.http.sticky_cookie and (left_out := {each.address for each in avoided(own, silent_node_ids)}):
+        if not service.http.sticky_cookie and (left_out := _left_out(service, own, silent_node_ids)):
             endpoints[service.service_id] = [_unready(each) if each.address in left_out else each for each in own]
             if (service.tenant, service.app) not in doubtful_apps:
                 abortable |= left_out
     return replace(desired, endpoints=endpoints, abortable=frozenset(abortable))
+
+
+def _left_out(service: Frontend, endpoints: Sequence[Endpoint], silent_node_ids: Collection[str]) -> set[str]:
+    """Each version of a canary keeps a task, or the other one would get all requests."""
+    versions = ([each for each in endpoints if is_canary(service, each) == is_new] for is_new in (False, True))
+    return {each.address for version in versions for each in avoided(version, silent_node_ids)}
 
 
 def _retries_connects(service: Frontend) -> bool:

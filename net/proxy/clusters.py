@@ -235,7 +235,7 @@ def _assignment(parts: Parts, name: str, target: Frontend, port: int) -> Json:
         }
         if target.http.canary_header:
             endpoint["metadata"] = {
-                "filter_metadata": {"envoy.lb": {CANARY: "always" if _is_new(target, each) else "never"}}
+                "filter_metadata": {"envoy.lb": {CANARY: "always" if is_canary(target, each) else "never"}}
             }
         groups.setdefault(target.http.zone_first and each.zone != parts.desired.zone, []).append(endpoint)
     ranked = [{"priority": rank, "lb_endpoints": groups[far]} for rank, far in enumerate(sorted(groups))]
@@ -244,15 +244,15 @@ def _assignment(parts: Parts, name: str, target: Frontend, port: int) -> Json:
     return {"cluster_name": name, "endpoints": ranked}
 
 
-def _is_new(target: Frontend, endpoint: Endpoint) -> bool:
+def is_canary(target: Frontend, endpoint: Endpoint) -> bool:
     return target.HasField("canary") and endpoint.generation >= target.canary.generation
 
 
 def weights(target: Frontend, ready: Sequence[Endpoint]) -> list[int]:
     """The new tasks of a canary get its share of the requests, however many they are."""
-    wanted, new = target.canary.share_millionths, sum(_is_new(target, each) for each in ready)
+    wanted, new = target.canary.share_millionths, sum(is_canary(target, each) for each in ready)
     if not wanted or new in (0, len(ready)):
         return [each.weight or 1 for each in ready]
     return [
-        max(1, wanted // new if _is_new(target, each) else (MILLION - wanted) // (len(ready) - new)) for each in ready
+        max(1, wanted // new if is_canary(target, each) else (MILLION - wanted) // (len(ready) - new)) for each in ready
     ]

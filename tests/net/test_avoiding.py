@@ -28,3 +28,15 @@ def test_a_wrong_suspicion_must_cost_no_session_and_no_request(own, sibling, is_
     assert [each.ready for each in found.endpoints["web"]] == [True, not is_left_out]
     assert found.abortable == ({"at silent"} if is_aborted else set())
     assert tasks[1].ready and avoiding(desired, ()) is desired
+
+
+@pytest.mark.parametrize("lone_generation", [1, 2])
+def test_each_version_of_a_canary_keeps_a_task(lone_generation):
+    service = Frontend(service_id="web", app="shop", canary={"generation": 2, "share_millionths": 50_000})
+    places = [("silent", lone_generation), ("silent", 3 - lone_generation), ("up", 3 - lone_generation)]
+    tasks = [
+        Endpoint(service_id="web", node_id=node, generation=generation, address=f"{node} {generation}", ready=True)
+        for node, generation in places
+    ]
+    found = avoiding(DesiredProxy([service], lambda _: None, {"web": tasks}), {"silent"})
+    assert [each.ready for each in found.endpoints["web"]] == [True, False, True]
