@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Iterator
+from copy import deepcopy
 from typing import Any
 
 import pytest
 
+from daemon.leader.volume_leases import RESTART_LEASE_MS
 from proto.rules.levels import FEATURE_LEVEL
 from tests.system.backups import PASSPHRASE, join
 from tests.system.cluster import run_in_task, steady_load
@@ -75,6 +77,7 @@ TABLES = ("apps", "services", "volumes", "networks", "task_files", "tenants", "l
 TABLES_SINCE_0_3 = ("certificates", "maintenances", "schedules", "webhooks")
 FIRST_VERSIONS = ["0.1.0", pytest.param("0.2.0", marks=pytest.mark.release)]
 VERSIONS_SINCE_0_3 = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0")
+LAST_WITHOUT_LEASE_EXTENSION = "0.3.0"
 LAST_WITHOUT_ACCOUNTS = "0.4.0"
 NEED_LEVEL_6 = (
     "auth token create ci --role viewer",
@@ -315,7 +318,10 @@ def test_a_volume_with_a_copy_keeps_its_task_and_data_through_a_rolling_upgrade(
     three_hosts: Released, version: str
 ) -> None:
     cluster = three_hosts
-    cluster.app("db", {"data": COPIED}, image="static-web:1")
+    volume = deepcopy(COPIED)
+    if version == LAST_WITHOUT_LEASE_EXTENSION:  # its tasks outlast only a restart that is shorter than their lease
+        volume["x-fairway"]["lease"] = f"{RESTART_LEASE_MS}ms"
+    cluster.app("db", {"data": volume}, image="static-web:1")
     cluster.sh("db", "echo old > /data/file; sync")
     cluster.wait(lambda: cluster.copied("db/data"), "it has a copy")
     task = cluster.running("db/s")
