@@ -8,9 +8,10 @@ from functools import partial
 import pytest
 import trio
 
-from daemon.leader.loops import Loop
+from daemon.leader.loops import PAUSE_S_MIN, Loop
 from daemon.leader.orchestration import plan
 from daemon.leader.orchestration.controller import Orchestrator, relevant
+from daemon.leader.sessions import BATCH_WAIT_S_MAX
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import app_spec, service_spec
 from tests.daemon.leader.distribution.fleet import (
@@ -105,3 +106,25 @@ def test_joins_share_one_message_to_each_host_and_nobody_answers(costs: dict[int
 def test_a_new_leader_sends_each_host_only_its_own_items(costs: dict[int, Costs]) -> None:
     for hosts in (SMALL, LARGE):
         assert costs[hosts]["election"]["items"] == 2 * hosts + 2  # each task and log, and two logs of crashed ones
+
+
+def commits_for_reports(hosts: int) -> int:
+    """Each host reports a failed task, 5 ms after the one before."""
+
+    async def report_in_turn(fleet: Fleet) -> int:
+        revision = fleet.model.store.revision
+        for task in list(fleet.model.serving()):
+            report(fleet.host_of(task), task.meta.id, objects.TASK_STATE_FAILED)
+            await trio.sleep(0.005)
+        await trio.sleep(BATCH_WAIT_S_MAX + PAUSE_S_MIN)
+        assert not fleet.model.serving()
+        return fleet.model.store.revision - revision
+
+    model = model_of(hosts)
+    model.deploy(app_spec("app", web=service_spec(hosts)))
+    model.settle()
+    return in_fleet(model, report_in_turn)
+
+
+def test_more_reports_share_a_commit_while_many_hosts_report() -> None:
+    assert commits_for_reports(200) / 200 < commits_for_reports(30) / 30 / 2
