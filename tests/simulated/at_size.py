@@ -164,7 +164,6 @@ class LargeCluster:
     @contextlib.contextmanager
     def measured(self, name: str, times: float = 1) -> Iterator[None]:
         """Counts the voter that leads at the end, without what it uses when idle."""
-        gc.freeze()  # of this process, whose collections would visit every host's objects
         before, counted, began_s = self._meter.seconds.copy(), self.counters(), self._simulation.now_s
         revision = self._cluster.store.revision
         yield
@@ -222,6 +221,6 @@ def measure(hosts: int, folder: Path) -> dict[str, dict[str, float]]:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
-    gc.set_threshold(50_000, 50, 1_000)
+    gc.set_threshold(50_000, 50, 1_000)  # a full collection would visit every host's objects
     with tempfile.TemporaryDirectory(prefix="fairway-size-") as scratch:
         print(json.dumps(measure(int(sys.argv[1]), Path(scratch))))  # noqa: T201

@@ -118,6 +118,11 @@ def test_a_host_is_silent_while_it_is_cut_off(hosts: Hosts) -> None:
 
 
 def test_the_suspicion_of_a_host_that_drops_pings_ends_by_a_probe(hosts: Hosts) -> None:
+    def suspicions() -> int:
+        hosts.connect()
+        return hosts.call("counters.silent_host_count")
+
+    before = suspicions()
     hosts.ignore_pings()
-    hosts.wait(lambda: silent(hosts) == {THIRD.node_id}, "it is silent")
+    hosts.wait(lambda: suspicions() > before, "it was suspected")  # which may end between two polls
     hosts.wait(lambda: not silent(hosts), "its daemon has answered")
