@@ -27,7 +27,7 @@ NEIGHBOURS = {
     ),
     "firewalld": Neighbour(
         "firewalld with its default zone, open to the lab's hosts that join",
-        # The first as docs/networking.md asks.
+        # The first as docs/reference/networking.md asks.
         script=f"""
             sed -i s/^NftablesTableOwner=.*/NftablesTableOwner=no/ /etc/firewalld/firewalld.conf
             mkdir -p /run/dbus && dbus-daemon --system --fork

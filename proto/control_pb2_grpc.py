@@ -1871,7 +1871,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListSummaries(self, request, context):
-        """For large clusters and live views; any voter that is up to date answers. See docs/api-lists.md.
+        """For large clusters and live views; any voter that is up to date answers. See docs/reference/api-lists.md.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -486,7 +486,7 @@ class ControlStub:
     ListRegistries: _grpc.UnaryUnaryMultiCallable[_registries_pb2.ListRegistriesRequest, _registries_pb2.ListRegistriesReply]
     RemoveRegistry: _grpc.UnaryUnaryMultiCallable[_registries_pb2.RemoveRegistryRequest, _registries_pb2.RemoveRegistryReply]
     ListSummaries: _grpc.UnaryUnaryMultiCallable[_summaries_pb2.SummaryQuery, _summaries_pb2.SummaryPage]
-    """For large clusters and live views; any voter that is up to date answers. See docs/api-lists.md."""
+    """For large clusters and live views; any voter that is up to date answers. See docs/reference/api-lists.md."""
     GetOverview: _grpc.UnaryUnaryMultiCallable[_summaries_pb2.GetOverviewRequest, _summaries_pb2.Overview]
     Watch: _grpc.UnaryStreamMultiCallable[_summaries_pb2.WatchRequest, _summaries_pb2.WatchReply]
     ListEvents: _grpc.UnaryStreamMultiCallable[_control_pb2.ListEventsRequest, _objects_pb2.Event]
@@ -686,7 +686,7 @@ class ControlAsyncStub(ControlStub):
     ListRegistries: _aio.UnaryUnaryMultiCallable[_registries_pb2.ListRegistriesRequest, _registries_pb2.ListRegistriesReply]  # type: ignore[assignment]
     RemoveRegistry: _aio.UnaryUnaryMultiCallable[_registries_pb2.RemoveRegistryRequest, _registries_pb2.RemoveRegistryReply]  # type: ignore[assignment]
     ListSummaries: _aio.UnaryUnaryMultiCallable[_summaries_pb2.SummaryQuery, _summaries_pb2.SummaryPage]  # type: ignore[assignment]
-    """For large clusters and live views; any voter that is up to date answers. See docs/api-lists.md."""
+    """For large clusters and live views; any voter that is up to date answers. See docs/reference/api-lists.md."""
     GetOverview: _aio.UnaryUnaryMultiCallable[_summaries_pb2.GetOverviewRequest, _summaries_pb2.Overview]  # type: ignore[assignment]
     Watch: _aio.UnaryStreamMultiCallable[_summaries_pb2.WatchRequest, _summaries_pb2.WatchReply]  # type: ignore[assignment]
     ListEvents: _aio.UnaryStreamMultiCallable[_control_pb2.ListEventsRequest, _objects_pb2.Event]  # type: ignore[assignment]
@@ -1321,7 +1321,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _summaries_pb2.SummaryQuery,
         context: _ServicerContext,
     ) -> _typing.Union[_summaries_pb2.SummaryPage, _abc.Awaitable[_summaries_pb2.SummaryPage]]:
-        """For large clusters and live views; any voter that is up to date answers. See docs/api-lists.md."""
+        """For large clusters and live views; any voter that is up to date answers. See docs/reference/api-lists.md."""
 
     @_abc_1.abstractmethod
     def GetOverview(

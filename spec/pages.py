@@ -13,14 +13,14 @@ _DEBIAN = Path("/usr/share/doc/fairway")  # packaging/install.sh links it to the
 class Page(enum.Enum):
     """In a message it is the path: f"see {Page.UPGRADE}"."""
 
-    CERTIFICATES = "certificates"
-    DEVICES = "devices"
-    INGRESS = "ingress"
-    MAINTENANCE = "maintenance"
-    OPERATIONS = "operations"
-    TROUBLESHOOTING = "troubleshooting"
-    UPGRADE = "upgrade"
-    WEB = "web"
+    CERTIFICATES = "reference/certificates"
+    DEVICES = "reference/devices"
+    INGRESS = "reference/ingress"
+    MAINTENANCE = "reference/maintenance"
+    OPERATIONS = "reference/operations"
+    NETWORK_CHECKS = "reference/network-checks"
+    UPGRADE = "reference/upgrade"
+    WEB = "reference/web"
 
     def __str__(self) -> str:
         return str(_folder() / f"{self.value}.md")

@@ -138,7 +138,7 @@ def _rows(fields: Iterable[Field], before: str) -> Iterator[tuple[str, str]]:
 def pages(generated: dict[str, list[str]], module: str) -> dict[Path, str]:
     """The pages that have generated parts, with these as they are now."""
     found: dict[Path, str] = {}
-    texts = {path: path.read_text() for path in sorted(DOCS.glob("*.md"))}
+    texts = {path: path.read_text() for path in sorted(DOCS.rglob("*.md"))}
     for name, lines in generated.items():
         begin, end = _BEGIN.format(name, module), _END.format(name)
         path = next((path for path, text in texts.items() if begin in text and end in text), None)

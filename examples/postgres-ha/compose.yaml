@@ -1,4 +1,4 @@
-# PostgreSQL on three hosts, which loses no confirmed commit. See docs/postgres-ha.md.
+# PostgreSQL on three hosts, which loses no confirmed commit. See docs/reference/postgres-ha.md.
 # Apps connect to db:5432 as the user `app`, with the secret `db-password`.
 services:
   db:

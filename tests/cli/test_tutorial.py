@@ -12,7 +12,7 @@ from cli import arguments
 from cli.compose import project
 from spec.pages import DOCS
 
-PAGES = ("tutorial.md", "ci.md")
+PAGES = ("start/tutorial.md", "guides/ci.md")
 # To the end of a line, or of a code span.
 COMMAND = re.compile(r"(?m)(?:^    |\| |`|- |run: )fairway ([^`\n]+)")
 COMPOSE_FILE = re.compile(r"(?s)```yaml\n(name: .*?)```")

@@ -51,7 +51,7 @@ def sections(text: str) -> configparser.ConfigParser:
 
 
 def test_the_package_is_for_every_python_that_the_manual_lists_as_tested(load: Load) -> None:
-    tested = re.findall(r"(?m)\| 3\.(\d+)\.\d+ \|$", (ROOT / "docs/install.md").read_text())
+    tested = re.findall(r"(?m)\| 3\.(\d+)\.\d+ \|$", (ROOT / "docs/reference/install.md").read_text())
     assert tested and set(map(int, tested)) <= set(load("libraries").PYTHON_MINORS)
 
 

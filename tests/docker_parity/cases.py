@@ -29,7 +29,7 @@ class Difference:
     """One that is on purpose. `lines` matches lines of only Docker ("- ...") or only Fairway ("+ ...")."""
 
     lines: str
-    docs: str  # the words in docs/compose.md that state it
+    docs: str  # the words in docs/reference/compose.md that state it
 
     def covers(self, line: str) -> bool:
         return re.match(self.lines, line) is not None

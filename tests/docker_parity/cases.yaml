@@ -1,5 +1,5 @@
 # Each case is a service whose process reports what it sees: see probe.sh, and `Case` in cases.py.
-# A difference is allowed only under `differs` or `always`, with the words of docs/compose.md that state it.
+# A difference is allowed only under `differs` or `always`, with the words of docs/reference/compose.md that state it.
 
 project:
   networks:

@@ -14,7 +14,7 @@ from spec.pages import DOCS
 from tests.docker_parity import sides
 from tests.docker_parity.cases import ALWAYS, APP, CASES, WITHOUT_CASE, project
 
-PAGE = (DOCS / "compose.md").read_text()
+PAGE = (DOCS / "reference/compose.md").read_text()
 
 
 def claims() -> set[str]:

@@ -77,7 +77,7 @@ def test_the_documented_commands_work(page):
     settings = f'connect-to = "::{page.lab.address("host-2")}:"\ncacert = "{page.ca}"\nnoproxy = "*"\n'
     (page.folder / ".curlrc").write_text(settings)
     environment = {"PATH": os.environ["PATH"], "CURL_HOME": str(page.folder), "TOKEN": secret}
-    commands = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/http-api.md").read_text(), re.DOTALL)
+    commands = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/reference/http-api.md").read_text(), re.DOTALL)
     listed, scaled, events, refused = (
         page.lab.run_in("client", ["sh", "-c", each], env=environment).stdout for each in commands
     )

@@ -1,4 +1,4 @@
-"""The commands of docs/tutorial.md, in order, typed on a laptop.
+"""The commands of docs/start/tutorial.md, in order, typed on a laptop.
 
 A lab has no internet, so the libraries, the bucket and the webhook are the lab's, the certificate is from the
 cluster's CA, and the images are loaded in place of being pulled.
@@ -20,7 +20,7 @@ from tests.matrix.versions import versions
 from tests.system.cluster import Cluster
 from tests.volumes.object_store import KEYS, object_store
 
-PAGE = (SOURCE / "docs/tutorial.md").read_text()
+PAGE = (SOURCE / "docs/start/tutorial.md").read_text()
 FENCE = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 IMAGES = list(dict.fromkeys(re.findall(r"gitea/gitea:[\d.]*\d|postgres:\d+", PAGE)))
 SITE = "git.example.com"

@@ -180,7 +180,7 @@ def _use(servers: Servers) -> None:
 
 
 def _update(servers: Servers, host: str) -> None:
-    """Of Fairway itself, as docs/upgrade.md has it."""
+    """Of Fairway itself, as docs/reference/upgrade.md has it."""
     servers.lab.run_in(host, INSTALL, timeout_seconds=INSTALL_SECONDS_MAX)
     servers.lab.restart_daemon(host)
 

@@ -42,7 +42,7 @@ INSTALLED = (
     "/usr/local/share/bash-completion/completions/fairway",
     "/usr/local/share/zsh/site-functions/_fairway",
     "/usr/share/doc/fairway/compose.schema.json",
-    "/usr/share/doc/fairway/operations.md",
+    "/usr/share/doc/fairway/reference/operations.md",
 )
 
 

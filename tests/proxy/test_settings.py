@@ -1,4 +1,4 @@
-"""Each limit of the proxy follows its setting, and ends what docs/routes.md says."""
+"""Each limit of the proxy follows its setting, and ends what docs/reference/routes.md says."""
 
 from __future__ import annotations
 

@@ -158,7 +158,7 @@ def test_alert_test_reports_each_answer_and_tenants_keep_to_their_own(single: Cl
 
 
 def test_the_commands_in_the_docs_create_webhooks(single: Cluster, receivers: Receivers) -> None:
-    page = (Path(__file__).parents[2] / "docs/webhooks.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/webhooks.md").read_text()
     commands = re.findall(
         r"^    fairway webhook create \S+ (.*?)(?: < (\w+)| <<'END'\n((?s:.*?))END)?(?: +#.*)?$", page, re.M
     )

@@ -1,4 +1,4 @@
-"""Volumes with copies: the events and limits of docs/failover.md."""
+"""Volumes with copies: the events and limits of docs/reference/failover.md."""
 
 from __future__ import annotations
 

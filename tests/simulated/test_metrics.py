@@ -31,7 +31,7 @@ services:
     deploy: {{mode: global, labels: {{com.example/team: 'a "b"'}}, resources: {{limits: {{memory: 64m, cpus: "0.5"}}}}}}
     x-fairway: {{metrics: {{port: 8000, path: "/stats?format=text"}}}}
 """
-MANUAL = Path(__file__).parents[2] / "docs/metrics.md"
+MANUAL = Path(__file__).parents[2] / "docs/reference/metrics.md"
 
 
 @pytest.fixture

@@ -42,7 +42,7 @@ APPS = ("shop-pr-7", "shop-staging", "shop")
 
 def guide_commands() -> dict[str, list[str]]:
     """Returns the arguments of the guide's first example, by their comments."""
-    lines = re.findall(r"^    fairway (deploy .*?) +# (.*)$", (ROOT / "docs/environments.md").read_text(), re.MULTILINE)
+    lines = re.findall(r"^    fairway (deploy .*?) +# (.*)$", (ROOT / "docs/guides/environments.md").read_text(), re.MULTILINE)
     return {comment: shlex.split(command) for command, comment in lines}
 
 
@@ -187,7 +187,7 @@ def test_sops_gives_a_deploy_its_variables_and_secrets(cluster: Cluster, tmp_pat
     (tmp_path / "secrets.env").write_text(f"PASSWORD={password}\nTOKEN={token}\n")
     run('age-keygen -o key && sops encrypt --in-place --age "$(age-keygen -y key)" secrets.env')
     assert token not in (tmp_path / "secrets.env").read_text()
-    (command,) = re.findall(r"^    (sops .*)$", (ROOT / "docs/secrets.md").read_text(), re.MULTILINE)
+    (command,) = re.findall(r"^    (sops .*)$", (ROOT / "docs/reference/secrets.md").read_text(), re.MULTILINE)
     try:
         run(command)
         assert run_in_task(cluster, "vault/box", "sh", "-c", 'echo "$PLAIN"; echo "$HIDDEN"').splitlines() == [

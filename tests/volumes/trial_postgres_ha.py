@@ -18,7 +18,7 @@ from tests.volumes.postgres_ha import Shop, four_hosts
 
 pytestmark = pytest.mark.lab
 
-GUIDE = Path(__file__).parents[2] / "docs/postgres-ha.md"
+GUIDE = Path(__file__).parents[2] / "docs/reference/postgres-ha.md"
 COUNT = int(os.environ.get("FAULTS", "100"))
 
 

@@ -11,7 +11,7 @@ from daemon.node.config.file import load
 from daemon.node.config.reference import sample
 from daemon.node.config.sections import Config
 
-PAGE = (Path(__file__).parents[3] / "docs" / "configuration.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs" / "reference/configuration.md").read_text()
 KEYS = [
     f"{table.name}.{key.name}"
     for table in dataclasses.fields(Config())

@@ -264,7 +264,7 @@ def test_every_line_of_a_task_that_outlives_the_daemon(settings: RuntimeSettings
     expected = [b"one", *(b"%d" % number for number in range(1, 2001))]
     lines = lines_after(settings, container_id)
     assert lines[: len(expected)] == expected
-    assert lines[len(expected) :] in ([], [b"last"])  # docs/logs.md: a last word without a daemon may be lost
+    assert lines[len(expected) :] in ([], [b"last"])  # docs/reference/logs.md: a last word without a daemon may be lost
 
 
 @pytest.mark.root

@@ -1,5 +1,5 @@
-"""How many ready tasks the cluster takes away, and in which order: disruption budgets (docs/scheduling.md) and
-`update_config` (docs/rollouts.md).
+"""How many ready tasks the cluster takes away, and in which order: disruption budgets (docs/reference/scheduling.md) and
+`update_config` (docs/reference/rollouts.md).
 
 A failure that the leader has not heard of cannot count, so each decision is judged by the store that it was made in.
 The arithmetic is deliberately not the product's.

@@ -1,5 +1,5 @@
-"""One holder at a time: of a volume (docs/failover.md), of a stateful task's number (docs/stateful.md), and of a
-floating address (docs/publishing.md)."""
+"""One holder at a time: of a volume (docs/reference/failover.md), of a stateful task's number (docs/reference/stateful.md), and of a
+floating address (docs/reference/publishing.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A deployed version gets no host before the jobs that it waits for have exited with 0 (docs/rollouts.md)."""
+"""A deployed version gets no host before the jobs that it waits for have exited with 0 (docs/reference/rollouts.md)."""
 
 from __future__ import annotations
 

@@ -395,7 +395,7 @@ def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Findi
                 f"{condition.kind}: {condition.message} (since {seconds} s)",
                 f"`fairway net trace {node.meta.name} {names.get(condition.node_id, 'HOST')}`"
                 if condition.node_id
-                else f"see {_PAGES.get(condition.kind, Page.TROUBLESHOOTING)}",
+                else f"see {_PAGES.get(condition.kind, Page.NETWORK_CHECKS)}",
             )
             finding.where = node.meta.name
             yield (finding)
