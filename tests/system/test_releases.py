@@ -42,7 +42,9 @@ APPS = ("shop-pr-7", "shop-staging", "shop")
 
 def guide_commands() -> dict[str, list[str]]:
     """Returns the arguments of the guide's first example, by their comments."""
-    lines = re.findall(r"^    fairway (deploy .*?) +# (.*)$", (ROOT / "docs/guides/environments.md").read_text(), re.MULTILINE)
+    lines = re.findall(
+        r"^fairway (deploy .*?) +# (.*)$", (ROOT / "docs/guides/environments.md").read_text(), re.MULTILINE
+    )
     return {comment: shlex.split(command) for command, comment in lines}
 
 
