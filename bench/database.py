@@ -40,7 +40,9 @@ def measure(_sides: Sequence[str]) -> Report:
             for row in part(shop):
                 print(f"{row.what}: {row.fairway} {row.unit}", file=sys.stderr, flush=True)
                 report.rows.append(row)
-    report.notes.append("An interruption is a second or more without a commit. The method is in docs/reference/postgres-ha.md.")
+    report.notes.append(
+        "An interruption is a second or more without a commit. The method is in docs/reference/postgres-ha.md."
+    )
     return report
 
 

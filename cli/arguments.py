@@ -10,28 +10,13 @@ from typing import Any, NoReturn
 
 from cli import foreign_words
 from cli.catalogue import families as catalogue
+from cli.catalogue import overview
 from cli.catalogue.command import Command, OneName, Option
 from cli.catalogue.form_options import options_of
-from cli.failure import EXIT_CODES_HELP, EXIT_USAGE
+from cli.failure import EXIT_OK, EXIT_USAGE
 from cli.suggestions import meant
 
-_CONNECTION_HELP = """Run 'fairway COMMAND --help' for more information on a command.
-
-environment variables:
-  FAIRWAY_CONTEXT  context to use, like --context
-  FAIRWAY_SOCKET   Unix socket of fairwayd, like --socket
-  FAIRWAY_TENANT   tenant to work in, like --tenant
-  FAIRWAY_TOKEN    token to use instead of a context or socket ('fairway auth token create')
-  FAIRWAY_LOGIN    in a pipeline: link to log in with the job's ID token ('fairway auth provider show')
-  FAIRWAY_ADDRESS  with a token: addresses to use instead of those in it
-  FAIRWAY_CONFIG   folder of the contexts (default: ~/.config/fairway)
-Options override variables, and variables override the current context ('fairway context use').
-A socket overrides a context.
-Without any of them, the command connects to the daemon of this host."""
-
-
 _FIRST_WORDS = frozenset(command.path.partition(" ")[0] for command in catalogue.COMMANDS)
-_COLUMN = max(map(len, _FIRST_WORDS))
 # The same: they mean what they mean after it.
 _OF_COMPOSE = frozenset({"-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"})
 _WITH_VALUE = {
@@ -43,6 +28,9 @@ _WITH_VALUE = {
 
 
 class _Parser(argparse.ArgumentParser):
+    def format_help(self) -> str:
+        return overview.short_help() if self.prog == "fairway" else super().format_help()
+
     def error(self, message: str) -> NoReturn:
         print(f"fairway: {message}\nSee '{self.prog} --help'.", file=sys.stderr)
         sys.exit(EXIT_USAGE)
@@ -62,8 +50,11 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     """The options of one command; `run` names the function. Exits with status 2 on wrong usage and with 0
     after --help."""
     before, words = _split(arguments)
+    if words == ["help", "all"]:
+        print(overview.full_help(), end="", flush=True)
+        sys.exit(EXIT_OK)
     try:
-        words = foreign_words.translate(words, {command.path for command in catalogue.COMMANDS})
+        words = foreign_words.translate(words, catalogue.PATHS)
     except foreign_words.Hint as hint:
         _fail(str(hint))
     parser = build(_FIRST_WORDS.intersection(words), alone=_stands_alone(words))
@@ -107,9 +98,9 @@ def _split(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
 
 
 def _stands_alone(words: Sequence[str]) -> str:
-    """A command that has verbs, too, and is typed without one: `config`."""
+    """A command that has verbs, too, and is typed without one: `audit`."""
     first, second = (*words, "", "")[:2]
-    paths = {command.path for command in catalogue.COMMANDS}
+    paths = catalogue.PATHS
     return first if first in paths and first in catalogue.FAMILIES and f"{first} {second}" not in paths else ""
 
 
@@ -150,14 +141,7 @@ def build(words: frozenset[str], alone: str = "") -> argparse.ArgumentParser:
     """For a command line of these words: commands whose first word is not among them are known by name only, which
     takes a fraction of the time. `alone`: the command that has verbs, and is meant without one."""
     raw: Any = argparse.RawDescriptionHelpFormatter
-    parser = _Parser(
-        prog="fairway",
-        usage="fairway [--context NAME | --socket PATH] COMMAND ...",
-        description="Run and manage containers on a cluster.",
-        epilog=_overview(),
-        formatter_class=raw,
-        allow_abbrev=False,
-    )
+    parser = _Parser(prog="fairway", allow_abbrev=False)
     _add_connection(parser, None)
     parser.set_defaults(parser=parser)
     children = parser.add_subparsers(prog="fairway", metavar="COMMAND", help=argparse.SUPPRESS)
@@ -176,10 +160,10 @@ def build(words: frozenset[str], alone: str = "") -> argparse.ArgumentParser:
 
 
 def _family(families: dict[str, Any], family: str) -> Any:
-    """What the commands of a family are added to; "net encryption" is one within "net"."""
+    """What the commands of a family are added to; "host token" is one within "host"."""
     if family not in families:
         around, _, word = family.rpartition(" ")
-        described = _sentence(catalogue.FAMILIES[family])
+        described = catalogue.family_help(family)
         group = _family(families, around).add_parser(
             word, description=described, help=catalogue.FAMILIES[family], allow_abbrev=False
         )
@@ -192,7 +176,7 @@ def _add_command(children: Any, word: str, command: Command, raw: Any) -> None:
     examples = "\n".join(f"  {line}" for line in command.examples)
     parser = children.add_parser(
         word,
-        help=command.help,
+        **({} if command.replaced_by else {"help": command.help}),
         description=command.help,
         epilog=f"examples:\n{examples}",
         formatter_class=raw,
@@ -220,24 +204,3 @@ def _add_connection(parser: argparse.ArgumentParser, default: Any) -> None:
     group.add_argument(
         "--tenant", action=OneName, metavar="NAME", default=default, help="tenant to work in (see 'fairway tenant ls')"
     )
-
-
-def _overview() -> str:
-    """Every command by its group, with the first sentence of its help."""
-    of_command = {word: title for title, (words, _) in catalogue.GROUPS.items() for word in words.split()}
-    of_family = {word: title for title, (_, words) in catalogue.GROUPS.items() for word in words.split()}
-    groups: dict[str, dict[str, str]] = {title: {} for title in catalogue.GROUPS}
-    for command in catalogue.COMMANDS:
-        first, _, below = command.path.partition(" ")
-        text = _sentence(catalogue.FAMILIES[first]) if below else command.help.partition(". ")[0]
-        title = (of_family if below else of_command).get(first, catalogue.OTHERS)
-        groups[title][first] = f"  {first:<{_COLUMN}}  {text.rstrip('.')}"
-    parts = []
-    for title, lines in groups.items():
-        order = dict.fromkeys([*" ".join(catalogue.GROUPS[title]).split(), *lines])
-        parts += [f"{title}:", *(lines[word] for word in order if word in lines), ""]
-    return "\n".join([*parts, _CONNECTION_HELP, "", EXIT_CODES_HELP]).replace("%", "%%")
-
-
-def _sentence(text: str) -> str:
-    return text[0].upper() + text[1:] + "."

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from cli.catalogue.command import Command, Option
-from cli.catalogue.families import COMMANDS, FAMILIES
+from cli.catalogue.families import FAMILIES, LISTED
 from cli.catalogue.form_options import options_of
 from spec.stored import STORED
 
@@ -19,7 +19,7 @@ KINDS = {
     "TENANT": "TENANT",
     "FILE": "FILE",  # of this machine: the shells know them
     "FOLDER": "FILE",
-    **{each.word.upper(): each.word.upper() for each in STORED},
+    **{each.noun.upper(): each.noun.upper() for each in STORED},
 }
 TEXT = "-"  # a value that nothing is known of
 EVERYWHERE = {"--context": "CONTEXT", "--socket": "FILE", "--tenant": "TENANT"}
@@ -41,11 +41,11 @@ class Facts:
 def facts() -> dict[str, Facts]:
     """By the path of a command or family; "" is what follows `fairway`."""
     found: dict[str, Facts] = {"": Facts()}
-    for command in COMMANDS:
+    for command in LISTED.values():
         path = command.path.split()
         for depth, word in enumerate(path):
             around, here = " ".join(path[:depth]), " ".join(path[: depth + 1])
-            about = FAMILIES.get(here, "") or command.help.partition(". ")[0].rstrip(".")
+            about = FAMILIES.get(here, "") or command.summary
             found.setdefault(around, Facts()).below.setdefault(word, about)
         _add(found.setdefault(command.path, Facts()), command)
     return found

@@ -472,5 +472,5 @@ def require_levels(cluster: Cluster, operation: str, needed: Sequence[tuple[int,
             raise CommandFailed(
                 operation,
                 f"{what} need feature level {level}, the cluster is at {present}: upgrade "
-                "fairway on the hosts that run an older build (`fairway node ls -o wide` shows them)",
+                "fairway on the hosts that run an older build (`fairway host ls -o wide` shows them)",
             )

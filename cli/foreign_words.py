@@ -9,6 +9,8 @@ import re
 import shlex
 from collections.abc import Callable, Container, Mapping, Sequence
 
+from cli.catalogue import aliases
+
 # The same thing under another name: what follows it stays as it is.
 SAME: Mapping[str, str] = {
     "up": "deploy",
@@ -31,17 +33,18 @@ SAME: Mapping[str, str] = {
     "rmi": "image rm",
     "login": "registry login",
     "logout": "registry logout",
-    "nodes": "node ls",
-    "node inspect": "node show",
-    "node ps": "ps --node",
-    "node uncordon": "node activate",
-    "drain": "node drain",
-    "cordon": "node cordon",
-    "uncordon": "node activate",
+    "nodes": "host ls",
+    "hosts": "host ls",
+    "task ls": "ps",
+    "cluster status": "status",
+    "cluster init": "init",
+    "host ps": "ps --host",
+    "host uncordon": "host activate",
+    "drain": "host drain",
+    "cordon": "host cordon",
+    "uncordon": "host activate",
     "volumes": "volume ls",
     "networks": "network ls",
-    "net ls": "network ls",
-    "net inspect": "network inspect",
     "secrets": "secret ls",
     "configs": "config ls",
     "system df": "df",
@@ -53,9 +56,9 @@ SAME: Mapping[str, str] = {
 
 # {APP} is the next name that was typed, or APP where there is none; {} all names that are left, or nothing.
 HINTS: Mapping[str, str] = {
-    "push": "image push {IMAGE}",
-    "save": "image inspect {IMAGE}; images are not written out of the cluster",
-    "image save": "image inspect {IMAGE}; images are not written out of the cluster",
+    "push": "image load --from-containerd {IMAGE}",
+    "save": "image show {IMAGE}; images are not written out of the cluster",
+    "image save": "image show {IMAGE}; images are not written out of the cluster",
     "start": "scale {SERVICE}=N",
     "port": "show {SERVICE}",
     "remove": "rm {APP}",
@@ -72,7 +75,7 @@ HINTS: Mapping[str, str] = {
     "service create": "deploy FILE; services are described in a Compose file",
     "service update": "deploy FILE; change the service in its Compose file first",
     "system prune": "prune",
-    "node demote": "node drain HOST, then: fairway node rm HOST; it can join again as a worker",
+    "host demote": "host drain HOST, then: fairway host rm HOST; it can join again as a worker",
     "whoami": "auth whoami",
     "auth token ls": "auth ls",
     "auth token list": "auth ls",
@@ -80,9 +83,9 @@ HINTS: Mapping[str, str] = {
     "auth token rm": "auth rm {NAME}",
     "swarm init": "init",
     "swarm join": "join ADDRESS --token TOKEN",
-    "swarm join-token": "token create --role {ROLE}",
-    "join-token": "token create --role {ROLE}",
-    "swarm leave": "node drain HOST, then: fairway node rm HOST",
+    "swarm join-token": "host token create --role {ROLE}",
+    "join-token": "host token create --role {ROLE}",
+    "swarm leave": "host drain HOST, then: fairway host rm HOST",
     "swarm": "status",
     # Kubernetes
     "apply": "deploy -f {FILE}",
@@ -92,7 +95,7 @@ HINTS: Mapping[str, str] = {
     "expose": "deploy FILE; a service's ports are in its Compose file",
     "get": "ps {}",
     "get pod": "ps {}",
-    "get node": "node ls",
+    "get node": "host ls",
     "get service": "service ls",
     "get deployment": "service ls",
     "get event": "events",
@@ -104,10 +107,10 @@ HINTS: Mapping[str, str] = {
     "delete namespace": "tenant rm {NAME}",
     "describe": "show {SERVICE}",
     "describe pod": "inspect task {TASK}; `fairway why` says why a task is pending",
-    "describe node": "node show {NODE}",
+    "describe node": "host show {HOST}",
     "delete -f": "down -f {FILE}",
     "delete pod": "restart {TASK}",
-    "delete node": "node rm {NODE}",
+    "delete node": "host rm {HOST}",
     "delete service": "service rm {SERVICE}",
     "delete deployment": "service rm {SERVICE}",
     "delete secret": "secret rm {SECRET}",
@@ -136,10 +139,10 @@ HINTS: Mapping[str, str] = {
     "alloc exec": "exec -it {TASK} -- sh",
     "alloc stop": "restart {TASK}",
     "alloc": "ps {}",
-    "server members": "node ls",
-    "server": "node ls",
-    "node status": "node ls",
-    "node eligibility": "node cordon HOST, or: fairway node activate HOST",
+    "server members": "host ls",
+    "server": "host ls",
+    "host status": "host ls",
+    "host eligibility": "host cordon HOST, or: fairway host activate HOST",
 }
 
 # What one calls the same thing in Kubernetes, and that thing's name in the table above.
@@ -199,17 +202,14 @@ class Hint(Exception):
 
 
 def translate(words: Sequence[str], ours: Container[str]) -> list[str]:
-    """`words` begins with the command; `ours` are the paths of all commands ("ps", "node ls"). Raises Hint."""
+    """`words` begins with the command; `ours` are the paths of all commands ("ps", "host ls"). Raises Hint."""
+    words = aliases.resolve(words)
     phrases = [" ".join(words[:length]) for length in (3, 2, 1) if length <= len(words)]
     if not words or any(phrase in ours for phrase in phrases):
         return [*words]
     rest = [*words[1:]]
     if words[0] in ("compose", "container") and rest:
         return translate(_verb_first(rest), ours)
-    if len(words) > 1 and rest[0] in ("list", "remove", "delete"):
-        own = f"{words[0]} {'ls' if rest[0] == 'list' else 'rm'}"
-        if own in ours:
-            return [*own.split(), *rest[1:]]
     for phrase in phrases:
         count = phrase.count(" ") + 1
         if phrase in REWRITTEN:
@@ -307,7 +307,7 @@ def _stack_deploy(rest: list[str]) -> list[str]:
 def _kill(rest: list[str]) -> list[str]:
     """With a signal it is `signal`; without one the task ends at once."""
     named = any(word.startswith(("-s", "--signal")) for word in rest)
-    return ["signal", *rest] if named else ["stop", "--time", "0", *rest]
+    return ["signal", *rest] if named else ["task", "stop", "--time", "0", *rest]
 
 
 def _load(rest: list[str]) -> list[str]:
@@ -316,15 +316,15 @@ def _load(rest: list[str]) -> list[str]:
     return ["image", "load", *(words or ["-"])]
 
 
-def _node_update(rest: list[str]) -> list[str]:
+def _host_update(rest: list[str]) -> list[str]:
     """`node update --availability drain HOST`, `node update --label-add a=b HOST`."""
     verbs = {"active": "activate", "pause": "cordon", "drain": "drain"}
     words = [part for word in rest for part in (word.split("=", 1) if word.startswith("--") else [word])]
     if len(words) == 3 and words[0] == "--availability" and words[1] in verbs:
-        return ["node", verbs[words[1]], words[2]]
+        return ["host", verbs[words[1]], words[2]]
     if "--label-add" in rest or "--label-rm" in rest:
-        raise Hint(f"there is no command 'node update'; type: fairway node label {rest[-1]} NAME=VALUE")
-    raise Hint(f"there is no command 'node update'; type: fairway node drain {rest[-1] if rest else 'HOST'}")
+        raise Hint(f"there is no command 'host update'; type: fairway host label {rest[-1]} NAME=VALUE")
+    raise Hint(f"there is no command 'host update'; type: fairway host drain {rest[-1] if rest else 'HOST'}")
 
 
 def _help(rest: list[str]) -> list[str]:
@@ -336,6 +336,6 @@ REWRITTEN: Mapping[str, Callable[[list[str]], list[str]]] = {
     "stack up": _stack_deploy,
     "kill": _kill,
     "load": _load,
-    "node update": _node_update,
+    "host update": _host_update,
     "help": _help,
 }

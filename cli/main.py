@@ -16,7 +16,7 @@ from cli.printing.plain_text import harmless, harmless_streams
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The entry point. Returns the exit code that `failure.EXIT_CODES_HELP` lists."""
+    """The entry point. Returns the exit code that `failure.EXIT_STATUSES` lists."""
     given = list(sys.argv[1:] if arguments is None else arguments)
     if given[:1] in (["lab"], ["demo"]):
         return _main(given)

@@ -1,4 +1,4 @@
-"""Reads the cluster's current problems and prints them, for `ls`, `ps`, `show`, `status`, `node ls` and `why`."""
+"""Reads the cluster's current problems and prints them, for `ls`, `ps`, `show`, `status`, `host ls` and `why`."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from cli.printing import output, words
 from proto import control_pb2, objects_pb2
 from proto.alerts_pb2 import HEALTH_STATE_STARTING, CurrentProblem, HealthState, ListProblemsReply, ListProblemsRequest
 from spec.formatting import in_tenant
+from spec.stored import noun_of
 
 ASIDE_SECONDS_MAX = 2.0
 MENTIONED_MAX = 10
@@ -101,7 +102,7 @@ def _summary(problem: CurrentProblem) -> str:
 
 
 def _subject(problem: CurrentProblem) -> str:
-    return f"{problem.subject_kind} {in_tenant(problem.subject, problem.tenant)}"
+    return f"{noun_of(problem.subject_kind)} {in_tenant(problem.subject, problem.tenant)}"
 
 
 def _state(state: HealthState.ValueType) -> str:

@@ -265,7 +265,7 @@ class Lab(LabNetwork):
             return name
 
     def remove_host(self, host: str) -> None:
-        """Takes a host away for good, with its disk. The cluster is not told: `fairway node rm` does that."""
+        """Takes a host away for good, with its disk. The cluster is not told: `fairway host rm` does that."""
         with self._changing() as record:
             self._host(host)
             hosts_on.power_off(record, self._paths, host)

@@ -58,7 +58,7 @@ def up(arguments: argparse.Namespace) -> int:
     print(
         f"\nLab {lab.name!r} is up. Look around:\n"
         f"  fairway lab exec{option} host-1 -- fairway status\n"
-        f'  eval "$(fairway lab env{option})"; fairway node ls\n'
+        f'  eval "$(fairway lab env{option})"; fairway host ls\n'
         f"Take it down:\n"
         f"  fairway lab down{option}"
     )

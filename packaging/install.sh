@@ -154,7 +154,7 @@ uninstall_fairway() {
         say "Fairway is gone, with configuration, state and logs"
     else
         say "Fairway is gone; kept: /etc/fairway, /var/lib/fairway, /var/log/fairway (--purge removes them)"
-        say "The cluster takes this host for one that is down: fairway node rm --force NAME on another removes it there"
+        say "The cluster takes this host for one that is down: fairway host rm --force NAME on another removes it there"
     fi
 }
 

@@ -34,5 +34,5 @@ def too_early(store: Store, transaction: Transaction) -> str:
         return ""
     return (
         f"the change needs feature level {needed}, the cluster is at {feature_level_of(store)}: "
-        "upgrade fairway on the hosts that run an older build (`fairway node ls -o wide` shows them)"
+        "upgrade fairway on the hosts that run an older build (`fairway host ls -o wide` shows them)"
     )

@@ -1,7 +1,7 @@
 """A member's state while the member does not run: read it for a plan, or begin anew with it as the only voter.
 
-Both disasters end the same way. After a majority was lost for good (`fairway recover`), or from a backup
-(`fairway restore`), a state is written as the base of a new log whose only voter is this member:
+Both disasters end the same way. After a majority was lost for good (`fairway raft recover`), or from a backup
+(`fairway cluster restore`), a state is written as the base of a new log whose only voter is this member:
 
 - its index is at least the time in milliseconds, so that it is above every index that lost members may have
   reached, and revisions never go back, whatever hosts were told by them (a cluster would have to commit a

@@ -1,4 +1,4 @@
-"""Addresses of the cluster: a floating address or a DNS name for its ingress and API (`fairway net address`)."""
+"""Addresses of the cluster: a floating address or a DNS name for its ingress and API (`fairway network address`)."""
 
 from __future__ import annotations
 

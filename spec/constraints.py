@@ -87,7 +87,7 @@ def _key_problem(key: str) -> str:
         name = key.removeprefix(LABEL_PREFIX)
         return "" if _LABEL.fullmatch(name) else f"{name!r} cannot be a label's name"
     if key.startswith("engine.labels."):
-        return f"hosts have no engine labels; set a label of the node and use {LABEL_PREFIX}NAME"
+        return f"hosts have no engine labels; set a label of the host and use {LABEL_PREFIX}NAME"
     return "" if key in KEYS else f"there is no key {key!r}; use {', '.join(KEYS)} or {LABEL_PREFIX}NAME"
 
 

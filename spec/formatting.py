@@ -66,8 +66,9 @@ def in_tenant(name: str, tenant: str) -> str:
 
 
 _IN_A_TENANT = (
-    "alert attach build config cp debug deploy down events exec fault image inspect logs ls net network plan ps "
-    "registry restart rm route run scale secret service show stats stop trigger volume webhook why"
+    r"alert attach backup\sls\s--volume build chaos config cp debug deploy down events exec fault image inspect "
+    "logs ls net network plan ps registry render restart rm route run scale secret service show stats stop task "
+    "trigger volume webhook why"
 )
 _HINT = re.compile(rf"(?<![\w/.-])fairway (?=(?:{'|'.join(_IN_A_TENANT.split())})\b(?![^`'\n]*--tenant))")
 

@@ -1,4 +1,4 @@
-"""Policies in files of their own: `fairway net policy apply`."""
+"""Policies in files of their own: `fairway network policy apply`."""
 
 from __future__ import annotations
 

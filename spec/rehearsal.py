@@ -1,6 +1,6 @@
 """What the daemon and the command line say about a rehearsal."""
 
-END_COMMAND = "fairway restore --end-rehearsal"
+END_COMMAND = "fairway cluster restore --end-rehearsal"
 HELD_BACK = "held back, since this cluster is a rehearsal"
 HELD_THINGS = (
     "backups, ACME certificates, DNS names, floating addresses, scheduled jobs and maintenance, webhooks, remote log "

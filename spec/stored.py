@@ -10,10 +10,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Stored:
-    """`word`: what people call one of them. `plural`: its table in the store, and its field in InspectReply.
+    """`word`: what the API calls one of them. `plural`: its table in the store, and its field in InspectReply.
 
     `listed_by`: the command that lists them; `WORD ls` where empty. `form`: "module:FORM" with the fields of a kind
-    that is nothing but these. `create`, `ls`, `inspect` and `rm` follow from it, with `about` and an `example`.
+    that is nothing but these. `create`, `ls`, `show` and `rm` follow from it, with `about` and an `example`.
     `lister`: "module:FUNCTION" of an `ls` that shows more than the fields."""
 
     word: str
@@ -25,6 +25,10 @@ class Stored:
     lister: str = ""
 
     @property
+    def noun(self) -> str:
+        return noun_of(self.word)
+
+    @property
     def family(self) -> str:
         """The words before `ls`, of a kind with a form."""
         return self.listed_by.removesuffix(" ls") or self.word
@@ -32,6 +36,11 @@ class Stored:
     @property
     def ls(self) -> str:
         return f"fairway {self.listed_by or f'{self.word} ls'}"
+
+
+def noun_of(kind: str) -> str:
+    """Returns the manual's word for a kind of object of the API."""
+    return "host" if kind == "node" else kind
 
 
 def with_article(word: str) -> str:
@@ -43,13 +52,13 @@ STORED = (
     Stored("service", "services"),
     Stored("task", "tasks", "ps"),
     Stored("app", "apps", "ls"),
-    Stored("node", "nodes"),
+    Stored("node", "nodes", "host ls"),
     Stored("image", "images"),
     Stored("volume", "volumes"),
     Stored("network", "networks"),
     Stored("secret", "files"),
     Stored("config", "files"),
-    Stored("policy", "policies", "net policy ls"),
+    Stored("policy", "policies", "network policy ls"),
     Stored("registry", "registries"),
     Stored(
         "webhook",
@@ -78,6 +87,7 @@ STORED = (
     Stored(
         "fault",
         "faults",
+        "chaos fault ls",
         form="spec.http.faults:FAULT",
         about="delay, fail or slow down HTTP requests for a while",
         example="slow --service shop/api --delay 2s --for 5m",
@@ -85,7 +95,7 @@ STORED = (
     Stored(
         "address",
         "addresses",
-        "net address ls",
+        "network address ls",
         form="spec.cluster_address:ADDRESS",
         about="manage the floating addresses and DNS names that lead to the cluster",
         example="front --ip 192.0.2.10",

@@ -18,6 +18,7 @@ from cli.catalogue.command import (
     OneName,
     accepted,
     flag,
+    host_option,
     option,
     regions,
     repeated,
@@ -134,16 +135,16 @@ APPS: tuple[Command, ...] = (
         method="RollBackApp",
     ),
     Command(
-        "config",
+        "render",
         "cli.commands.config:config",
         "Print the merged Compose file with variables resolved. Works without a cluster. "
         "'fairway config ls', 'create', 'inspect' and 'rm' manage the configs of the cluster.",
         (
-            "fairway config",
-            "fairway config -f compose.yaml -f production.yaml --format json",
-            "fairway config --explain",
-            "fairway config --services",
-            "fairway config -q compose.yaml && echo fine",
+            "fairway render",
+            "fairway render -f compose.yaml -f production.yaml --format json",
+            "fairway render --explain",
+            "fairway render --services",
+            "fairway render -q compose.yaml && echo fine",
         ),
         (
             *COMPOSE,
@@ -166,7 +167,6 @@ APPS: tuple[Command, ...] = (
             flag("--no-consistency", help="do not check references between services, networks and volumes"),
             accepted("--no-normalize", "--no-env-resolution"),
         ),
-        method="CreateFile",
     ),
     Command(
         "down",
@@ -269,12 +269,12 @@ APPS: tuple[Command, ...] = (
     Command(
         "ps",
         "cli.commands.apps:ps",
-        "List tasks with node, state and, if pending, the reason.",
+        "List tasks with host, state and, if pending, the reason.",
         ("fairway ps", "fairway ps shop", "fairway ps shop/web -a"),
         (
             option("targets", metavar="APP|SERVICE|TASK", nargs="*"),
             flag("-a", "--all", help="include stopped and finished tasks"),
-            option("--node", metavar="NODE", default="", help="only tasks on this node"),
+            host_option("only tasks on this host"),
             ALL_TENANTS,
             regions("listing:ps", "list these regions (default: all in tables, this one with -q and -o json)"),
             SUMMARY,
@@ -288,7 +288,7 @@ APPS: tuple[Command, ...] = (
         "cli.commands.why:why",
         "Explain what is wrong, what causes it, and what would help. Default: all problems.",
         ("fairway why", "fairway why web.3", "fairway why host-2", "fairway why shop/web -o json"),
-        (option("target", metavar="TASK|SERVICE|APP|NODE|VOLUME", nargs="?", default=""), OUTPUT),
+        (option("target", metavar="TASK|SERVICE|APP|HOST|VOLUME", nargs="?", default=""), OUTPUT),
         method="ListApps",
     ),
     Command(

@@ -146,7 +146,7 @@ AUTH: tuple[Command, ...] = (
         "auth can-i",
         f"{_OWN}can_i",
         "Check whether you may do something. The exit status is 0 for yes and 1 for no.",
-        ("fairway auth can-i deploy web", "fairway auth can-i logs --tenant shop", "fairway auth can-i node rm"),
+        ("fairway auth can-i deploy web", "fairway auth can-i logs --tenant shop", "fairway auth can-i host rm"),
         (
             option("verb", metavar="VERB", help="view, deploy, exec, manage, admin, or a command such as logs"),
             option("object", metavar="OBJECT", nargs="*", help="an app, service or task, or KIND/NAME"),

@@ -10,7 +10,7 @@ BUDGETS: tuple[Command, ...] = (
     Command(
         "rebalance",
         "cli.commands.rebalance:rebalance",
-        "Even out the load across nodes. Each replacement starts before the old task stops.",
+        "Even out the load across hosts. Each replacement starts before the old task stops.",
         (
             "fairway rebalance --dry-run",
             "fairway rebalance shop/web",

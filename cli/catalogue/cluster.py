@@ -19,7 +19,7 @@ from cli.catalogue.command import (
     repeated,
 )
 
-_REASON = option("--reason", metavar="TEXT", default="", help="tell other operators why; shown by node ls and show")
+_REASON = option("--reason", metavar="TEXT", default="", help="tell other operators why; shown by host ls and show")
 
 _INSTALL = (
     option(
@@ -49,7 +49,7 @@ CLUSTER: tuple[Command, ...] = (
     Command(
         "init",
         "cli.commands.over_ssh:init",
-        "Create a cluster on this host, or install Fairway on other hosts over SSH and create a cluster of them.",
+        "Create a cluster, on this host or on others over SSH. Over SSH, it also installs Fairway.",
         (
             "fairway init root@host-1 root@host-2 root@host-3",
             "fairway init --strict --name prod --address 192.0.2.1",
@@ -61,7 +61,14 @@ CLUSTER: tuple[Command, ...] = (
             option("--name", default="fairway", help="name of the cluster"),
             option("--address", default="", help="address at which other hosts reach this one"),
             PUBLIC_ADDRESS,
-            option("--node-name", default="", help="name of this host (default: its host name)"),
+            option(
+                "--host-name",
+                dest="node_name",
+                metavar="NAME",
+                default="",
+                help="name of this host in the cluster (default: that of the system)",
+                also=("--node-name",),
+            ),
             LABEL,
             option("--address-pool", metavar="CIDR", default="", help="address range for tasks"),
             option("--vip-pool", metavar="CIDR", default="", help="address range for services"),
@@ -93,7 +100,7 @@ CLUSTER: tuple[Command, ...] = (
     Command(
         "join",
         "cli.commands.cluster:join",
-        "Join this host to a cluster. To get a token, run 'fairway token create' on a member.",
+        "Join this host to a cluster. To get a token, run 'fairway host token create' on a member.",
         ("fairway join 192.0.2.1 --token TOKEN", "fairway join 192.0.2.1 --token - < token-file"),
         (
             option("address", metavar="ADDRESS", help="host or host:port of a voter"),
@@ -127,21 +134,21 @@ CLUSTER: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "node add",
+        "host add",
         "cli.commands.over_ssh:add",
         "Install Fairway on hosts over SSH, and join them to the cluster.",
         (
-            "fairway node add root@host-2 root@host-3",
-            "fairway node add anna@host-6:2222 --role worker --from fairway_0.12.2_amd64.deb",
+            "fairway host add root@host-2 root@host-3",
+            "fairway host add anna@host-6:2222 --role worker --from fairway_0.13.0_amd64.deb",
         ),
         (
             option("hosts", metavar="USER@HOST", nargs="+", help="root, or a user with sudo and no password prompt"),
             *_INSTALL,
             option("--role", choices=["voter", "worker"], help="default: voter until there are five, then worker"),
             option(
-                "--replace", metavar="NODE", default="", help="take the place of this node, as after a reinstallation"
+                "--replace", metavar="HOST", default="", help="take the place of this host, as after a reinstallation"
             ),
-            option("--name", default="", help="name of the node (default: its host name)"),
+            option("--name", default="", help="name of the host in the cluster (default: that of its system)"),
             option("--address", default="", help="address at which other hosts reach this one"),
             PUBLIC_ADDRESS,
             LABEL,
@@ -149,47 +156,47 @@ CLUSTER: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "node ls",
+        "host ls",
         "cli.commands.nodes:ls",
-        "List nodes.",
-        ("fairway node ls", "fairway node ls --summary"),
+        "List hosts.",
+        ("fairway host ls", "fairway host ls --summary"),
         (SUMMARY, QUIET, WIDE),
         method="GetCluster",
     ),
     Command(
-        "node show",
+        "host show",
         "cli.commands.nodes:show",
-        "Show the resources, software, conditions and devices of a node.",
-        ("fairway node show host-2",),
+        "Show the resources, software, conditions and devices of a host.",
+        ("fairway host show host-2",),
         (NODE, OUTPUT),
         method="GetCluster",
     ),
     Command(
-        "node cordon",
+        "host cordon",
         "cli.commands.nodes:cordon",
-        "Stop scheduling new tasks on a node. Running tasks stay.",
-        ("fairway node cordon host-2 --reason 'disk errors'",),
+        "Stop scheduling new tasks on a host. Running tasks stay.",
+        ("fairway host cordon host-2 --reason 'disk errors'",),
         (NODE, _REASON, OUTPUT),
     ),
     Command(
-        "node drain",
+        "host drain",
         "cli.commands.drain:drain",
-        "Move all tasks off a node. Each replacement starts before the old task stops.",
-        ("fairway node drain host-2", "fairway node drain host-2 --timeout 5m"),
+        "Move all tasks off a host. Each replacement starts before the old task stops.",
+        ("fairway host drain host-2", "fairway host drain host-2 --timeout 5m"),
         (NODE, _REASON, DETACH, TIMEOUT, OUTPUT),
     ),
     Command(
-        "node activate",
+        "host activate",
         "cli.commands.nodes:activate",
-        "Make a node available again after cordon or drain.",
-        ("fairway node activate host-2",),
+        "Make a host available again after cordon or drain.",
+        ("fairway host activate host-2",),
         (NODE, OUTPUT),
     ),
     Command(
-        "node promote",
+        "host promote",
         "cli.commands.promote:promote",
         "Make a worker a host that may vote, and wait for it. It gets the cluster's key; its tasks keep running.",
-        ("fairway node promote host-4",),
+        ("fairway host promote host-4",),
         (
             NODE,
             flag("-f", "--force", help="promote it even if tasks that may only run on workers must leave it"),
@@ -198,21 +205,21 @@ CLUSTER: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "node rm",
+        "host rm",
         "cli.commands.nodes:rm",
-        "Remove a node from the cluster. Drain it first, or use --force if it is lost.",
-        ("fairway node rm host-2", "fairway node rm --force host-2"),
+        "Remove a host from the cluster. Drain it first, or use --force if it is lost.",
+        ("fairway host rm host-2", "fairway host rm --force host-2"),
         (
             NODE,
-            flag("-f", "--force", help="remove the node even if it has tasks; they are replaced on other nodes"),
+            flag("-f", "--force", help="remove the host even if it has tasks; they are replaced on other hosts"),
             OUTPUT,
         ),
     ),
     Command(
-        "node label",
+        "host label",
         "cli.commands.nodes:label",
-        "Set (NAME=VALUE) or remove (NAME-) node labels.",
-        ("fairway node label host-2 disk=ssd", "fairway node label host-2 disk-"),
+        "Set (NAME=VALUE) or remove (NAME-) host labels.",
+        ("fairway host label host-2 disk=ssd", "fairway host label host-2 disk-"),
         (
             NODE,
             option("labels", metavar="NAME=VALUE|NAME-", nargs="+"),
@@ -221,10 +228,10 @@ CLUSTER: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "node public-address",
+        "host public-address",
         "cli.commands.nodes:public_address",
-        "Set or remove the address at which other sites reach a node.",
-        ("fairway node public-address host-2 203.0.113.7", "fairway node public-address host-2 none"),
+        "Set or remove the address at which other sites reach a host.",
+        ("fairway host public-address host-2 203.0.113.7", "fairway host public-address host-2 none"),
         (
             NODE,
             option("address", metavar="ADDRESS[:PORT]|none"),
@@ -238,7 +245,7 @@ CLUSTER: tuple[Command, ...] = (
         "Show disk usage of images, logs and volumes.",
         ("fairway df", "fairway df host-2 -v"),
         (
-            option("nodes", metavar="NODE", nargs="*", help="limit to these nodes"),
+            option("nodes", metavar="HOST", nargs="*", help="limit to these hosts"),
             flag("-v", "--verbose", help="list every item, largest first, with the reason for keeping it"),
             OUTPUT,
         ),
@@ -247,10 +254,10 @@ CLUSTER: tuple[Command, ...] = (
     Command(
         "prune",
         "cli.commands.garbage:prune",
-        "Free disk space on nodes. To remove unused images from the cluster, see 'fairway image prune'.",
+        "Free disk space on hosts. To remove unused images from the cluster, see 'fairway image prune'.",
         ("fairway prune --dry-run", "fairway prune host-2 --logs"),
         (
-            option("nodes", metavar="NODE", nargs="*", help="limit to these nodes"),
+            option("nodes", metavar="HOST", nargs="*", help="limit to these hosts"),
             flag("--logs", help="also remove the logs of finished tasks"),
             flag("--volumes", help="also remove the data of volumes that no longer exist in the cluster"),
             flag("--dry-run", help="only print what would be removed"),
@@ -259,10 +266,10 @@ CLUSTER: tuple[Command, ...] = (
         method="admin",
     ),
     Command(
-        "net grow",
+        "network grow",
         "cli.commands.address_pools:grow",
         "Enlarge the address pools of tasks and services. No address changes, and no connection is interrupted.",
-        ("fairway net grow --address-pool 10.96.0.0/11",),
+        ("fairway network grow --address-pool 10.96.0.0/11",),
         (
             option("--address-pool", metavar="CIDR", default="", help="a network that contains the pool of tasks"),
             option("--vip-pool", metavar="CIDR", default="", help="a network that contains the pool of services"),
@@ -272,21 +279,21 @@ CLUSTER: tuple[Command, ...] = (
         method="GrowPools",
     ),
     Command(
-        "net encryption status",
+        "network encryption status",
         "cli.commands.encryption:status",
         "Show the encryption state and key age of each host.",
-        ("fairway net encryption status",),
+        ("fairway network encryption status",),
         (OUTPUT,),
         method="GetEncryption",
     ),
     Command(
-        "net encryption set",
+        "network encryption set",
         "cli.commands.encryption:change",
         "Turn encryption between hosts on or off without interrupting connections.",
         (
-            "fairway net encryption set wireguard",
-            "fairway net encryption set none",
-            "fairway net encryption set wireguard --key-age 24h",
+            "fairway network encryption set wireguard",
+            "fairway network encryption set none",
+            "fairway network encryption set wireguard --key-age 24h",
         ),
         (
             option("encryption", choices=["wireguard", "none"], help="wireguard or none"),
@@ -297,20 +304,20 @@ CLUSTER: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "net encryption rotate",
+        "network encryption rotate",
         "cli.commands.encryption:rotate",
         "Replace the keys of all hosts without interrupting connections.",
-        ("fairway net encryption rotate",),
+        ("fairway network encryption rotate",),
         (DETACH, TIMEOUT, OUTPUT),
     ),
     Command(
-        "token create",
+        "host token create",
         "cli.commands.tokens:create",
         "Create a join token. It is shown only once.",
         (
-            "fairway token create --role voter",
-            "fairway token create --role worker --valid 1h",
-            "fairway token create --role worker --valid 90d --remove-after 1h --cloud-init > user-data",
+            "fairway host token create --role voter",
+            "fairway host token create --role worker --valid 1h",
+            "fairway host token create --role worker --valid 90d --remove-after 1h --cloud-init > user-data",
         ),
         (
             option("--role", choices=["voter", "worker"], help="role of hosts that join with it (default: voter)"),
@@ -331,7 +338,7 @@ CLUSTER: tuple[Command, ...] = (
             ),
             flag("--strict", help="hosts may set only self.* labels; by default one use, and 1h for a voter"),
             option("--remove-after", metavar="DURATION", help="remove its workers once they have been down this long"),
-            option("--replace", metavar="NODE", help="for a host that has lost its identity: it gets this node back"),
+            option("--replace", metavar="HOST", help="for a host that has lost its identity: it rejoins as HOST"),
             flag("--cloud-init", help="print a cloud-init file with which a new machine joins"),
             option(
                 "--address",
@@ -348,17 +355,17 @@ CLUSTER: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "token ls",
+        "host token ls",
         "cli.commands.tokens:ls",
         "List join tokens.",
-        ("fairway token ls",),
+        ("fairway host token ls",),
         (QUIET, OUTPUT),
     ),
     Command(
-        "token revoke",
+        "host token revoke",
         "cli.commands.tokens:revoke",
         "Revoke a join token.",
-        ("fairway token revoke TOKEN-ID",),
+        ("fairway host token revoke TOKEN-ID",),
         (option("token", metavar="TOKEN", help="name, ID or text of the token"), OUTPUT),
     ),
     Command(
@@ -369,18 +376,18 @@ CLUSTER: tuple[Command, ...] = (
         (QUIET, OUTPUT),
     ),
     Command(
-        "context create",
+        "context add-admin",
         "cli.commands.contexts.manage:create",
         "Create a context for a new admin. Run it as root on a voter; it needs no leader and no working context.",
         (
-            "fairway context create",
-            "fairway context create prod --label anna --export > prod.json",
-            "fairway --context ssh://root@host-1 context create prod",
+            "fairway context add-admin",
+            "fairway context add-admin prod --label anna --export > prod.json",
+            "fairway --context ssh://root@host-1 context add-admin prod",
         ),
         (
             option("name", metavar="NAME", nargs="?", default="", help="name of the context (default: the cluster's)"),
             option(
-                "--label", default="", help="part of the admin's name in 'fairway auth ls' (default: the node's name)"
+                "--label", default="", help="part of the admin's name in 'fairway auth ls' (default: the host's name)"
             ),
             option(
                 "--address",
@@ -394,12 +401,12 @@ CLUSTER: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "context add",
+        "context add-ssh",
         "cli.commands.contexts.manage:add",
         "Add a context that connects through SSH, as root or as a user with sudo.",
         (
-            "fairway context add prod ssh://root@host-1",
-            "fairway context add prod ssh://anna@host-1:2222 ssh://anna@host-2",
+            "fairway context add-ssh prod ssh://root@host-1",
+            "fairway context add-ssh prod ssh://anna@host-1:2222 ssh://anna@host-2",
         ),
         (
             option("name", metavar="NAME"),

@@ -24,7 +24,7 @@ class Option:
 
 @dataclass(frozen=True)
 class Command:
-    """`path` is what people type, "node ls"; `run` is "module:function", imported only when it is used. `form`: fields
+    """`path` is what people type, "host ls"; `run` is "module:function", imported only when it is used. `form`: fields
     that are options too; see cli/catalogue/form_options.py."""
 
     path: str
@@ -34,6 +34,11 @@ class Command:
     options: tuple[Option, ...] = ()
     form: str = field(default="", kw_only=True)
     method: str = field(default="", kw_only=True)  # of the API, or a verb: it decides the answer of `auth can-i`
+    replaced_by: str = field(default="", kw_only=True)  # what to type instead; help does not list such a command
+
+    @property
+    def summary(self) -> str:
+        return self.help.partition(". ")[0].rstrip(".")
 
 
 class OneName(argparse.Action):
@@ -74,6 +79,10 @@ def flag(*names: str, help: str, also: tuple[str, ...] = ()) -> Option:
 
 def repeated(*names: str, metavar: str, help: str, also: tuple[str, ...] = ()) -> Option:
     return Option(names, {"action": "append", "default": [], "metavar": metavar, "help": help}, also)
+
+
+def host_option(help: str) -> Option:
+    return option("--host", dest="node", metavar="HOST", default="", help=help, also=("--node",))
 
 
 def accepted(*names: str) -> Option:
@@ -145,7 +154,7 @@ BUILDER = option(
     default="",
     help="docker, podman or buildah (default: $FAIRWAY_BUILDER, or the first that works)",
 )
-NODE = option("node", metavar="NODE", help="node name or ID")
+NODE = option("node", metavar="HOST", help="host name or ID")
 SINCE = option(
     "--since",
     metavar="WHEN",

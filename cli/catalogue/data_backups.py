@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import DETACH, OUTPUT, QUIET, Command, flag, option, repeated
+import argparse
+
+from cli.catalogue.command import DETACH, OUTPUT, QUIET, Command, flag, host_option, option, repeated
 
 _VOLUME = option("volume", metavar="VOLUME|APP/VOLUME")
 _NAME = option("name", metavar="NAME")
@@ -35,12 +37,12 @@ RESTORE_OPTIONS = (
     flag("--all", help="restore every volume whose data are lost"),
     FROM,
     AT,
-    option("--backup", metavar="ID", default="", help="use this backup of 'fairway volume backups'"),
+    option("--backup", metavar="ID", default="", help="use this backup of 'fairway backup ls'"),
     option("--as", dest="other", metavar="NAME", default="", help="restore into another volume, which may be new"),
     option("--path", metavar="PATH", default="", help="restore only this file or folder of the volume"),
     flag("--replace", help="overwrite the data that the volume has"),
     flag("--in-place", help="load a dump into the running service, over its data"),
-    option("--node", metavar="NODE", default="", help="host for a volume that has none"),
+    host_option("host for a volume that has none"),
     CLUSTER,
     DETACH,
     option("--timeout", metavar="DURATION", default="", help="stop waiting after this long (for a snapshot: 10m)"),
@@ -90,12 +92,12 @@ DATA_BACKUPS: tuple[Command, ...] = (
         (_NAME,),
     ),
     Command(
-        "backup cluster",
+        "cluster backup",
         "cli.commands.backup_targets:back_up_cluster",
         "Back up the cluster's state and its loaded images to a target, now and on a schedule.",
         (
-            "fairway backup cluster --to offsite",
-            'fairway backup cluster --to offsite --schedule "0 * * * *" --keep hourly=24,daily=7',
+            "fairway cluster backup --to offsite",
+            'fairway cluster backup --to offsite --schedule "0 * * * *" --keep hourly=24,daily=7',
         ),
         (
             option("--to", metavar="TARGET", required=True, help="backup target"),
@@ -109,10 +111,17 @@ DATA_BACKUPS: tuple[Command, ...] = (
     ),
     Command(
         "backup ls",
-        "cli.commands.volumes.backups:ls_states",
-        "List the backups of the cluster's state at a target.",
-        ("fairway backup ls offsite",),
-        (option("target", metavar="TARGET"), CLUSTER, QUIET, OUTPUT),
+        "cli.commands.volumes.backups:ls",
+        "List the backups of a volume, also of one that was removed, or those of the cluster's state.",
+        ("fairway backup ls --volume shop/data", "fairway backup ls --from offsite"),
+        (
+            option("--volume", metavar="VOLUME", default="", help="list its backups (default: the cluster's state)"),
+            FROM,
+            option("target", metavar="TARGET", nargs="?", default=argparse.SUPPRESS, help=argparse.SUPPRESS),
+            CLUSTER,
+            QUIET,
+            OUTPUT,
+        ),
     ),
     Command(
         "backup rm",
@@ -156,8 +165,9 @@ DATA_BACKUPS: tuple[Command, ...] = (
         "volume backups",
         "cli.commands.volumes.backups:ls",
         "List the backups of a volume, also of one that was removed.",
-        ("fairway volume backups shop/data", "fairway volume backups shop/data --from nas"),
+        ("fairway backup ls --volume shop/data", "fairway backup ls --volume shop/data --from nas"),
         (_VOLUME, FROM, CLUSTER, QUIET, OUTPUT),
         method="ListBackups",
+        replaced_by="backup ls --volume",
     ),
 )

@@ -8,7 +8,7 @@ DOCTOR: tuple[Command, ...] = (
     Command(
         "doctor",
         "cli.commands.doctor:examine",
-        "Check the cluster, its hosts, DNS and the network, and suggest fixes. "
+        "Check the cluster, hosts, DNS and network, and suggest fixes. "
         "Exits with 0 if healthy, 5 on warnings and 6 on errors.",
         ("fairway doctor", "fairway doctor -o json", "fairway doctor --all"),
         (
@@ -19,12 +19,12 @@ DOCTOR: tuple[Command, ...] = (
         method="Doctor",
     ),
     Command(
-        "check",
+        "host check",
         "cli.commands.doctor:check",
         "Check whether this host is ready to run Fairway. Covers ports, networks, firewalls, containerd, kernel, "
         "clock and disks. Changes nothing without --try. Run it before 'init' or 'join', or at any time. "
         "Exits with 0 if ready, 5 on warnings (0 with --try) and 6 on errors.",
-        ("fairway check", "fairway check --all", "fairway check --try"),
+        ("fairway host check", "fairway host check --all", "fairway host check --try"),
         (
             flag("-a", "--all", help="include passed checks"),
             flag("--try", help="run and remove a task with exec, a health check, a route and a volume; print a report"),
@@ -33,18 +33,18 @@ DOCTOR: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "net trace",
+        "network trace",
         "cli.commands.doctor:trace",
         "Trace a connection hop by hop and show where it fails. Exits with 6 if a hop fails.",
         (
-            "fairway net trace shop/web shop/db:5432",
-            "fairway net trace web.1 db",
-            "fairway net trace host-1 host-2",
-            "fairway net trace shop/web example.com:443",
+            "fairway network trace shop/web shop/db:5432",
+            "fairway network trace web.1 db",
+            "fairway network trace host-1 host-2",
+            "fairway network trace shop/web example.com:443",
         ),
         (
-            option("source", metavar="SOURCE", help="task, service (its first ready task) or node"),
-            option("target", metavar="TARGET[:PORT]", help="service, task, node, DNS name or IP address"),
+            option("source", metavar="SOURCE", help="task, service (its first ready task) or host"),
+            option("target", metavar="TARGET[:PORT]", help="service, task, host, DNS name or IP address"),
             flag("--udp", help="trace UDP instead of TCP"),
             OUTPUT,
         ),
@@ -53,7 +53,7 @@ DOCTOR: tuple[Command, ...] = (
     Command(
         "metrics",
         "cli.commands.metrics:metrics",
-        "Print the metrics of a node in Prometheus format, or what Prometheus needs to scrape all nodes.",
+        "Print the metrics of a host in Prometheus format, or what Prometheus needs to scrape all hosts.",
         (
             "fairway metrics",
             "fairway metrics host-2",
@@ -63,12 +63,12 @@ DOCTOR: tuple[Command, ...] = (
         (
             option(
                 "node",
-                metavar="NODE",
+                metavar="HOST",
                 nargs="?",
                 default="",
-                help="node name or ID (default: the node you are connected to)",
+                help="host name or ID (default: the host you are connected to)",
             ),
-            flag("--prometheus-config", help="print a prometheus.yml that discovers and scrapes all nodes"),
+            flag("--prometheus-config", help="print a prometheus.yml that discovers and scrapes all hosts"),
             option(
                 "--folder",
                 metavar="PATH",

@@ -29,29 +29,16 @@ from cli.catalogue.tasks import HANDS
 from cli.catalogue.tenants import TENANTS
 from cli.catalogue.ui import UI
 
-# The headings of `fairway --help`: the commands under each, and the families. What none has is under OTHERS.
-OTHERS = "services, images, secrets and other objects"
-GROUPS = {
-    "daily commands": ("deploy ls ps logs exec show why scale restart down status doctor", ""),
-    "applications": ("plan history rollback config rm run trigger build stop signal attach debug cp port-forward", ""),
-    "monitoring and debugging": ("events stats top inspect check metrics ui", "alert chaos ui"),
-    OTHERS: ("", ""),
-    "cluster and hosts": ("rebalance init join reconnect leave df prune upgrade", "node token maintenance region"),
-    "people and access": ("audit strict", "audit auth tenant"),
-    "consensus and backups": ("restore recover", "raft backup"),
-    "client": ("completion version demo lab", "context schema"),
-}
-
 FAMILIES = {
     "service": "manage services and their rollouts",
     "volume": "manage volumes",
-    "network": "manage networks",
-    "net": "manage network policies, encryption, addresses and address pools, and trace connections",
-    "net encryption": "manage the encryption of traffic between hosts",
-    "net policy": "manage network policies",
+    "task": "manage single tasks",
+    "network": "manage networks, their policies, encryption and addresses, and trace connections",
+    "network encryption": "manage the encryption of traffic between hosts",
+    "network policy": "manage network policies",
     "route": "inspect HTTP routes",
     "ui": "open the web page, or serve it to your team",
-    "node": "manage nodes",
+    "host": "manage hosts",
     "maintenance": "patch and reboot hosts one after the other",
     "maintenance schedule": "manage maintenance windows",
     "image": "manage images",
@@ -70,9 +57,10 @@ FAMILIES = {
     "auth provider": "manage OpenID Connect providers for logins and pipelines",
     "auth rule": "map groups and repositories to grants",
     "audit": "show who did what, and set how long it is kept",
-    "token": "manage join tokens",
+    "host token": "manage join tokens",
     "raft": "manage Raft consensus",
-    "backup": "manage backups of the cluster, and their targets",
+    "backup": "list, verify and remove backups, and manage their targets",
+    "cluster": "back up and restore the cluster's state, and replace its CA and key",
     "backup target": "manage the restic repositories that backups go to",
     "context": "manage contexts (clusters to connect to)",
     "schema": "print schemas for editors",
@@ -106,3 +94,11 @@ COMMANDS: tuple[Command, ...] = (
     *STATE,
     *DATA_BACKUPS,
 )
+PATHS = frozenset(command.path for command in COMMANDS)
+LISTED = {command.path: command for command in COMMANDS if not command.replaced_by}
+
+
+def family_help(family: str) -> str:
+    """Returns a sentence, or "" if there is no such family."""
+    text = FAMILIES.get(family)
+    return f"{text[0].upper()}{text[1:]}." if text else ""

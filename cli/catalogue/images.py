@@ -18,6 +18,10 @@ from cli.catalogue.command import (
 )
 
 _CONTAINERD = "/run/containerd/containerd.sock"
+_OF_CONTAINERD = (
+    option("-n", "--namespace", default="default", help="containerd namespace (default: default)"),
+    option("--containerd", metavar="SOCKET", default=_CONTAINERD, help=f"containerd socket (default {_CONTAINERD})"),
+)
 _IMAGE = option("image", metavar="IMAGE", help="image name or digest prefix")
 _REGISTRY = option("registry", metavar="REGISTRY", help="registry host, such as docker.io or registry.example:5000")
 _OR_DOCKER_HUB = option(
@@ -68,11 +72,17 @@ IMAGES: tuple[Command, ...] = (
     Command(
         "image load",
         "cli.commands.images:load",
-        "Load an image archive into the cluster, from 'docker save' or in OCI layout.",
-        ("fairway image load web.tar", "docker save web:1 | fairway image load -"),
+        "Load an image into the cluster. It can be an archive of 'docker save', in OCI layout, or in containerd.",
+        (
+            "fairway image load web.tar",
+            "docker save web:1 | fairway image load -",
+            "fairway image load --from-containerd web:1",
+        ),
         (
             option("file", metavar="FILE", help="tar archive, or - for standard input"),
             option("--name", default="", help="image name (default: the name in the archive)"),
+            flag("--from-containerd", help="FILE is the name of an image in this machine's containerd"),
+            *_OF_CONTAINERD,
             regions("loading:load", "load it into these regions"),
             OUTPUT,
         ),
@@ -84,15 +94,13 @@ IMAGES: tuple[Command, ...] = (
         "Load an image from the local containerd, or an image archive, into the cluster.",
         ("fairway image push web.tar", "fairway image push web:1", "fairway image push -n k8s.io web:1 --name web:2"),
         (
-            option("what", metavar="FILE|IMAGE", help="image in containerd, tar archive, or - for standard input"),
+            option("file", metavar="FILE|IMAGE", help="image in containerd, tar archive, or - for standard input"),
             option("--name", default="", help="image name in the cluster (default: unchanged)"),
-            option("-n", "--namespace", default="default", help="containerd namespace (default: default)"),
-            option(
-                "--containerd", metavar="SOCKET", default=_CONTAINERD, help=f"containerd socket (default {_CONTAINERD})"
-            ),
+            *_OF_CONTAINERD,
             OUTPUT,
         ),
         method="LoadImage",
+        replaced_by="image load [--from-containerd]",
     ),
     Command(
         "image ls",
@@ -103,10 +111,10 @@ IMAGES: tuple[Command, ...] = (
         method="ListApps",
     ),
     Command(
-        "image inspect",
+        "image show",
         "cli.commands.images:inspect",
-        "Show the nodes, layers and configuration of an image, and the services that use it.",
-        ("fairway image inspect redis:7", "fairway image inspect redis:7 -o json"),
+        "Show the hosts, layers and configuration of an image, and the services that use it.",
+        ("fairway image show redis:7", "fairway image show redis:7 -o json"),
         (_IMAGE, OUTPUT),
         method="ListApps",
     ),

@@ -51,7 +51,7 @@ MAINTENANCE: tuple[Command, ...] = (
         "Show the output of a run's commands.",
         ("", "run-3 --host host-2"),
         _RUN,
-        repeated("--host", metavar="NODE", help="only this host; may be repeated"),
+        repeated("--host", metavar="HOST", help="only this host; may be repeated"),
         flag("-f", "--follow", help="keep printing until the run ends or pauses"),
     ),
     _command("pause", "Pause a run. Hosts that are in progress finish.", ("",), _RUN, OUTPUT),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import OUTPUT, Command, flag, option
+from cli.catalogue.command import OUTPUT, Command, flag, host_option, option
 
 DOCKER_HOST = "unix:///var/run/docker.sock"
 _SOURCE = (
@@ -39,12 +39,12 @@ MIGRATION: tuple[Command, ...] = (
         "Import a tar archive, plain or gzip, into a volume. Stop services that use the volume first.",
         (
             "fairway volume import shop/data data.tar",
-            "ssh old-host 'tar -C /srv/data -c .' | fairway volume import shop/data --node host-2",
+            "ssh old-host 'tar -C /srv/data -c .' | fairway volume import shop/data --host host-2",
         ),
         (
             option("volume", metavar="VOLUME|APP/VOLUME", help="target volume; APP/VOLUME is created if missing"),
             option("file", metavar="FILE", nargs="?", default="-", help="tar archive (default: standard input)"),
-            option("--node", metavar="NODE", default="", help="node for a new volume"),
+            host_option("host for a new volume"),
             flag("--replace", help="replace existing data"),
             OUTPUT,
         ),

@@ -1,4 +1,4 @@
-"""`create`, `ls`, `inspect` and `rm` of stored kinds that are nothing but their fields (spec/forms.py)."""
+"""`create`, `ls`, `show` and `rm` of stored kinds that are nothing but their fields (spec/forms.py)."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ def _commands(row: Stored) -> Iterator[Command]:
         (ALL_TENANTS, QUIET, OUTPUT),
     )
     yield Command(
-        f"{family} inspect",
+        f"{family} show",
         "cli.commands.objects:inspect",
         f"Show the details of {row.plural}.",
-        (f"fairway {family} inspect {name}",),
+        (f"fairway {family} show {name}",),
         (names, OUTPUT),
     )
     yield Command(

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import OUTPUT, Command, Option, flag, option
+from cli.catalogue.command import OUTPUT, Command, Option, flag, host_option, option
 
 _RUN = "cli.commands.allow:"
-_NODE = option("--node", metavar="NODE", default="", help="limit to this node (default: all nodes)")
+_NODE = host_option("limit to this host (default: all hosts)")
 _APP = option("--app", metavar="APP[/SERVICE]", default="", help="limit to this app or service (default: all apps)")
 _ADMINS = flag("--admins-only", help="with --tenant: not for those who may only deploy or exec there")
 _TARGET = option(
@@ -17,14 +17,14 @@ _OF_VALUES: tuple[tuple[str, str, str, tuple[str, ...], tuple[Option, ...]], ...
         "mount",
         "PATH",
         "Allow bind mounts of a host path and everything below it.",
-        ("fairway allow mount /srv/media --node host-1", "fairway allow mount /srv --app shop --read-only"),
+        ("fairway allow mount /srv/media --host host-1", "fairway allow mount /srv --app shop --read-only"),
         (flag("--read-only", help="allow read-only mounts only"),),
     ),
     (
         "device",
         "PATH",
         "Allow access to a host device, or to all devices in a folder.",
-        ("fairway allow device /dev/dri --node host-1",),
+        ("fairway allow device /dev/dri --host host-1",),
         (),
     ),
     (
@@ -91,7 +91,7 @@ PERMISSIONS: tuple[Command, ...] = (
         "allow limit",
         f"{_RUN}limit",
         "Deny capabilities, profiles, log receivers or floating addresses that are not explicitly allowed.",
-        ("fairway allow limit capability", "fairway allow limit unconfined --node host-1"),
+        ("fairway allow limit capability", "fairway allow limit unconfined --host host-1"),
         (option("kind", choices=LIMITED, help="what to limit"), _APP, _NODE, OUTPUT),
     ),
     Command(

@@ -8,10 +8,10 @@ _POLICY = option("policy", metavar="POLICY", help="name, TENANT/NAME or ID; APP/
 
 POLICY: tuple[Command, ...] = (
     Command(
-        "net policy apply",
+        "network policy apply",
         "cli.commands.policies:apply",
         "Create or replace the policies in a file, atomically.",
-        ("fairway net policy apply policies.yaml", "fairway net policy apply --check policies.yaml"),
+        ("fairway network policy apply policies.yaml", "fairway network policy apply --check policies.yaml"),
         (
             option("file", metavar="FILE", help="YAML file with policies, or - for standard input"),
             flag("--check", help="only show what would change"),
@@ -19,39 +19,39 @@ POLICY: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "net policy ls",
+        "network policy ls",
         "cli.commands.policies:ls",
         "List network policies, including those in Compose files.",
-        ("fairway net policy ls", "fairway net policy ls -o wide"),
+        ("fairway network policy ls", "fairway network policy ls -o wide"),
         (ALL_TENANTS, QUIET, WIDE),
         method="ListApps",
     ),
     Command(
-        "net policy show",
+        "network policy show",
         "cli.commands.policies:show",
         "Show a network policy, the services it selects and the connections it denied.",
-        ("fairway net policy show db", "fairway net policy show shop/db"),
+        ("fairway network policy show db", "fairway network policy show shop/db"),
         (_POLICY, OUTPUT),
         method="ListApps",
     ),
     Command(
-        "net policy rm",
+        "network policy rm",
         "cli.commands.policies:remove",
         "Remove a network policy.",
-        ("fairway net policy rm db",),
+        ("fairway network policy rm db",),
         (_POLICY, OUTPUT),
     ),
     Command(
-        "net policy test",
+        "network policy test",
         "cli.commands.policies:test",
         "Check whether policies allow A to reach B, without sending traffic. Exits with 6 if not.",
         (
-            "fairway net policy test shop/web shop/db 5432",
-            "fairway net policy test 203.0.113.9 shop/web 8080",
-            "fairway net policy test shop/web 198.51.100.1 53/udp",
+            "fairway network policy test shop/web shop/db 5432",
+            "fairway network policy test 203.0.113.9 shop/web 8080",
+            "fairway network policy test shop/web 198.51.100.1 53/udp",
         ),
         (
-            option("source", metavar="A", help="service, task, node or IP address"),
+            option("source", metavar="A", help="service, task, host or IP address"),
             option("target", metavar="B", help="service, task or external IP address"),
             option(
                 "port",

@@ -6,7 +6,7 @@ from cli.catalogue.command import DETACH, OUTPUT, TIMEOUT, Command, flag, repeat
 
 _RUN = "cli.commands.auth.rotation:"
 _COMMON = (
-    repeated("--skip", metavar="NODE", help="do not wait for this node, which catches up later; may be repeated"),
+    repeated("--skip", metavar="HOST", help="do not wait for this host, which catches up later; may be repeated"),
     DETACH,
     TIMEOUT,
     OUTPUT,
@@ -14,10 +14,10 @@ _COMMON = (
 
 ROTATION: tuple[Command, ...] = (
     Command(
-        "auth rotate-ca",
+        "cluster rotate-ca",
         f"{_RUN}rotate_ca",
         "Replace the CA of hosts and accounts without an outage.",
-        ("fairway auth rotate-ca", "fairway auth rotate-ca --stolen"),
+        ("fairway cluster rotate-ca", "fairway cluster rotate-ca --stolen"),
         (
             flag(
                 "--stolen",
@@ -28,17 +28,17 @@ ROTATION: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "auth rotate-key",
+        "cluster rotate-key",
         f"{_RUN}rotate_key",
         "Replace the cluster key and encrypt all stored secrets again, without an outage.",
-        ("fairway auth rotate-key",),
+        ("fairway cluster rotate-key",),
         _COMMON,
     ),
     Command(
-        "auth rotation",
+        "cluster rotation",
         f"{_RUN}status",
         "Show the latest rotation, what it waits for, and what a thief could have read.",
-        ("fairway auth rotation", "fairway auth rotation -o json"),
+        ("fairway cluster rotation", "fairway cluster rotation -o json"),
         (OUTPUT,),
     ),
 )

@@ -23,8 +23,8 @@ def _ls(word: str, help: str) -> Command:
 
 
 def _inspect(word: str, help: str, name: str) -> Command:
-    example = f"fairway {word} inspect {name}"
-    return Command(f"{word} inspect", "cli.commands.files:inspect", help, (example,), (_name(word), OUTPUT))
+    example = f"fairway {word} show {name}"
+    return Command(f"{word} show", "cli.commands.files:inspect", help, (example,), (_name(word), OUTPUT))
 
 
 def _remove(word: str, name: str) -> Command:

@@ -25,16 +25,16 @@ STATE: tuple[Command, ...] = (
         ("fairway raft transfer host-2", "fairway raft transfer   # to the most up-to-date voter"),
         (
             option(
-                "node", metavar="NODE", nargs="?", default="", help="new leader (default: the most up-to-date voter)"
+                "node", metavar="HOST", nargs="?", default="", help="new leader (default: the most up-to-date voter)"
             ),
             OUTPUT,
         ),
     ),
     Command(
-        "backup create",
+        "cluster export",
         "cli.commands.backup:create",
         "Back up the cluster's state to a file. The cluster keeps running.",
-        ("fairway backup create prod.fairway-backup --passphrase-file /root/passphrase",),
+        ("fairway cluster export prod.fairway-backup --passphrase-file /root/passphrase",),
         (
             option("file", metavar="FILE", help="backup file; must not exist yet"),
             option(
@@ -73,14 +73,15 @@ STATE: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "restore",
+        "cluster restore",
         "cli.commands.backup:restore",
         "Restore a cluster from a backup, with this host as its only voter. The host must not belong to a cluster.",
         (
-            "fairway restore prod.fairway-backup --passphrase-file /root/passphrase --plan",
-            "fairway restore prod.fairway-backup --passphrase-file /root/passphrase",
-            "fairway restore --repository s3:s3.example.com/backups --password-file password --env-file keys.env",
-            "fairway restore prod.fairway-backup --passphrase-file /root/passphrase --rehearsal",
+            "fairway cluster restore prod.fairway-backup --passphrase-file /root/passphrase --plan",
+            "fairway cluster restore prod.fairway-backup --passphrase-file /root/passphrase",
+            "fairway cluster restore --repository s3:s3.example.com/backups --password-file password --env-file "
+            "keys.env",
+            "fairway cluster restore prod.fairway-backup --passphrase-file /root/passphrase --rehearsal",
         ),
         (
             _BACKUP_FILE,
@@ -106,10 +107,10 @@ STATE: tuple[Command, ...] = (
         ),
     ),
     Command(
-        "recover",
+        "raft recover",
         "cli.commands.backup:recover",
         "Recover from the permanent loss of most voters, using this host's state.",
-        ("fairway recover --plan", "fairway recover"),
+        ("fairway raft recover --plan", "fairway raft recover"),
         (_PLAN, _YES, OUTPUT),
     ),
 )

@@ -2,7 +2,19 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import ALL_TENANTS, NODE, OUTPUT, QUIET, TIMEOUT, YES, Command, flag, option, repeated
+from cli.catalogue.command import (
+    ALL_TENANTS,
+    NODE,
+    OUTPUT,
+    QUIET,
+    TIMEOUT,
+    YES,
+    Command,
+    flag,
+    host_option,
+    option,
+    repeated,
+)
 from cli.catalogue.data_backups import RESTORE_OPTIONS, SCHEDULE_OPTIONS
 
 _APP = option("app", metavar="APP", nargs="?", default="", help="limit to this app")
@@ -21,10 +33,10 @@ STORED: tuple[Command, ...] = (
         method="ListApps",
     ),
     Command(
-        "volume inspect",
+        "volume show",
         "cli.commands.stored:inspect_volumes",
         "Show the details of volumes.",
-        ("fairway volume inspect shop/data", "fairway volume inspect shop/data -o json"),
+        ("fairway volume show shop/data", "fairway volume show shop/data -o json"),
         (option("names", metavar="VOLUME|APP/VOLUME", nargs="+"), OUTPUT),
         method="ListApps",
     ),
@@ -37,10 +49,10 @@ STORED: tuple[Command, ...] = (
         method="ListApps",
     ),
     Command(
-        "network inspect",
+        "network show",
         "cli.commands.stored:inspect_networks",
         "Show the details of networks.",
-        ("fairway network inspect shop/default",),
+        ("fairway network show shop/default",),
         (option("names", metavar="NETWORK|APP/NETWORK", nargs="+"), OUTPUT),
         method="ListApps",
     ),
@@ -54,7 +66,7 @@ STORED: tuple[Command, ...] = (
             _LABEL,
             option("-d", "--driver", metavar="DRIVER", default="", help="local (default), image, memory, block or csi"),
             repeated("--opt", metavar="NAME=VALUE", help="option of the driver; may be repeated"),
-            option("--node", metavar="NODE", default="", help="create it now on this node"),
+            host_option("create it now on this host"),
             option("--backup-to", dest="to", metavar="TARGET", default="", help="target for its backups"),
             *SCHEDULE_OPTIONS,
             TIMEOUT,
@@ -95,7 +107,8 @@ STORED: tuple[Command, ...] = (
     Command(
         "volume restore",
         "cli.commands.volumes.backups:restore",
-        "Restore a volume from a backup, or to one of its snapshots. Stop services that use the volume first.",
+        "Restore a volume from a backup, or to one of its snapshots. To replace all of its files, stop its services "
+        "first.",
         (
             "fairway volume restore shop/data --from offsite --replace",
             "fairway volume restore shop/data --at 2d --as old-data",
@@ -132,15 +145,15 @@ STORED: tuple[Command, ...] = (
     Command(
         "volume move",
         "cli.commands.volumes.changes:move",
-        "Move a volume and its tasks to another node. Naming its present node cancels a move.",
+        "Move a volume and its tasks to another host. Naming its present host cancels a move.",
         ("fairway volume move shop/data host-2",),
         (
             _VOLUME,
             NODE,
             flag(
                 "--force",
-                help="if its node fails: take over at once, and lose the newest changes. "
-                "CSI: count it as detached from nodes that the driver does not find",
+                help="if its host fails: take over at once, and lose the newest changes. "
+                "CSI: count it as detached from hosts that the driver does not find",
             ),
             TIMEOUT,
             OUTPUT,
@@ -162,21 +175,21 @@ STORED: tuple[Command, ...] = (
     Command(
         "volume reset",
         "cli.commands.volumes.changes:reset",
-        "Let a volume whose data are missing start empty. Nothing is deleted on any node.",
+        "Let a volume whose data are missing start empty. Nothing is deleted on any host.",
         ("fairway volume reset shop/data",),
         (_VOLUME, OUTPUT),
     ),
     Command(
         "volume adopt",
         "cli.commands.volumes.changes:adopt",
-        "Give a volume the data of it that lie unused on a node. Its present data stay where they are.",
+        "Give a volume the data of it that lie unused on a host. Its present data stay where they are.",
         ("fairway volume adopt shop/data host-2",),
         (_VOLUME, NODE, TIMEOUT, OUTPUT),
     ),
     Command(
         "volume why",
         "cli.commands.volumes.views:why",
-        "Explain where a volume is, what it waits for, and which nodes could take it over.",
+        "Explain where a volume is, what it waits for, and which hosts could take it over.",
         ("fairway volume why shop/data",),
         (_VOLUME, OUTPUT),
         method="ListApps",
@@ -184,7 +197,7 @@ STORED: tuple[Command, ...] = (
     Command(
         "volume pools",
         "cli.commands.volumes.views:pools",
-        "List the disk pools of all nodes.",
+        "List the disk pools of all hosts.",
         ("fairway volume pools",),
         (OUTPUT,),
         method="GetCluster",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, TIMEOUT, WIDE, Command, flag, option, repeated
 from spec.stored import STORED
 
-INSPECTED = tuple(each.word for each in STORED)
+INSPECTED = tuple(each.noun for each in STORED)
 
 HANDS: tuple[Command, ...] = (
     Command(
@@ -17,10 +17,10 @@ HANDS: tuple[Command, ...] = (
         method="RestartTasks",
     ),
     Command(
-        "stop",
+        "task stop",
         "cli.commands.restart:stop",
         "Stop tasks. Their service replaces them; to stop a service, run 'fairway scale SERVICE=0'.",
-        ("fairway stop shop/web.2", "fairway stop web.2 --time 1s"),
+        ("fairway task stop shop/web.2", "fairway task stop web.2 --time 1s"),
         (
             option("tasks", metavar="TASK", nargs="+"),
             option(

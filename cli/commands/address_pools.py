@@ -1,4 +1,4 @@
-"""`fairway net grow`."""
+"""`fairway network grow`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`net address ls`: the addresses of the cluster, and where they lead."""
+"""`network address ls`: the addresses of the cluster, and where they lead."""
 
 from __future__ import annotations
 

@@ -21,6 +21,7 @@ from proto.alerts_pb2 import (
 )
 from proto.process import clock
 from spec.formatting import in_tenant
+from spec.stored import noun_of
 
 ID_CHARACTERS = 8
 STATUS_ALERTS_MAX = 10
@@ -132,7 +133,7 @@ def _row(alert: Alert, with_tenant: bool = False) -> Sequence[str]:
 def _details(alert: Alert) -> str:
     rows = (
         ("Alert", f"{alert.meta.name} ({alert.meta.id})"),
-        ("Subject", f"{alert.subject_kind} {in_tenant(alert.subject, alert.meta.tenant)}"),
+        ("Subject", f"{noun_of(alert.subject_kind)} {in_tenant(alert.subject, alert.meta.tenant)}"),
         ("State", f"{_state(alert)}, {_severity(alert)}"),
         ("Since", words.timestamp(alert.since_unix_ms)),
         ("Reason", alert.reason),

@@ -166,7 +166,7 @@ def print_tasks(
     """A table of tasks; `nodes` gives the names of the hosts."""
     now = time.time_ns() // 1_000_000
     names = {node.meta.id: node.meta.name for node in nodes}
-    headings = ["TASK", "NODE", "STATE", "READY", "AGE", "MESSAGE"]
+    headings = ["TASK", "HOST", "STATE", "READY", "AGE", "MESSAGE"]
     if wide:
         headings[5:5] = ["ID", "ADDRESS", "RUN", "IMAGE"]
     has_roles = any(has_primary_probe(task.spec) for task in tasks)

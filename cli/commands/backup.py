@@ -1,4 +1,4 @@
-"""`backup create`, `backup verify`, `restore` and `recover`."""
+"""`cluster export`, `backup verify`, `restore` and `recover`."""
 
 from __future__ import annotations
 

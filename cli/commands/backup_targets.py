@@ -1,4 +1,4 @@
-"""`backup target`, `backup cluster`, and what `backup verify` and `restore` do with a repository."""
+"""`backup target`, `cluster backup`, and what `backup verify` and `restore` do with a repository."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def create(options: argparse.Namespace) -> int:
     print(f"The target {options.name} uses the {which} repository {reply.target.location}.")
     print("Keep its password and credentials outside the cluster: without them, nothing can be restored.")
     if not reply.target.HasField("policy"):
-        print(f"To back up the cluster's state and images there: fairway backup cluster --to {options.name}")
+        print(f"To back up the cluster's state and images there: fairway cluster backup --to {options.name}")
     return EXIT_OK
 
 
@@ -198,7 +198,7 @@ def verify(options: argparse.Namespace) -> int:
 
 
 def restore_source(options: argparse.Namespace) -> tuple[RestoreRequest, str]:
-    """The first message of `fairway restore`, and what to call its source."""
+    """The first message of `fairway cluster restore`, and what to call its source."""
     operation = "restore a cluster"
     names = ("repository", "password_file", "env_file", "ca_file", "ssh_key_file", "known_hosts_file", "option")
     of_repository = any(getattr(options, name) for name in (*names, "at", "cluster"))

@@ -34,11 +34,11 @@ MEMBERSHIP_SECONDS_MAX = 120.0
 SESSION_SECONDS_MAX, SESSION_POLL_SECONDS = 30.0, 0.25
 TOKEN_CHARACTERS_MAX = 4096
 _NO_SESSION = (
-    "the host is the node {0}, but does not reach the leader: {1}.\n"
-    "It keeps trying; see `fairway check` on it. It must reach TCP 7443 at the voters' addresses in `fairway node ls` "
-    "or, from another site, UDP 51873 at their public addresses"
+    "the host has joined as {0}, but does not reach the leader: {1}.\n"
+    "It keeps trying; see `fairway host check` on it. It must reach TCP 7443 at the voters' addresses in `fairway "
+    "host ls` or, from another site, UDP 51873 at their public addresses"
 )
-_REMOVE_WORKER = ". To take it out, run `fairway leave --force` on it, and `fairway node rm {0}` in the cluster"
+_REMOVE_WORKER = ". To take it out, run `fairway leave --force` on it, and `fairway host rm {0}` in the cluster"
 
 
 def initialise_request(
@@ -89,7 +89,7 @@ def say_choices(
     if on_internet and not encrypted and not options.encryption:
         output.warn(
             "this host has a public address, and tasks' traffic to other hosts will not be encrypted; "
-            "run `fairway net encryption set wireguard` before you add any"
+            "run `fairway network encryption set wireguard` before you add any"
         )
     if encrypted:
         encryption = "Traffic between hosts is encrypted with WireGuard; open UDP 51871 and 51872 between them."
@@ -111,17 +111,18 @@ def init(options: argparse.Namespace) -> int:
         output.print_json({**output.plain(reply), "context": context})
         return EXIT_OK
     host = reply.address.rpartition(":")[0] or reply.address
-    print(f"The cluster {options.name} is up; this host is its first node.")
+    print(f"The cluster {options.name} is up; this is its first host.")
     if reply.voter_token:
         print("\nTo add up to four voters (3 or 5 in total), run on each host:\n")
         print(f"  fairway join {host} --token {reply.voter_token}")
         print("\nTo add workers, run on each host:\n")
         print(f"  fairway join {host} --token {reply.worker_token}")
         print(
-            "\nThe token for voters is valid for an hour, the other for a day; 'fairway token create' creates new ones."
+            "\nThe token for voters is valid for an hour, the other for a day; 'fairway host token create' creates "
+            "new ones."
         )
     else:
-        print("To add a host, create a token for it: fairway token create --role voter (or worker)")
+        print("To add a host, create a token for it: fairway host token create --role voter (or worker)")
     print(*choices, sep="\n")
     if options.public_address:
         print("Give each host its site too, with --label zone=NAME, and with --public-address if it has one.")
@@ -294,7 +295,7 @@ def _without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusR
 def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
     names = {node.meta.id: node.meta.name for node in reply.nodes}
     down = [node.meta.name for node in reply.nodes if node.state == objects_pb2.NODE_STATE_DOWN]
-    total = words.plural(len(reply.nodes), "node")
+    total = words.plural(len(reply.nodes), "host")
     voters = ", ".join(sorted(names.get(each, each) for each in reply.voters))
     awaited = [
         node.meta.name
@@ -303,7 +304,7 @@ def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
     ]
     rows = [
         ("Cluster", f"{reply.cluster.meta.name} ({reply.cluster.meta.id})"),
-        ("Nodes", f"{total}, down: {_names(down)}" if down else f"{total}, none down"),
+        ("Hosts", f"{total}, down: {_names(down)}" if down else f"{total}, none down"),
         ("Voters", voters),
         ("Fairway", _versions(reply)),
         ("Leader", f"{names.get(reply.leader_id, reply.leader_id) or 'none'} (term {reply.term})"),
@@ -328,7 +329,7 @@ def _names(names: list[str]) -> str:
 
 
 def _encryption(cluster: objects_pb2.Cluster) -> str:
-    """What hosts do now; `fairway net encryption status` says where they are going and what they wait for."""
+    """What hosts do now; `fairway network encryption status` says where they are going and what they wait for."""
     return f"WireGuard, keys of epoch {cluster.encryption.sending}" if cluster.encryption.sending else "none"
 
 

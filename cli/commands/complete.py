@@ -106,8 +106,8 @@ def _stored(row: Stored) -> Callable[[Cluster], Iterable[str]]:
 
 
 _LISTS: Mapping[str, Callable[[Cluster], Iterable[str]]] = {
-    **{each.word.upper(): _stored(each) for each in STORED if each.word.upper() not in _OF_TASKS},
-    "NODE": _nodes,
+    **{each.noun.upper(): _stored(each) for each in STORED if each.noun.upper() not in _OF_TASKS},
+    "HOST": _nodes,
     "TENANT": _tenants,
     "IMAGE": _images,
     "SECRET": _files(objects_pb2.FILE_KIND_SECRET),

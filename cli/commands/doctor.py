@@ -1,4 +1,4 @@
-"""`doctor` and `net trace`."""
+"""`doctor` and `network trace`."""
 
 from __future__ import annotations
 

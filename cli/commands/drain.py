@@ -1,4 +1,4 @@
-"""`node drain`: says what will be down, and waits until the tasks of a host serve elsewhere."""
+"""`host drain`: says what will be down, and waits until the tasks of a host serve elsewhere."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def drain(options: argparse.Namespace) -> int:
     request = control_pb2.UpdateNodeRequest(
         node=options.node, availability=objects_pb2.AVAILABILITY_DRAINING, reason=getattr(options, "reason", "")
     )
-    reply = cluster.ask(f"drain node {options.node}", repeatable=True).UpdateNode(request)
+    reply = cluster.ask(f"drain host {options.node}", repeatable=True).UpdateNode(request)
     node = reply.node
     output.print_result(options, node, f"{node.meta.name} is draining.")
     sys.stdout.flush()
@@ -38,7 +38,7 @@ def drain(options: argparse.Namespace) -> int:
     live = Live(sys.stderr if options.output == "json" else sys.stdout, gone=f"has left {node.meta.name}")
     started_s = time.monotonic()
     until_s, unfinished = started_s + timeout_ms / 1000, "tasks are left"
-    where = f"--node {node.meta.name}"
+    where = f"--host {node.meta.name}"
     try:
         _wait_until_empty(cluster, node, until_s, live)
         _wait_for_volumes(cluster, node, until_s)
@@ -53,7 +53,7 @@ def drain(options: argparse.Namespace) -> int:
         raise CommandFailed(f"drain {node.meta.name}", message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:
         name = node.meta.name
-        print(f"\nDetached. The drain goes on; 'fairway node activate {name}' stops it.", file=sys.stderr)
+        print(f"\nDetached. The drain goes on; 'fairway host activate {name}' stops it.", file=sys.stderr)
         return EXIT_INTERRUPTED
     print(f"Drained {node.meta.name} in {time.monotonic() - started_s:.1f}s.", file=live.stream)
     return EXIT_OK

@@ -1,4 +1,4 @@
-"""`net encryption status`, `set` and `rotate`."""
+"""`network encryption status`, `set` and `rotate`."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _update(
         try:
             reply = _wait(cluster, operation, reply, done, timeout_ms)
         except KeyboardInterrupt:
-            print("\nDetached. It continues; see: fairway net encryption status", file=sys.stderr)
+            print("\nDetached. It continues; see: fairway network encryption status", file=sys.stderr)
             return EXIT_INTERRUPTED
     _show(options, reply)
     return EXIT_OK
@@ -122,7 +122,7 @@ def _show(options: argparse.Namespace, reply: control_pb2.EncryptionReply) -> No
     print_details(rows, 9)
     print()
     output.print_table(
-        ["NODE", "STATE", "KEYS OF EPOCH", "FOLLOWS", "PROBLEM"],
+        ["HOST", "STATE", "KEYS OF EPOCH", "FOLLOWS", "PROBLEM"],
         [
             [
                 host.name,

@@ -37,20 +37,24 @@ def pull(options: argparse.Namespace) -> int:
 
 
 def load(options: argparse.Namespace) -> int:
+    if options.from_containerd:
+        return _load_from_containerd(options)
     with opened(options.file) as file:
         chunks = iter(lambda: file.read(CHUNK_BYTES), b"")
         return _give(options, f"load the image {options.file}", f"read {options.file}", chunks, options.name)
 
 
 def push(options: argparse.Namespace) -> int:
-    if options.what == "-" or Path(options.what).is_file():
-        options.file = options.what
-        return load(options)
+    options.from_containerd = options.file != "-" and not Path(options.file).is_file()
+    return load(options)
+
+
+def _load_from_containerd(options: argparse.Namespace) -> int:
     from cli.containerd_image import ContainerdImage  # containerd's whole API, which the other commands do not need
 
-    with ContainerdImage(options.what, options.containerd, options.namespace) as image:
+    with ContainerdImage(options.file, options.containerd, options.namespace) as image:
         name = options.name or image.name
-        return _give(options, f"push {options.what}", f"read {image.name}", image.archive(), name)
+        return _give(options, f"load the image {options.file}", f"read {image.name}", image.archive(), name)
 
 
 def _give(options: argparse.Namespace, operation: str, reading: str, chunks: Iterator[bytes], name: str) -> int:

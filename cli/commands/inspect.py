@@ -14,11 +14,14 @@ from proto import control_pb2
 from spec.stored import WORDS
 
 CLUSTER = "cluster"
-KINDS = tuple(kind for kind in INSPECTED if kind != CLUSTER)
+KINDS = tuple(kind for kind in WORDS if kind != CLUSTER)
+_KIND_OF = {row.noun: row.word for row in WORDS.values()}
 
 
 def inspect(options: argparse.Namespace) -> int:
     cluster, kind, names = connect(options), options.kind, options.names
+    if names:  # alone, `host` is the name of an object
+        kind = _KIND_OF.get(kind, kind)
     if kind == CLUSTER:
         return print_found([fetch(cluster, kind, name) for name in names or [""]], options.output)
     if kind in KINDS and names:

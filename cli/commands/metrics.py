@@ -24,7 +24,7 @@ _SHIPPED = {"rules": "rules.yaml", "dashboard": "dashboard.json"}
 
 def metrics(options: argparse.Namespace) -> int:
     if sum(map(bool, (options.node, options.prometheus_config, options.print))) > 1:
-        raise CommandFailed("metrics", "give only one of NODE, --prometheus-config and --print", EXIT_USAGE)
+        raise CommandFailed("metrics", "give only one of HOST, --prometheus-config and --print", EXIT_USAGE)
     if options.folder and not options.prometheus_config:
         raise CommandFailed("metrics", "--folder needs --prometheus-config", EXIT_USAGE)
     if options.prometheus_config:

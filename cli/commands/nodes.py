@@ -1,4 +1,4 @@
-"""`node ls`, `show`, `cordon`, `activate`, `rm` and `label`."""
+"""`host ls`, `show`, `cordon`, `activate`, `rm` and `label`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from proto.rules.paths import UNREACHABLE, ZONE_LABEL, is_stretched, public_plac
 
 def ls(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
-    nodes = all_nodes(cluster, "list nodes")
+    nodes = all_nodes(cluster, "list hosts")
     if not options.quiet and options.output != "json":
         _name_problems(cluster, nodes)
     if wants_summary(options, len(nodes)):
@@ -53,17 +53,17 @@ def all_nodes(cluster: Cluster, operation: str) -> list[control_pb2.NodeView]:
 def summarise_nodes(nodes: list[control_pb2.NodeView]) -> None:
     """Counts, and rows for the voters and for what is not plainly ready."""
     states = counted(state_words(view.node).replace(", ", " and ") for view in nodes)
-    print(f"{words.plural(len(nodes), 'node')}: {states}\n")
+    print(f"{words.plural(len(nodes), 'host')}: {states}\n")
     notable = [view for view in nodes if view.node.voter or state_words(view.node) != "ready" or _message(view.node)]
     notable.sort(key=lambda view: not view.node.voter)
     print_nodes(notable[:SUMMARY_ROWS_MAX], wide=False)
-    more = f"{len(notable) - SUMMARY_ROWS_MAX} more nodes need attention. " * (len(notable) > SUMMARY_ROWS_MAX)
-    print(f"\n{more}To list all nodes: fairway node ls -o wide")
+    more = f"{len(notable) - SUMMARY_ROWS_MAX} more hosts need attention. " * (len(notable) > SUMMARY_ROWS_MAX)
+    print(f"\n{more}To list all hosts: fairway host ls -o wide")
 
 
 def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
     now = time.time_ns() // 1_000_000
-    headings = ["NODE", "STATE", "ROLE", "TASKS", "ADDRESS", "CPU", "MEMORY", "AGE", "MESSAGE"]
+    headings = ["HOST", "STATE", "ROLE", "TASKS", "ADDRESS", "CPU", "MEMORY", "AGE", "MESSAGE"]
     if wide:
         headings[8:8] = ["ID", "BLOCK", "VERSION", "KERNEL", "LABELS"]
     rows = []
@@ -121,7 +121,7 @@ def role_words(view: control_pb2.NodeView) -> str:
 
 def show(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
-    view = _one(cluster, f"show node {options.node}", options.node)
+    view = _one(cluster, f"show host {options.node}", options.node)
     if options.output == "json":
         output.print_json(output.plain(view))
         return EXIT_OK
@@ -134,7 +134,7 @@ def show(options: argparse.Namespace) -> int:
     software = f"fairway {description.fairway_version} ({level}), {containerd}"
     removal = f"automatic after {words.duration(node.remove_after_ms)} down, unless it holds a volume's data"
     rows = [
-        ("Node", node.meta.name),
+        ("Host", node.meta.name),
         ("Id", node.meta.id),
         ("State", f"{state_words(node)}, for {words.age(node.state_since_unix_ms, now)}"),
         ("Message", node.state_message),
@@ -165,7 +165,7 @@ def show(options: argparse.Namespace) -> int:
     print_details(rows, 13)
     if description.devices:
         request = control_pb2.ListTasksRequest(node=node.meta.id, all=True)
-        tasks = cluster.read(f"show node {options.node}").ListTasks(request).tasks
+        tasks = cluster.read(f"show host {options.node}").ListTasks(request).tasks
         print()
         output.print_table(device_lines.HEADINGS, device_lines.rows(node, tasks))
     return EXIT_OK
@@ -185,7 +185,7 @@ def _used(reserved: str, total: str) -> str:
 
 def cordon(options: argparse.Namespace) -> int:
     node = _set_availability(options, "cordon", objects_pb2.AVAILABILITY_CORDONED)
-    return _changed(options, node, "gets no new tasks until 'fairway node activate'")
+    return _changed(options, node, "gets no new tasks until 'fairway host activate'")
 
 
 def activate(options: argparse.Namespace) -> int:
@@ -196,7 +196,7 @@ def activate(options: argparse.Namespace) -> int:
 
 def rm(options: argparse.Namespace) -> int:
     request = control_pb2.RemoveNodeRequest(node=options.node, force=options.force)
-    reply = connect(options, all_tenants=True).ask(f"remove node {options.node}").RemoveNode(request)
+    reply = connect(options, all_tenants=True).ask(f"remove host {options.node}").RemoveNode(request)
     return output.print_result(options, reply, reply.message or f"Removed {options.node}.")
 
 
@@ -211,9 +211,9 @@ def label(options: argparse.Namespace) -> int:
         else:
             message = f"{text!r} is neither NAME=VALUE nor NAME- (to remove it)"
             if options.node in ("add", "set"):  # as if there were a verb
-                message += f"; type: fairway node label {' '.join(options.labels)}"
-            raise CommandFailed("node label", message, EXIT_USAGE)
-    cluster, operation = connect(options, all_tenants=True), f"label node {options.node}"
+                message += f"; type: fairway host label {' '.join(options.labels)}"
+            raise CommandFailed("host label", message, EXIT_USAGE)
+    cluster, operation = connect(options, all_tenants=True), f"label host {options.node}"
     if ZONE_LABEL in (*request.set_labels, *request.remove_labels):
         confirm_path_change(cluster, operation, request, "--force", confirmed=options.force)
     reply = cluster.ask(operation, repeatable=True).UpdateNode(request)
@@ -246,7 +246,7 @@ def _set_availability(
         node=options.node, availability=availability, reason=getattr(options, "reason", "")
     )
     return (
-        connect(options, all_tenants=True).ask(f"{verb} node {options.node}", repeatable=True).UpdateNode(request).node
+        connect(options, all_tenants=True).ask(f"{verb} host {options.node}", repeatable=True).UpdateNode(request).node
     )
 
 
@@ -267,5 +267,5 @@ def _list(cluster: Cluster, operation: str, node: str) -> list[control_pb2.NodeV
 def _one(cluster: Cluster, operation: str, node: str) -> control_pb2.NodeView:
     found = _list(cluster, operation, node)
     if len(found) != 1:
-        raise CommandFailed(operation, "there is no such node; see: fairway node ls")
+        raise CommandFailed(operation, "there is no such host; see: fairway host ls")
     return found[0]

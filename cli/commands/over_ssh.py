@@ -1,4 +1,4 @@
-"""`init HOST` and `node add`: setting up a cluster from another machine. Tokens travel only inside API calls."""
+"""`init HOST` and `host add`: setting up a cluster from another machine. Tokens travel only inside API calls."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ from proto.rules.voters import COUNTS
 VOTERS_BY_DEFAULT_MAX = max(COUNTS)
 TOKEN_VALID_MS = 10 * 60_000
 _IN_ANOTHER_CLUSTER = (
-    "it is the node {} of another cluster ({}), which may need it. Check with `fairway context ls` that you are "
+    "it is the host {} of another cluster ({}), which may need it. Check with `fairway context ls` that you are "
     "using the right context. To move the host, drain and remove it in that cluster first. If that cluster is gone, "
     "run `fairway leave --force` on the host"
 )
 _OTHER_NETWORK = (
     "If the host is on another network than the voters, give each voter an address that it reaches with "
-    "`fairway node public-address NODE ADDRESS`, open TCP 7445 and UDP 51873 there, and add the host with "
+    "`fairway host public-address HOST ADDRESS`, open TCP 7445 and UDP 51873 there, and add the host with "
     "--role worker --label zone=NAME."
 )
 
@@ -60,7 +60,7 @@ def init(options: argparse.Namespace) -> int:
             raise CommandFailed("init", "--from and --repository-key need a host: fairway init USER@HOST", EXIT_USAGE)
         return init_here(options)
     if len(options.hosts) > 1 and (options.node_name or options.address or options.public_address):
-        problem = "--node-name, --address and --public-address are for one host; add the others with `fairway node add`"
+        problem = "--host-name, --address and --public-address are for one host; add the others with `fairway host add`"
         raise CommandFailed("init", problem, EXIT_USAGE)
     initialise_request(options)  # checks the options before any host is changed
     for each in options.hosts:
@@ -91,7 +91,7 @@ def init(options: argparse.Namespace) -> int:
             if result["context"]:
                 current = _use(result["context"], members[:VOTERS_BY_DEFAULT_MAX], may_use_ssh=is_new_form)
                 _say(options, f"Commands now go to the context {current}.")
-    following = "fairway status, fairway deploy" if further else "fairway node add USER@HOST, fairway status"
+    following = "fairway status, fairway deploy" if further else "fairway host add USER@HOST, fairway status"
     return output.print_result(options, result, f"Next: {following}")
 
 
@@ -114,12 +114,12 @@ def _require_one_cluster(servers: Sequence[installing.Server], daemons: Sequence
         if status.cluster_id and not own.cluster_id:
             known = contexts.read(contexts.folder_of(os.environ)).known.values()
             context = next((each.name for each in known if each.cluster_id == status.cluster_id), server.url)
-            command = f"fairway --context {context} node add {first}"
+            command = f"fairway --context {context} host add {first}"
             raise CommandFailed(
                 operation,
                 f"{server.given} is in a cluster already, and {first} is not; no cluster was created.\n"
                 f"To add {first} to that cluster: {command}\n"
-                f"If it was in that cluster and has been reinstalled: {command} --replace NODE",
+                f"If it was in that cluster and has been reinstalled: {command} --replace HOST",
             )
 
 
@@ -157,7 +157,7 @@ def _warn_of_earlier_cluster(given: str, address: str) -> None:
                 output.warn(
                     f"this is a new cluster, though the context {context.name} names the same host. To return the host "
                     f"to that cluster, run `fairway leave` on {given}, and then "
-                    f"`fairway context use {context.name}` and `fairway node add {given} --replace NODE`"
+                    f"`fairway context use {context.name}` and `fairway host add {given} --replace HOST`"
                 )
             elif address in context.addresses:
                 output.warn(
@@ -224,7 +224,7 @@ def _use(context: str, voters: Sequence[installing.Server], *, may_use_ssh: bool
         if is_unreachable and not may_use_ssh:
             output.warn(
                 f"{failure}\nAdd an address that it reaches: fairway context update {context} --add-address HOST\n"
-                f"Or go through ssh: fairway context add {context}-ssh {voters[0].url} && "
+                f"Or go through ssh: fairway context add-ssh {context}-ssh {voters[0].url} && "
                 f"fairway context use {context}-ssh"
             )
         elif is_unreachable:
@@ -251,9 +251,9 @@ def _why_unreachable(context: str) -> str:
 def add(options: argparse.Namespace) -> int:
     urls = [installing.url_of(each) for each in options.hosts]
     if len(urls) > 1 and (options.name or options.address or options.public_address not in ("", "auto")):
-        raise CommandFailed("node add", "--name, --address and --public-address are for one host at a time", EXIT_USAGE)
+        raise CommandFailed("host add", "--name, --address and --public-address are for one host at a time", EXIT_USAGE)
     if options.replace and (len(urls) > 1 or options.role):
-        raise CommandFailed("node add", "--replace is for one host, which gets the role of the node", EXIT_USAGE)
+        raise CommandFailed("host add", "--replace is for one host, which keeps its former role", EXIT_USAGE)
     request = control_pb2.JoinClusterRequest(
         node_name=options.name,
         advertise_address=options.address,
@@ -262,10 +262,10 @@ def add(options: argparse.Namespace) -> int:
     )
     with contextlib.closing(installing.Installer(options.source, options.repository_key)) as installer:
         cluster = connect(options, all_tenants=True)
-        require_level(cluster, "add a node", COMPOSE_LEVEL, "tokens for one host")
-        installer.level_min = feature_level_of(cluster, "add a node")
+        require_level(cluster, "add a host", COMPOSE_LEVEL, "tokens for one host")
+        installer.level_min = feature_level_of(cluster, "add a host")
         if options.replace:
-            require_level(cluster, "add a node", RECOVERY_LEVEL, "tokens with --replace")
+            require_level(cluster, "add a host", RECOVERY_LEVEL, "tokens with --replace")
         results = []
         for server in map(installer.install, options.hosts):
             with _connection(server) as host:

@@ -1,4 +1,4 @@
-"""`net policy apply`, `ls`, `show`, `rm` and `test`."""
+"""`network policy apply`, `ls`, `show`, `rm` and `test`."""
 
 from __future__ import annotations
 

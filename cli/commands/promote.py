@@ -1,4 +1,4 @@
-"""`node promote`: gives a worker the role voter, and waits until the host runs as one."""
+"""`host promote`: gives a worker the role voter, and waits until the host runs as one."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ QUIET_SECONDS = 5.0  # a wait is explained once it has had the same reason for s
 
 def promote(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
-    cluster, operation = connect(options, all_tenants=True), f"promote node {options.node}"
+    cluster, operation = connect(options, all_tenants=True), f"promote host {options.node}"
     request = PromoteNodeRequest(node=options.node, force=options.force)
     reply = cluster.ask(operation, repeatable=True).PromoteNode(request)
     name = reply.node.meta.name
     try:
         reply = _wait(cluster, operation, reply, time.monotonic() + timeout_ms / 1000)
     except KeyboardInterrupt:
-        print(f"\nDetached. The promotion goes on; 'fairway node promote {name}' waits for it.", file=sys.stderr)
+        print(f"\nDetached. The promotion goes on; 'fairway host promote {name}' waits for it.", file=sys.stderr)
         return EXIT_INTERRUPTED
     if reply.state == reply.STATE_PENDING:
         message = (
             f"not done after {words.exact_duration(timeout_ms)}: {reply.waiting_for}. The promotion goes on; "
-            f"`fairway node promote {name}` waits for it"
+            f"`fairway host promote {name}` waits for it"
         )
         raise CommandFailed(operation, message, EXIT_TIMED_OUT)
     for warning in reply.warnings:

@@ -41,7 +41,7 @@ def _print(reply: control_pb2.RaftStatusReply) -> None:
     zones = any(member.zone for member in reply.members)
     rows = [_row(member, zones) for member in reply.members]
     headings = [
-        "NODE",
+        "HOST",
         *(["ZONE"] if zones else []),
         "ROLE",
         "VOTE",

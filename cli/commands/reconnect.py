@@ -32,7 +32,7 @@ def run(options: argparse.Namespace) -> int:
         problem = (
             f"reached {', '.join(reply.answered)}, but no leader yet; it keeps trying. See: fairway status\n"
             "If all voters that this worker knows were replaced, run `fairway join` here instead, with a token from "
-            "`fairway token create --role worker`"
+            "`fairway host token create --role worker`"
         )
         raise CommandFailed(_OPERATION, problem, EXIT_TIMED_OUT)
     return output.print_result(options, reply, f"Reached {', '.join(reply.answered)}. See: fairway status")

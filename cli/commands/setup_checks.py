@@ -1,4 +1,4 @@
-"""Compares what `init HOST` and `node add` were asked for with what the cluster has."""
+"""Compares what `init HOST` and `host add` were asked for with what the cluster has."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def wait_for_votes(cluster: Cluster) -> None:
     if without and votes == 1:
         output.warn(
             f"of two voters only one votes: {without[0].meta.name} has no current copy of the cluster's state and "
-            "cannot take over. Add a third, or keep backups (`fairway backup create`)"
+            "cannot take over. Add a third, or keep backups (`fairway cluster export`)"
         )
     elif without and votes > len(candidates) - len(without):
         output.warn("a voter is down; another host gets its vote after some minutes, or once you remove it")
@@ -48,13 +48,13 @@ def cluster_differences(cluster: objects_pb2.Cluster, asked: control_pb2.Initial
     if asked.strict and not cluster.strict:
         yield "the cluster is not strict; `fairway strict` changes that"
     if asked.network.encryption == ENCRYPTIONS["wireguard"] != cluster.network.encryption:
-        yield "the cluster does not encrypt; `fairway net encryption set wireguard` changes that"
+        yield "the cluster does not encrypt; `fairway network encryption set wireguard` changes that"
     for option, field in (("address-pool", "host_pool"), ("vip-pool", "vip_pool")):
         wanted, has = getattr(asked.network, field), getattr(cluster.network, field)
         if not wanted or _contains(has, wanted):  # it may have grown since
             continue
         if _contains(wanted, has):
-            yield f"the cluster has --{option} {has}; `fairway net grow --{option} {wanted}` changes that"
+            yield f"the cluster has --{option} {has}; `fairway network grow --{option} {wanted}` changes that"
         else:
             yield (
                 f"the cluster keeps --{option} {has}. If it holds nothing that you need, end it with "
@@ -70,10 +70,10 @@ def _contains(outer: str, inner: str) -> bool:
 
 
 def node_differences(node: objects_pb2.Node, role: str | None, labels: Mapping[str, str]) -> Iterator[str]:
-    """Yields a message for each option of a repeated `node add` that the existing node does not have. Pure."""
+    """Yields a message for each option of a repeated `host add` that the existing node does not have. Pure."""
     name = node.meta.name
     if role and ROLES[role] != node.role:
-        remedy = f"`fairway node promote {name}` changes that" if role == "voter" else "remove it and add it again"
+        remedy = f"`fairway host promote {name}` changes that" if role == "voter" else "remove it and add it again"
         yield f"{name} is not a {role}; {remedy}"
     if lacking := [f"{key}={value}" for key, value in sorted(labels.items()) if node.meta.labels.get(key) != value]:
-        yield f"{name} keeps its labels; to set these, run `fairway node label {name} {' '.join(lacking)}`"
+        yield f"{name} keeps its labels; to set these, run `fairway host label {name} {' '.join(lacking)}`"

@@ -49,7 +49,7 @@ def ls_volumes(options: argparse.Namespace) -> int:
             state_words(volume) if volume.node_id or volume.removing or volume.problems else "",
         )
 
-    headings = ("VOLUME", "NODE", "USED BY", "AGE", "DRIVER", "SIZE", "COPIES", "MESSAGE")
+    headings = ("VOLUME", "HOST", "USED BY", "AGE", "DRIVER", "SIZE", "COPIES", "MESSAGE")
     code = output.print_list(options, volumes, full_name, headings, row, output.tenant_of)
     advised = [(volume, each) for volume in volumes for each in volume.problems if each.advice and as_table]
     for volume, problem in [each for each in advised if each[1].level == VolumeProblem.LEVEL_ERROR][:ADVISED_MAX]:
@@ -99,7 +99,7 @@ def _of_app(stored: Sequence[Stored], app: str) -> list[Stored]:
 
 
 def list_nodes(cluster: Cluster) -> list[objects_pb2.Node]:
-    reply = cluster.read("list nodes").ListNodes(control_pb2.ListNodesRequest())
+    reply = cluster.read("list hosts").ListNodes(control_pb2.ListNodesRequest())
     return [view.node for view in reply.nodes]
 
 

@@ -1,4 +1,4 @@
-"""`token create`, `ls` and `revoke`."""
+"""`host token create`, `ls` and `revoke`."""
 
 from __future__ import annotations
 
@@ -187,4 +187,4 @@ def _warn_of_hosts(cluster: Cluster, operation: str, name: str) -> None:
             nodes = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()).nodes
             names = names_text(sorted(node.meta.name for node in nodes if node.meta.id in token.used_by), "hosts", 20)
             if names or not token.used_by:  # a token without a limit does not record its hosts
-                output.warn(f"the hosts that joined with it stay in the cluster: {names or 'see `fairway node ls`'}")
+                output.warn(f"the hosts that joined with it stay in the cluster: {names or 'see `fairway host ls`'}")

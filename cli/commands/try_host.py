@@ -182,7 +182,7 @@ def try_host(options: argparse.Namespace, host: Cluster, checked: doctor_pb2.Doc
     lines = [f"{name.removesuffix('_version').replace('_', ' ')}: {value}" for name, value in facts.items()]
     lines += ["", *(f"{'FAILED' if each.problem else 'ok':<7} {each.step}" for each in trial.results)]
     lines += [f"\n{each.step}:\n{each.problem}" for each in trial.results if each.problem]
-    lines += ["", "fairway check:", *findings] if findings else []
+    lines += ["", "fairway host check:", *findings] if findings else []
     text = "\n".join(harmless(line) for each in lines for line in each.split("\n"))
     output.print_result(options, {"host": facts, "steps": [*map(asdict, trial.results)], "findings": findings}, text)
     broken = any(each.level == doctor_pb2.FINDING_LEVEL_ERROR for each in checked.findings)

@@ -34,7 +34,7 @@ def why(options: argparse.Namespace) -> int:
         print(f"No problem{f' of {options.target}' if options.target else ''} is known.")
     print_problems(problems)
     if known is not None and known.left_out_count:
-        print(f"\n{words.plural(known.left_out_count, 'more problem')} not shown; name an app or a node")
+        print(f"\n{words.plural(known.left_out_count, 'more problem')} not shown; name an app or a host")
     return EXIT_OK
 
 
@@ -62,9 +62,9 @@ def _print_task(task: why_pb2.WhyTask) -> None:
     if not rows:
         return
     print()
-    output.print_table(("NODE", "WHY NOT", "WHAT WOULD HELP"), rows)
+    output.print_table(("HOST", "WHY NOT", "WHAT WOULD HELP"), rows)
     if task.hosts_left_out_count:
-        print(f"... and {words.plural(task.hosts_left_out_count, 'node')} with as much or more against it")
+        print(f"... and {words.plural(task.hosts_left_out_count, 'host')} with as much or more against it")
     nearest = task.hosts[0]
     remedies = [each.remedy for each in nearest.against]
     if remedies and all(remedies):

@@ -12,7 +12,7 @@ DAY_MS = 86_400_000
 WARN_BEFORE_MS = 30 * DAY_MS
 SHORT_LIVED_MS_MAX = 2 * DAY_MS  # those of logins and tokens, which are replaced when they are next used
 WAY_BACK = (
-    "to get a new one, run `fairway context create` as root on a voter (with --export for another machine), "
+    "to get a new one, run `fairway context add-admin` as root on a voter (with --export for another machine), "
     "or ask an admin for an invitation"
 )
 

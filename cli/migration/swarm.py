@@ -276,8 +276,8 @@ class _Reading:
             attached[name] = {"aliases": aliases} if aliases else {}
             if "encrypted" in (network.get("Options") or {}):
                 app.note(
-                    "The Swarm encrypts single networks. `fairway net encryption set wireguard` encrypts all traffic "
-                    "between hosts."
+                    "The Swarm encrypts single networks. `fairway network encryption set wireguard` encrypts all "
+                    "traffic between hosts."
                 )
         if attached.keys() != {"default"} or any(attached.values()):
             put(part, networks=attached if any(attached.values()) else list(attached))

@@ -59,7 +59,7 @@ def _placement(app: App, key: str, placement: Part, nodes: Iterable[Part]) -> Pa
             )
             continue
         if subject.startswith("engine.labels."):
-            app.note(f"{key} had the constraint `{text}`: set a label with `fairway node label` and use `node.labels.`")
+            app.note(f"{key} had the constraint `{text}`: set a label with `fairway host label` and use `node.labels.`")
             continue
         if subject.startswith("node.labels."):
             _labels(app, nodes, subject.removeprefix("node.labels."))
@@ -86,7 +86,7 @@ def _labels(app: App, nodes: Iterable[Part], label: str) -> None:
         if label in (node["Spec"].get("Labels") or {})
     ]
     app.note(
-        f"Hosts need the label `{label}` (`fairway node label HOST {label}=VALUE`). "
+        f"Hosts need the label `{label}` (`fairway host label HOST {label}=VALUE`). "
         f"In the Swarm: {', '.join(had) or 'none'}."
     )
 

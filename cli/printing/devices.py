@@ -1,4 +1,4 @@
-"""Devices of a host and of a service, as `node show` and `show` print them."""
+"""Devices of a host and of a service, as `host show` and `show` print them."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ def print_peers(listed: ListRegionsReply) -> None:
     if listed.regions:
         print()
         rows = (_row(region, listed.now_unix_ms) for region in listed.regions)
-        output.print_table(("REGION", "STATE", "SINCE", "NODES READY", "ALERTS", "PROBLEM"), rows)
+        output.print_table(("REGION", "STATE", "SINCE", "HOSTS READY", "ALERTS", "PROBLEM"), rows)
 
 
 def _row(region: Region, now_unix_ms: int) -> tuple[str, ...]:

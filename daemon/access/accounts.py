@@ -322,7 +322,7 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
     if not before.meta.id and not before.revoked_unix_ms and account.meta.name != FIRST_OPERATOR:
         reply.warnings.append(f"the cluster had no record of {actor_of(account)}; check the spelling")
     if actor_of(account) == actor:
-        reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context create`")
+        reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context add-admin`")
     others = (each for each in store.table(Account) if each not in (before, *old_secrets))
     made = [each for each in others if is_by(each, actor_of(account))]
     if usable := [

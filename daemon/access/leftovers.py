@@ -20,7 +20,7 @@ from spec.formatting import plural
 LINES_MAX = 50
 # Kinds with `created_by`: what each is called, and the command that ends one.
 COMMANDS: dict[Any, tuple[str, str]] = {
-    JoinToken: ("join token", "token revoke"),
+    JoinToken: ("join token", "host token revoke"),
     OidcRule: ("rule", "auth rule rm"),
     Webhook: ("webhook", "webhook rm"),
     BackupTarget: ("backup target", "backup target rm"),

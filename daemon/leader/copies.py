@@ -93,13 +93,13 @@ def ambiguous_caller_text(node: objects.Node) -> str:
     name = node.meta.name
     return (
         f"two machines have the key of {name}, and the leader cannot tell which one asks. To remove {name}, run "
-        f"`fairway node rm {name}` on a voter. On the copy, install this cluster's version of Fairway, and leave again"
+        f"`fairway host rm {name}` on a voter. On the copy, install this cluster's version of Fairway, and leave again"
     )
 
 
 def copy_advice(name: str) -> str:
     return (
         "on the copy, run `fairway leave` and join it as a new host; if it is to take the place of the other, switch "
-        f"that off for good and join with a token from `fairway token create --replace {name}`. If the copy "
+        f"that off for good and join with a token from `fairway host token create --replace {name}`. If the copy "
         "has run while the original was off, keep both disks: either may have the newer data"
     )

@@ -24,13 +24,13 @@ def sign_renewal(
     cluster = cluster_of(draft.store)
     node = draft.store.get(objects.Node, node_id)
     if node is None:
-        raise Refused(f"node {node_id} was removed from the cluster; let the host join again", Kind.DENIED)
+        raise Refused(f"host {node_id} was removed from the cluster; let the host join again", Kind.DENIED)
     try:
         key = requested_key(request_pem)
     except ValueError as error:
         raise Refused(f"the certificate cannot be renewed: {error}") from error
     if node_id_of(key) != node_id or public_key_sha256(key) != node.public_key_sha256:
-        raise Refused(f"the request is for another key than node {node.meta.name}'s", Kind.DENIED)
+        raise Refused(f"the request is for another key than host {node.meta.name}'s", Kind.DENIED)
     pem = open_authority(cluster, cluster_key).sign_node(
         key, cluster.meta.id, draft.now_unix_ms, has_api_name(cluster, node.role)
     )

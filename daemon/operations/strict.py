@@ -33,7 +33,7 @@ FROM_THEN_ON = (
     f"new workers serve routes only with the label {INGRESS_LABEL}=true",
     "a Compose file reads outside its project only with --allow-read, and its own certificates must be valid",
     "a new peer region has no role unless it is given one",
-    "after `node rm --force`, tasks wait for their volumes instead of starting with empty ones",
+    "after `host rm --force`, tasks wait for their volumes instead of starting with empty ones",
 )
 
 
@@ -89,9 +89,9 @@ def _still_open(store: Store) -> Iterator[str]:
         yield f"tasks' traffic leaves {_names(names, 'hosts')} unencrypted: {ENCRYPT_ADVICE}"
     workers = [node for node in store.table(objects.Node) if node.role != objects.NODE_ROLE_VOTER]
     if workers and (cluster.strict_later or not cluster.strict) and len(cluster.authorities) <= 1:
-        yield "the certificates that workers have now can pose as the API: `fairway auth rotate-ca` replaces them"
+        yield "the certificates that workers have now can pose as the API: `fairway cluster rotate-ca` replaces them"
     if names := sorted(node.meta.name for node in workers if serves_ingress(node)):
-        advice = f"`fairway node label NODE {INGRESS_LABEL}=false` takes them away"
+        advice = f"`fairway host label HOST {INGRESS_LABEL}=false` takes them away"
         yield f"the keys of all routes are on {_names(names, 'workers')}: {advice}"
     for account in store.table(Account):
         if account.kind == Account.KIND_REGION and not account.revoked_unix_ms:

@@ -91,8 +91,8 @@ class LeasePool:
                 return lease, block
         raise Refused(
             f"no block of addresses is left for another host: all {block_count(settings)} blocks of /{bits} in {pool} "
-            f"are taken; enlarge it with `fairway net grow --address-pool {pool.supernet()}`, or remove hosts that no "
-            "longer exist with `fairway node rm NODE`",
+            f"are taken; enlarge it with `fairway network grow --address-pool {pool.supernet()}`, or remove hosts that "
+            "no longer exist with `fairway host rm HOST`",
             Kind.EXHAUSTED,
         )
 
@@ -115,7 +115,7 @@ class LeasePool:
         if found is None:
             raise Refused(
                 f"no virtual address is left for another service: all of {pool} are taken; remove services that "
-                "are not needed, or enlarge it with `fairway net grow --vip-pool`",
+                "are not needed, or enlarge it with `fairway network grow --vip-pool`",
                 Kind.EXHAUSTED,
             )
         return found

@@ -150,7 +150,7 @@ def target_problems(target: BackupTarget, now_unix_ms: int) -> Iterator[VolumePr
     name = target.meta.name
     if target.HasField("policy"):
         what = f"the backup of the cluster's state to {name}"
-        yield from _problems(target.status, what, f"backup cluster --to {name}", now_unix_ms)
+        yield from _problems(target.status, what, f"cluster backup --to {name}", now_unix_ms)
     if failures := target.verification.failures:
         message = f"the verification of {name} failed: {failures[0]}"
         yield VolumeProblem(

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from proto import objects_pb2 as objects
 
-OPERATORS = ""  # the holder of what `fairway node cordon` and `drain` set
+OPERATORS = ""  # the holder of what `fairway host cordon` and `drain` set
 
 
 def cordons_of(node: objects.Node) -> list[objects.Cordon]:

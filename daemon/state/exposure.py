@@ -11,7 +11,7 @@ from proto.rules.addresses import is_on_internet
 from proto.rules.paths import is_stretched, zone_of
 from raft.store import Store
 
-ENCRYPT_ADVICE = "open UDP 51871 and 51872 between the hosts, then run `fairway net encryption set wireguard`"
+ENCRYPT_ADVICE = "open UDP 51871 and 51872 between the hosts, then run `fairway network encryption set wireguard`"
 
 
 def hosts_in_the_clear(store: Store) -> list[str]:

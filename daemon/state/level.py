@@ -16,7 +16,7 @@ def require_level(store: Store, needed: int, what: str) -> None:
     if (level := feature_level_of(store)) < needed:
         raise Refused(
             f"{what} need feature level {needed}, the cluster is at {level}: upgrade or remove the hosts that "
-            "run an older build (`fairway node ls -o wide` shows them)",
+            "run an older build (`fairway host ls -o wide` shows them)",
             Kind.NOT_POSSIBLE,
         )
 
@@ -26,6 +26,6 @@ def require_build_feature(nodes: Iterable[Node], needed: BuildFeature.ValueType,
     if old := sorted(node.meta.name for node in nodes if needed not in node.description.build_features):
         raise Refused(
             f"fairway on {names_text(old, 'hosts')} is too old for {what}; upgrade it first "
-            "(`fairway node ls -o wide` shows the versions)",
+            "(`fairway host ls -o wide` shows the versions)",
             Kind.NOT_POSSIBLE,
         )

@@ -21,9 +21,9 @@ def find_node(store: Store, text: str) -> objects.Node:
     if len(matches) == 1:
         return matches[0]
     if matches:
-        raise Refused(f"{text!r} is the beginning of {len(matches)} nodes' ids; write more of it")
+        raise Refused(f"{text!r} is the beginning of {len(matches)} hosts' ids; write more of it")
     hint = did_you_mean(text, (node.meta.name for node in nodes))
-    raise Refused(f"there is no node {text!r}{hint}; `fairway node ls` lists them", Kind.NOT_FOUND)
+    raise Refused(f"there is no host {text!r}{hint}; `fairway host ls` lists them", Kind.NOT_FOUND)
 
 
 def find_tenant(store: Store, name: str) -> objects.Tenant:
@@ -172,7 +172,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
         raise Refused(
             f"the policy {text} is in the Compose file of its app: change it there and deploy again", Kind.NOT_POSSIBLE
         )
-    raise Refused(f"there is no policy {text!r}; `fairway net policy ls` lists them", Kind.NOT_FOUND)
+    raise Refused(f"there is no policy {text!r}; `fairway network policy ls` lists them", Kind.NOT_FOUND)
 
 
 def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volume:

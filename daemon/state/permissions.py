@@ -132,7 +132,7 @@ class HostAccess:
             parts.append(target)
         if asker.is_strict or asker.tenant != DEFAULT_TENANT:
             parts += ["--tenant", asker.tenant]
-        return " ".join([*parts, *(["--node", node] if node else [])])
+        return " ".join([*parts, *(["--host", node] if node else [])])
 
 
 def covers(one: HostAccess, other: HostAccess) -> bool:

@@ -89,7 +89,10 @@ def hand_over_wait(service: objects.Service, tasks: Sequence[objects.Task], task
         return ""
     name = f"{task.app}/{task.meta.name}"
     if problem := task.status.hand_over_problem:
-        return f"{name} is the primary, and its hand_over command fails ({problem}); `fairway stop {name}` goes without"
+        return (
+            f"{name} is the primary, and its hand_over command fails ({problem}); "
+            f"`fairway task stop {name}` goes without"
+        )
     return f"{name} hands the primary role over"
 
 

@@ -24,8 +24,8 @@ def add_voter_advice(nodes: Iterable[objects.Node]) -> str:
 
     up = (each for each in known if each.state != objects.NODE_STATE_DOWN)
     if worker := min((each for each in up if each.role == objects.NODE_ROLE_WORKER), key=drawbacks, default=None):
-        return f"make a worker a voter with `fairway node promote {worker.meta.name}`"
-    return "join a host with a token from `fairway token create --role voter`"
+        return f"make a worker a voter with `fairway host promote {worker.meta.name}`"
+    return "join a host with a token from `fairway host token create --role voter`"
 
 
 def missing_voter_advice(nodes: Iterable[objects.Node]) -> str:

@@ -146,7 +146,7 @@ def _check_hosts(store: Store) -> None:
             if found is not None and found.program not in (PROXY_PROGRAM, ""):  # "": it exited during the host's scan
                 raise Refused(
                     f"routes need port {port}, but {program_of(store, node, found)} listens on it on {node.meta.name}; "
-                    f"stop it, or leave that host out: `fairway node label {node.meta.name} {INGRESS_LABEL}=false`",
+                    f"stop it, or leave that host out: `fairway host label {node.meta.name} {INGRESS_LABEL}=false`",
                     Kind.CONFLICT,
                 )
 

@@ -88,7 +88,7 @@ def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> obj
             return cluster
         raise Refused(
             f"voters in different zones each need a public address, and {names_text(hidden, 'hosts')} would have none. "
-            "Give them one (--public-address, or `fairway node public-address`), or keep all voters in one zone and "
+            "Give them one (--public-address, or `fairway host public-address`), or keep all voters in one zone and "
             "join the other hosts as workers",
             Kind.NOT_POSSIBLE,
         )
@@ -105,7 +105,7 @@ def check_new_voter(store: Store, node: objects.Node) -> None:
     if (node.public_address or is_any_stretched(store)) and (hidden := _unreachable_voters(store, node)):
         raise Refused(
             f"voters in different zones each need a public address, and {names_text(hidden, 'hosts')} would have none. "
-            "Give them one with `fairway node public-address`, or promote a worker in the zone of the voters",
+            "Give them one with `fairway host public-address`, or promote a worker in the zone of the voters",
             Kind.NOT_POSSIBLE,
         )
 
@@ -143,8 +143,8 @@ def check_reachable(store: Store, cluster: objects.Cluster, node: objects.Node, 
     behind_nat = is_on_internet(seen) and not is_on_internet(node.address) and seen not in _own_addresses(node, voters)
     if not behind_nat or not direct or not all(is_on_internet(each.address) for each in direct):
         return
-    steps = [f"fairway node public-address {each.meta.name} {each.address}" for each in voters if not is_public(each)]
-    steps.append(f"fairway token create --role worker --label {ZONE_LABEL}={node.meta.name}")
+    steps = [f"fairway host public-address {each.meta.name} {each.address}" for each in voters if not is_public(each)]
+    steps.append(f"fairway host token create --role worker --label {ZONE_LABEL}={node.meta.name}")
     problem = (
         f"{node.meta.name} is behind NAT: it comes from {seen}, and the voters cannot reach it at {node.address}. It "
         f"can join as a worker in a zone of its own. Open UDP {SITE_PORT} at the voters, run this in the cluster, and "
@@ -168,7 +168,7 @@ def join_warnings(store: Store, cluster: objects.Cluster, node: objects.Node, se
     return [
         f"this host reached the cluster from {seen}, but the voters will call it at {node.address}. If there is NAT in "
         f"between, give it a zone of its own (--label {ZONE_LABEL}=NAME), and the voters a public address "
-        "(`fairway node public-address`)"
+        "(`fairway host public-address`)"
     ]
 
 

@@ -87,7 +87,7 @@ def _look_around(screen: Screen, name: str) -> None:
     for words in (
         f'eval "$({fairway} lab env --name {name})"',
         f"{fairway} ui",
-        f"{fairway} node ls",
+        f"{fairway} host ls",
         f"{fairway} ps shop",
         f"{fairway} logs shop/web",
         f"{fairway} exec -it shop/api.1 -- sh",

@@ -26,7 +26,7 @@ RUN = Table(
         "hosts",
         TextList(Text(f"{_TERM}(,{_TERM})*", "web-1,web-2 or zone=a", what="a list of hosts"), count_max=HOSTS_MAX),
         "names, patterns such as 'web-*', or labels such as zone=a and zone!=b (default: all hosts)",
-        "NODE",
+        "HOST",
     ),
     Field(
         "only-if",

@@ -209,7 +209,7 @@ class Csi(Driver):
                     refusals.append(error)
                 elif not (self._deleting or self.volume.discard or node_id in self.volume.claim.csi_detached_ids):
                     advice = (
-                        "if your storage system shows that it is not, run `fairway volume move VOLUME NODE --force`"
+                        "if your storage system shows that it is not, run `fairway volume move VOLUME HOST --force`"
                     )
                     refusals.append(Declined(f"it may still be attached to {node_id}: {advice}; {error}", error.code))
         if refusals:

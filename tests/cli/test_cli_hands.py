@@ -90,7 +90,7 @@ def test_stats_compare_two_looks(server: ControlServer, fairway: Fairway) -> Non
     ended = fairway("stats", "shop", "--no-stream")
     assert ended.code == 0 and "host-3: it is down" in ended.err
     heading, first, other = ended.out.splitlines()
-    assert heading.split()[:2] == ["TASK", "NODE"]
+    assert heading.split()[:2] == ["TASK", "HOST"]
     assert first.split() == ["shop/web.1", "host-1", "25.0", "32M", "64M", "50.0", "1.5K", "20B", "0B", "0B", "3"]
     assert other.split()[2] == "-"
     assert list(server.asked("ReadUsage")[0].targets) == ["shop"]

@@ -1,4 +1,4 @@
-"""What `init HOST` and `node add` check before they change a host. tests/matrix/over_ssh.py has real hosts."""
+"""What `init HOST` and `host add` check before they change a host. tests/matrix/over_ssh.py has real hosts."""
 
 from __future__ import annotations
 

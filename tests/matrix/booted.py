@@ -133,7 +133,7 @@ def install(hosts: Booted) -> None:
     hosts.shell("host-1", "setpriv --reuid=65534 fairway --help")
     first = hosts.lab.address("host-1")
     hosts.shell("host-1", f"fairway init --address {first}")
-    token = hosts.shell("host-1", "fairway token create -q --role voter").strip()
+    token = hosts.shell("host-1", "fairway host token create -q --role voter").strip()
     for host in hosts.hosts[1:]:
         hosts.shell(host, f"fairway join {first} --token {token}")
     hosts.wait_whole()
@@ -175,7 +175,7 @@ def restart(hosts: Booted) -> None:
             assert hosts.unit(host, "containerd", "MainPID") != before
     with hosts.unharmed("systemctl restart fairwayd"):
         hosts.shell("host-2", "systemctl restart fairwayd")
-    assert "Last stop" not in hosts.shell("host-1", "fairway node show host-2")
+    assert "Last stop" not in hosts.shell("host-1", "fairway host show host-2")
 
 
 def keep_limits(hosts: Booted) -> None:
@@ -252,13 +252,13 @@ def shut_down(hosts: Booted) -> None:
             assert (time.monotonic() - began > DRAIN_SECONDS_MAX) == stuck
             hosts.wait(lambda: hosts.node("host-3")["state_message"] == "it was shut down", "the cluster knows why")
             hosts.lab.start("host-3")
-        assert "Last stop" not in hosts.shell("host-1", "fairway node show host-3")
+        assert "Last stop" not in hosts.shell("host-1", "fairway host show host-3")
 
 
 def crash(hosts: Booted) -> None:
     with hosts.unharmed("kill by the watchdog", moves=True):
         hosts.shell("host-2", f"kill -STOP {int(hosts.unit('host-2', 'fairwayd', 'MainPID')) or ''}")
-        hosts.wait(lambda: "crashed" in hosts.shell("host-1", "fairway node show host-2"), "it is started again")
+        hosts.wait(lambda: "crashed" in hosts.shell("host-1", "fairway host show host-2"), "it is started again")
     hosts.shell("host-2", "journalctl -u fairwayd -n 150 | grep -q 'Watchdog timeout'")
     path = builds.package("hanging")
     hosts.shell("host-3", f"systemd-run fairway-upgrade-host {path} --sha256 $(cut -c1-64 {path}.sha256)")
@@ -267,7 +267,7 @@ def crash(hosts: Booted) -> None:
     hosts.lab.kill("host-3")
     hosts.lab.start("host-3")
     hosts.wait_whole()
-    assert hosts.versions() == {"90.5"} and "lost power" in hosts.shell("host-1", "fairway node show host-3")
+    assert hosts.versions() == {"90.5"} and "lost power" in hosts.shell("host-1", "fairway host show host-3")
     print("  power cut during an upgrade: the build before runs")
 
 

@@ -126,13 +126,13 @@ expect "the type of control groups" cgroup2fs "$(stat -fc %T /sys/fs/cgroup)"
 _FIRST = r"""
 step fairway init --strict >init.log
 mkdir served
-fairway token create --role worker -q >served/token
+fairway host token create --role worker -q >served/token
 python3 -m http.server -d served 8000 2>/dev/null &
 step fairway image load image.tar
 step fairway deploy pair.yaml --timeout 15m | cat
 expect "the other task's answer" hello "$(fairway exec site/client -- wget -qO- http://web:8000/ | grep -o hello)"
 expect "the number of WireGuard devices" 1 "$(ip -o link show type wireguard | wc -l)"
-step fairway net encryption status | cat
+step fairway network encryption status | cat
 move_volume() {
     step fairway volume move site/data "$1" --timeout 5m | cat
     fairway deploy pair.yaml --timeout 5m | cat

@@ -32,7 +32,7 @@ def run(debian: str, folder: Path) -> dict[str, str]:
         assert "root@host-3 is already in the cluster" in laptop.type(init)
         laptop.servers.wait_whole()
         assert len(json.loads(laptop.type("fairway status -o json"))["voters"]) == 3
-        assert "ssd" in laptop.type("fairway node show host-2")
+        assert "ssd" in laptop.type("fairway host show host-2")
         if debian == like_ubuntu.RELEASE:
             like_ubuntu.disturb(laptop.servers)
 

@@ -1,4 +1,4 @@
-"""`init` and `node add` over ssh: with sudo, from a repository and from a file, and again after failures."""
+"""`init` and `host add` over ssh: with sudo, from a repository and from a file, and again after failures."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ def set_up(laptop: Laptop) -> None:
     laptop.type("rm -r config")
     says("init root@host-1 --name prod", "the context prod")
     says(f"node add anna@host-2 --from {package} --name host-1", "host-1", 1)
-    assert "revoked" in laptop.type("fairway token ls")
+    assert "revoked" in laptop.type("fairway host token ls")
     shell("host-3", f"curl -so /root/f.deb {REPOSITORY}/pool/{package.name} && dpkg --unpack /root/f.deb")
     says(f"node add anna@host-2 root@host-3 --from {source} --label disk=ssd", "root@host-3 joined as a voter")
     says("node add root@host-2 root@host-3", "root@host-3 is already in the cluster")
     laptop.servers.wait_whole()
     assert len(json.loads(laptop.type("fairway status -o json"))["voters"]) == 3
-    assert "ssd" in laptop.type("fairway node show host-2")
+    assert "ssd" in laptop.type("fairway host show host-2")
     assert "LESSER GENERAL PUBLIC" in shell("host-2", "cat /usr/share/doc/fairway/third-party-licenses.txt")

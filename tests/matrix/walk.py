@@ -153,10 +153,10 @@ def _install(servers: Servers, host: str) -> None:
 
 def _use(servers: Servers) -> None:
     first, second = servers.hosts
-    print(servers.shell(first, "fairway check; true"))
+    print(servers.shell(first, "fairway host check; true"))
     servers.shell(first, f"fairway init --address {servers.lab.address(first)}")
     servers.others_answer("init")
-    token = servers.shell(first, "fairway token create -q").strip()
+    token = servers.shell(first, "fairway host token create -q").strip()
     servers.shell(second, f"fairway join {servers.lab.address(first)} --token {token}")
     servers.others_answer("join")
     servers.shell(first, f"fairway image load {images.build('static-web')}")

@@ -106,7 +106,7 @@ def test_an_expired_token_is_named_and_a_new_one_is_taken_at_once(single: Cluste
     wait_in(single, host, seconds_max=3)
 
 
-@pytest.mark.parametrize("how", ["leave", "node rm"])
+@pytest.mark.parametrize("how", ["leave", "host rm"])
 def test_a_host_that_is_out_stays_out_until_it_is_told_otherwise(single: Cluster, how: str) -> None:
     give_token(single)
     host = newcomer(single)
@@ -170,7 +170,7 @@ def test_a_namesake_gets_in_when_the_host_before_it_is_forgotten(single: Cluster
     new = newcomer(single)
     named = dataclasses.replace(new.config, host=dataclasses.replace(new.config.host, name=old.name))
     restart(single, new, lambda: setattr(new, "config", named))
-    wait_status(single, new, f"has a node named {old.name} already")
+    wait_status(single, new, f"has a host named {old.name} already")
     waited_s = single.wait_stored(lambda: single.node(old) is None, "the old host is forgotten", 90)
     assert waited_s > 50
     single.wait_stored(lambda: single.node(old), "the new host is in", 35)

@@ -64,7 +64,7 @@ def test_a_host_joins_a_full_cluster_once_its_pool_has_grown(
     second = cluster.new_host()
     cluster.sleep(1)
     join = ("join", first.address, "--token", token)
-    assert "fairway net grow --address-pool 10.9.0.0/22" in cluster.fairway(*join, host=second, ok=False).stderr
+    assert "fairway network grow --address-pool 10.9.0.0/22" in cluster.fairway(*join, host=second, ok=False).stderr
     assert "enough for 2 hosts" in cluster.fairway("net", "grow", "--address-pool", "10.9.0.0/22").stdout
     cluster.fairway(*join, host=second)
     cluster.wait_steady()
@@ -100,7 +100,7 @@ def test_lists_are_the_same_in_pages_and_can_be_summarised(cluster: Cluster, mon
         "8 tasks of 2 services: 6 running, 2 pending" in summary and "stuck/web" in summary and "site/" not in summary
     )
     cluster.fairway("node", "cordon", "host-3")
-    assert "3 nodes: 2 ready, 1 ready and cordoned" in cluster.fairway("node", "ls", "--summary").stdout
+    assert "3 hosts: 2 ready, 1 ready and cordoned" in cluster.fairway("node", "ls", "--summary").stdout
     assert cluster.fairway("ps", "--summary", "-q", ok=False).returncode == EXIT_USAGE
     cluster.fairway("rm", "stuck")
 

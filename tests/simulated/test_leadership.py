@@ -53,7 +53,7 @@ def test_transfer_moves_the_leadership_within_milliseconds(cluster: Cluster) -> 
     moved = cluster.json("raft", "transfer")
     assert moved["former_name"] == wanted.name != moved["leader_name"] == cluster.wait_leader().name
     assert cluster.json("raft", "status")["term"] == term + 1
-    assert "there is no node 'host-9'" in cluster.fairway("raft", "transfer", "host-9", ok=False).stderr
+    assert "there is no host 'host-9'" in cluster.fairway("raft", "transfer", "host-9", ok=False).stderr
 
 
 def test_a_stopping_leader_hands_over_in_one_term_without_a_timeout(cluster: Cluster) -> None:

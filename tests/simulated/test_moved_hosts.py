@@ -129,7 +129,7 @@ def test_a_worker_that_reaches_no_leader_leaves_only_by_force(make_cluster: Call
     cluster.links.partition([worker])
     cluster.sleep(20)
     assert "add --force" in cluster.fairway("leave", host=worker, ok=False).stderr
-    assert "fairway node rm host-2" in cluster.fairway("leave", "--force", host=worker).stdout
+    assert "fairway host rm host-2" in cluster.fairway("leave", "--force", host=worker).stdout
     assert cluster.json("status", host=worker)["cluster"] is None
 
 
@@ -399,7 +399,7 @@ def test_a_join_fails_if_the_host_reaches_only_the_join_port(make_cluster: Calla
     home = placed(cluster, Site("home", "203.0.113.2", inbound=False), "192.168.1.11")
     done = cluster.fairway("join", "203.0.113.1", "--token", token, host=home, ok=False)
     assert (done.returncode, done.stdout) == (4, "")
-    assert f"is the node {home.name}, but does not reach the leader" in done.stderr
+    assert f"has joined as {home.name}, but does not reach the leader" in done.stderr
     cluster.fairway("leave", "--force", host=home)
     cluster.fairway("node", "rm", home.name, host=server)
 

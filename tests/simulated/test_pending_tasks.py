@@ -13,7 +13,7 @@ name: shop
 services:
   web: {image: static-web:1, deploy: {replicas: 2, placement: {constraints: [node.labels.bay == a]}}}
 """
-MATCH, MISMATCH = "node label host-1 bay=a", "node label host-1 bay=b"
+MATCH, MISMATCH = "host label host-1 bay=a", "host label host-1 bay=b"
 
 
 @pytest.mark.parametrize(

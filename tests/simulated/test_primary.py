@@ -172,7 +172,7 @@ def test_a_primary_stays_while_its_hand_over_fails(cluster: Cluster, command: st
     assert held.returncode == EXIT_TIMED_OUT and problem in held.stdout
     assert db.history == ORDERLY[:2] and db.backends() == {frozenset([old.meta.id])}
 
-    assert f"`fairway stop shop/{old.meta.name}`" in held.stdout
+    assert f"`fairway task stop shop/{old.meta.name}`" in held.stdout
     cluster.fairway("stop", f"shop/{old.meta.name}")
     cluster.deploy(compose(2))
 

@@ -1,4 +1,4 @@
-"""`node promote`: a worker becomes a host that may vote, whatever fails on the way."""
+"""`host promote`: a worker becomes a host that may vote, whatever fails on the way."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ def test_a_backup_from_before_the_promotion_is_restored(make_cluster, tmp_path):
 def test_the_command_says_when_another_host_is_needed(make_cluster):
     cluster = make_cluster(hosts=1, workers=2)
     done = cluster.fairway("node", "promote", "host-2")
-    assert "is a spare" in done.stdout and "`fairway node promote host-3`" in done.stderr
+    assert "is a spare" in done.stdout and "`fairway host promote host-3`" in done.stderr
     done = cluster.fairway("node", "promote", "host-3")
     assert (done.stdout, done.stderr) == ("host-3 votes now. The cluster has 3 voters.\n", "")
 

@@ -135,7 +135,7 @@ def test_pages_filters_and_bad_queries(alone: Cluster) -> None:
         ({}, "needs a kind"),
         ({"kind": "KIND_NODE", "app": "shop"}, "does not apply"),
         ({"kind": "KIND_TASK", "limit": 1001}, "at most 1000"),
-        ({"kind": "KIND_TASK", "node": "nowhere"}, "no node"),
+        ({"kind": "KIND_TASK", "node": "nowhere"}, "no host"),
         ({"kind": "KIND_EVENT", "after": first.next}, "same kind"),
     ):
         with pytest.raises(grpc.aio.AioRpcError, match=words):

@@ -31,6 +31,7 @@ COMMITS = {
     "0.9.0": "936532d1",
     "0.10.0": "95136bb5",
     "0.11.0": "57295b6a",
+    "0.12.2": "44546a35",
 }
 COPIED = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "2s"}}  # a volume, since 0.3.0
 

@@ -240,5 +240,5 @@ def test_a_bind_mount_that_no_host_allows_is_refused(cluster: Cluster) -> None:
     text = SITE.format(name="binder", image="static-web:1") + "    volumes: ['/etc:/host-etc:ro']\n"
     said = cluster.fairway("deploy", written(cluster, text), ok=False)
     assert said.returncode != 0
-    assert "fairway allow mount /etc --read-only --app binder --node " in said.stderr
+    assert "fairway allow mount /etc --read-only --app binder --host " in said.stderr
     assert "binder" not in cluster.fairway("ls").stdout

@@ -1,4 +1,4 @@
-"""Networks that are broken, one after the other: `net trace` or `doctor` names the cause of each, and sees it mended.
+"""Broken networks, one after the other: `network trace` or `doctor` names the cause of each, and sees it mended.
 
 What fairwayd would repair at once is broken as it happens in life: by another program's firewall, route or rule, which
 is not ours to remove, or by somebody who breaks it again and again, which the doctor's findings then say.

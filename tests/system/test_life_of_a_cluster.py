@@ -117,7 +117,7 @@ def test_a_cluster_that_was_off_for_months_comes_back_by_itself(life: Cluster) -
 
 def test_hosts_leave_one_after_the_other_and_the_last_one_too(life: Cluster) -> None:
     worker, last = "host-3", "host-2"
-    life.wait(lambda: "node drain" in life.refused("leave", host=worker), "only a drained host leaves")
+    life.wait(lambda: "host drain" in life.refused("leave", host=worker), "only a drained host leaves")
     life.fairway("leave", "--force", host=worker)
     assert life.json("status", host=worker)["host"]["phase"] == "removed"
     untouched = life.lab.add_host()
@@ -143,7 +143,7 @@ def test_hosts_leave_one_after_the_other_and_the_last_one_too(life: Cluster) -> 
 
 
 def check_before_init(cluster: Cluster, host: str) -> None:
-    """What is in the way is said by `fairway check`, and by `init` before it changes anything."""
+    """What is in the way is said by `fairway host check`, and by `init` before it changes anything."""
     cluster.lab.run_in(host, ["ip", "route", "add", "10.112.7.0/24", "dev", "eth0"])
     with own_program(cluster, host, 7444):
         findings = {each["check"]: each["message"] for each in cluster.json("check", host=host, codes=(6,))["findings"]}

@@ -1,4 +1,4 @@
-"""`init HOST...` and `node add` on hosts that are not all new, or that have several addresses."""
+"""`init HOST...` and `host add` on hosts that are not all new, or that have several addresses."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_a_reinstalled_first_host_makes_no_second_cluster_and_gets_its_node_back
         laptop.type("init", *hosts)
         assert len(cluster.json("status")["voters"]) == 3
         again = laptop.type("init", *hosts, "--encryption", "wireguard", "--label", "disk=ssd").stderr
-        assert "the cluster does not encrypt" in again and "fairway node label host-1 disk=ssd" in again
+        assert "the cluster does not encrypt" in again and "fairway host label host-1 disk=ssd" in again
         cluster.wait_steady()
         lab.kill("host-1")
         shutil.rmtree(state := lab.paths.host_state("host-1") / "fairway")
@@ -32,7 +32,7 @@ def test_a_reinstalled_first_host_makes_no_second_cluster_and_gets_its_node_back
         lab.start("host-1")
         wait_for_daemon(lab.socket("host-1"), "host-1", lambda: None)
 
-        assert f"--context fairway node add {hosts[0]} --replace NODE" in laptop.type("init", *hosts, ok=False).stderr
+        assert f"--context fairway host add {hosts[0]} --replace HOST" in laptop.type("init", *hosts, ok=False).stderr
         assert cluster.json("status")["cluster"] is None and "fairway-2" not in laptop.type("context", "ls").stdout
         assert "joined as a voter" in laptop.type("node", "add", hosts[0], "--replace", "host-1").stdout
         cluster.wait_steady()

@@ -80,7 +80,7 @@ def test_a_hosts_network_is_shared_where_it_is_allowed_and_nothing_is_shared_wit
     words = f"{other} does not let it share its host's network"
     cluster.wait(lambda: words in cluster.pending_reasons(f"{app}/banned"), "it is said why the next one waits")
     why = cluster.fairway("why", f"{app}/banned").stdout
-    assert f"fairway allow {allowed} --node {other}" in why
+    assert f"fairway allow {allowed} --host {other}" in why
 
 
 def _name(view: dict[str, dict[str, dict[str, str]]]) -> str:

@@ -40,7 +40,7 @@ networks:
 
 
 def says(cluster: Cluster, source: str, target: str, *port: str) -> bool:
-    """What `net policy test` answers."""
+    """What `network policy test` answers."""
     done = cluster.fairway("net", "policy", "test", source, target, *(port or ["8000"]), ok=False)
     assert done.returncode in (0, 6), done.stderr
     assert done.stdout.startswith("yes" if done.returncode == 0 else "no")

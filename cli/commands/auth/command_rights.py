@@ -4,28 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from cli.catalogue.families import COMMANDS
+from cli.catalogue import aliases
+from cli.catalogue.families import COMMANDS, PATHS
 from cli.failure import EXIT_USAGE, CommandFailed
 from cli.suggestions import meant
 from proto.rules.roles import SHARED_KINDS, Verb
 
 # The methods of families, and of commands that are generated. A family stands for its commands without a `method`.
 _COMMANDS_OF = {
-    "ListApps": "secret ls, secret inspect, config ls, config inspect, webhook ls, webhook inspect, fault "
-    "ls, fault inspect",
-    "GetCluster": "issuer ls, issuer inspect",
-    "ReadSpace": "maintenance ls, maintenance show, maintenance schedule ls, signer ls, signer inspect, net "
-    "address ls, net address inspect",
+    "ListApps": "secret ls, secret show, config ls, config show, webhook ls, webhook show, chaos fault ls, "
+    "chaos fault show",
+    "GetCluster": "issuer ls, issuer show",
+    "ReadSpace": "maintenance ls, maintenance show, maintenance schedule ls, signer ls, signer show, "
+    "network address ls, network address show",
     "SteerRollout": "rollback, service",
     "UpdateRegistry": "registry",
-    "CreateFile": "secret",
+    "CreateFile": "secret, config",
     "ChangeVolume": "volume",
     "CreatePart": "network",
-    "ApplyPolicies": "net policy",
-    "CreateObject": "webhook, fault",
+    "ApplyPolicies": "network policy",
+    "CreateObject": "webhook, chaos fault",
     "RunChaos": "chaos",
-    "admin": "node, token, quota, allow, tenant, net encryption, maintenance, raft, backup, signer, "
-    "issuer, auth, net address, region",
+    "admin": "host, host token, cluster, quota, allow, tenant, network encryption, maintenance, raft, "
+    "backup, signer, issuer, auth, network address, region",
 }
 # Methods whose objects belong to no app, and the word for them where the command does not begin with it.
 _OF_TENANTS = {
@@ -36,6 +37,7 @@ _OF_TENANTS = {
     "TestWebhooks": "webhook",
 }
 _WITH_KIND = ("secret", "config", "volume", "network")
+_NOT_OF_A_NETWORK = {f"network {word}" for word in ("address", "encryption", "grow", "policy", "trace")}
 ACTIONS = {
     **{command.strip(): method for method, commands in _COMMANDS_OF.items() for command in commands.split(",")},
     **{command.path: command.method for command in COMMANDS if command.method},
@@ -45,8 +47,11 @@ ACTIONS = {
 
 def action_of(given: Sequence[str]) -> tuple[str, str]:
     """(action, object) of CheckAccessRequest, from the words after `can-i`."""
-    words = " ".join(given).split()
-    paths = {*ACTIONS, *(command.path for command in COMMANDS)}
+    typed = " ".join(given).split()
+    words = aliases.resolve(typed)
+    if words[:1] == ["render"]:  # it needs no right, so `config` means the family here
+        words = typed
+    paths = {*ACTIONS, *PATHS}
     length = max((count for count in range(1, len(words) + 1) if " ".join(words[:count]) in paths), default=0)
     known = [ACTIONS[path] for count in range(length, 0, -1) if (path := " ".join(words[:count])) in ACTIONS]
     if not known:
@@ -58,7 +63,8 @@ def action_of(given: Sequence[str]) -> tuple[str, str]:
     if len(words) > length + 1:
         raise CommandFailed("auth can-i", "name at most one object", EXIT_USAGE)
     named = "".join(words[length:])
-    if known[0] in _OF_TENANTS or words[:2] == ["webhook", "create"] or (named and words[0] in _WITH_KIND):
+    has_kind = words[0] in _WITH_KIND and " ".join(words[:2]) not in _NOT_OF_A_NETWORK
+    if known[0] in _OF_TENANTS or words[:2] == ["webhook", "create"] or (named and has_kind):
         named = f"{_OF_TENANTS.get(known[0]) or words[0]}/{named}"
     elif known[0] == "RunOnce" and (":" in named or "@" in named):  # an image runs as an app of its own
         named = f"image/{named}"

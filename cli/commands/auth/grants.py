@@ -31,7 +31,7 @@ def account_name(text: str) -> str:
     """A token or an invitation, as one that has leaked, stands for its account, and is neither sent nor shown."""
     kind = tickets.kind_of(text)
     if kind in ("voter", "worker") and len(text) > NAME_CHARACTERS_MAX:
-        raise CommandFailed("", "this is a join token for hosts; `fairway token revoke` takes it", EXIT_USAGE)
+        raise CommandFailed("", "this is a join token for hosts; `fairway host token revoke` takes it", EXIT_USAGE)
     if kind not in (tickets.TOKEN, tickets.INVITATION, tickets.REGION) or len(text) <= NAME_CHARACTERS_MAX:
         if not text:
             raise CommandFailed("", "the name of the account is empty", EXIT_USAGE)

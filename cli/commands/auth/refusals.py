@@ -30,7 +30,9 @@ def for_whole_command(options: argparse.Namespace, failure: CommandFailed) -> Co
     with contextlib.suppress(CommandFailed):
         about = getattr(options, "about", "")
         names = getattr(options, "names", None) or [getattr(options, "volume", "") or getattr(options, "name", "")]
-        action, named = action_of([*options.command_words, about or names[0] or ""])
+        of_volume = options.command_words == ["backup", "ls"] and options.volume  # which needs no admin
+        words = ["volume", "backups"] if of_volume else options.command_words
+        action, named = action_of([*words, about or names[0] or ""])
         pulls_first = options.command_words == ["debug"]
         if not (about or is_shared(named) or action == Verb.ADMIN.value or pulls_first):
             return failure

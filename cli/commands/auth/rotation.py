@@ -1,4 +1,4 @@
-"""`auth rotate-ca`, `auth rotate-key` and `auth rotation`."""
+"""`cluster rotate-ca`, `cluster rotate-key` and `cluster rotation`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ POLL_SECONDS = 0.25
 QUIET_SECONDS = 1.5  # hosts that are ready by then are not named
 UNREACHABLE_SECONDS_MAX = 30.0
 NAMES_SHOWN_MAX = 20
-AFTER_THEFT = "After a theft, run: fairway auth rotate-ca --stolen"
+AFTER_THEFT = "After a theft, run: fairway cluster rotate-ca --stolen"
 PHASES = {
     Rotation.PHASE_TRUST: "Phase 1 of 3: hosts learn the new {}",
     Rotation.PHASE_RENEW: "Phase 2 of 3: everything moves to the new {}",
@@ -53,7 +53,7 @@ def _rotate(options: argparse.Namespace, operation: str, request: StartRotationR
         try:
             _wait(cluster, operation, number, timeout_ms)
         except KeyboardInterrupt:
-            _say("\nDetached. It continues; see: fairway auth rotation")
+            _say("\nDetached. It continues; see: fairway cluster rotation")
             return EXIT_INTERRUPTED
     return _show(options, cluster, operation)
 
@@ -95,7 +95,7 @@ def _wait(cluster: Cluster, operation: str, number: int, timeout_ms: int) -> Non
             _say(f"  {waiting}")
             said = waiting
         if time.monotonic() > deadline_s:
-            hint = f" {waiting} To go on without a host, repeat the command with --skip NODE." if waiting else ""
+            hint = f" {waiting} To go on without a host, repeat the command with --skip HOST." if waiting else ""
             raise CommandFailed(
                 operation, f"not done after {words.exact_duration(timeout_ms)}; it continues.{hint}", EXIT_TIMED_OUT
             )
@@ -122,7 +122,7 @@ def _show(options: argparse.Namespace, cluster: Cluster, operation: str) -> int:
 def _summary(reply: GetRotationReply) -> Iterator[str]:
     rotation = reply.rotation
     if rotation.phase in PHASES:
-        yield f"{_phase(rotation)}. See: fairway auth rotation"
+        yield f"{_phase(rotation)}. See: fairway cluster rotation"
         yield from filter(None, [_waiting(reply)])
     for what, unix_ms in (
         ("CA:         ", rotation.ca_replaced_unix_ms),

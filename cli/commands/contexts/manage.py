@@ -50,7 +50,7 @@ def ls(options: argparse.Namespace) -> int:
     if not rows:
         print(
             "There are no contexts: commands go to the daemon of this host. On a voter, "
-            "`fairway context create --export` prints one for `fairway context import`.",
+            "`fairway context add-admin --export` prints one for `fairway context import`.",
             file=sys.stderr,
         )
     return EXIT_OK

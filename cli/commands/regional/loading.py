@@ -11,14 +11,17 @@ from typing import Any
 from cli import image_archives
 from cli.commands.images import CHUNK_BYTES, opened
 from cli.connection import connect
-from cli.failure import EXIT_OK, CommandFailed
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
 from proto.control_pb2 import LoadImageRequest
 
 
 def load(options: argparse.Namespace) -> int:
-    home, operation = connect(options), f"load the image {options.file}"
+    operation = f"load the image {options.file}"
+    if options.from_containerd:
+        raise CommandFailed(operation, "--regions needs an archive, not --from-containerd", EXIT_USAGE)
+    home = connect(options)
     listed = list_regions(home)
     names = chosen_regions(options.regions, listed)
     loaded: list[dict[str, Any]] = []

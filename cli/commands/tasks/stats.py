@@ -17,7 +17,7 @@ from proto import control_pb2, hands_pb2
 INTERVAL_SECONDS = 1.0
 HEADINGS = (
     "TASK",
-    "NODE",
+    "HOST",
     "CPU %",
     "MEMORY",
     "LIMIT",
@@ -28,7 +28,7 @@ HEADINGS = (
     "DISK OUT",
     "PIDS",
 )
-_OF_KUBECTL = {"pods": "fairway stats", "pod": "fairway stats", "nodes": "fairway node ls", "node": "fairway node ls"}
+_OF_KUBECTL = {"pods": "fairway stats", "pod": "fairway stats", "nodes": "fairway host ls", "node": "fairway host ls"}
 Usages = Mapping[str, hands_pb2.TaskUsage]
 
 
@@ -115,7 +115,7 @@ class _Screen:
 
 def top(options: argparse.Namespace) -> int:
     if not options.target:
-        message = "name a task or service; `fairway stats` shows what all tasks use, `fairway node ls` the hosts"
+        message = "name a task or service; `fairway stats` shows what all tasks use, `fairway host ls` the hosts"
         raise CommandFailed("top", message, EXIT_USAGE)
     request = control_pb2.ListProcessesRequest(target=options.target)
     operation = f"top of {options.target}"

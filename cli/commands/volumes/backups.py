@@ -1,4 +1,4 @@
-"""`volume backup`, `volume backups`, `volume restore`, `backup ls` and `backup rm`."""
+"""`volume backup`, `volume restore`, `backup ls` and `backup rm`."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ LIST_SECONDS_MAX = 600.0
 LEADERLESS_SECONDS_MAX = 120.0
 LINE_EVERY_SECONDS = 30.0  # in a pipe
 PRUNE_SECONDS_MAX = 86_400.0
+_NAME_ONE = "name a volume with --volume, or a target with --from for the state of the cluster"
 
 
 def connected(options: argparse.Namespace, operation: str) -> Cluster:
@@ -75,22 +76,14 @@ def restore(options: argparse.Namespace) -> int:
         require_level(cluster, operation, RECOVERY_LEVEL, "restores of single files")
     started = cluster.ask(operation).RestoreVolume(request, timeout=LIST_SECONDS_MAX)
     if not started.runs and not started.problems and options.output != "json":
-        print("No volume waits for a restore. Those of a lost host do once it is removed: fairway node rm --force NODE")
+        print("No volume waits for a restore. Those of a lost host do once it is removed: fairway host rm --force HOST")
     return follow(cluster, options, operation, started, until_s)
-
-
-def ls(options: argparse.Namespace) -> int:
-    return _list(options, options.volume, f"list the backups of volume {options.volume}")
-
-
-def ls_states(options: argparse.Namespace) -> int:
-    return _list(options, "", f"list the backups at {options.target}")
 
 
 def remove(options: argparse.Namespace) -> int:
     operation = "remove backups"
     if not (options.volume or options.target):
-        raise CommandFailed(operation, "name a volume with --volume, or a target with --from for the state", EXIT_USAGE)
+        raise CommandFailed(operation, _NAME_ONE, EXIT_USAGE)
     cluster = connect(options)
     request = messages.RemoveBackupsRequest(volume=options.volume, target=options.target, snapshots=options.backups)
     for each in cluster.ask(operation).RemoveBackups(request, timeout=PRUNE_SECONDS_MAX).snapshots:
@@ -98,7 +91,11 @@ def remove(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _list(options: argparse.Namespace, volume: str, operation: str) -> int:
+def ls(options: argparse.Namespace) -> int:
+    volume = options.volume
+    if not (volume or options.target):
+        raise CommandFailed("list backups", _NAME_ONE, EXIT_USAGE)
+    operation = f"list the backups of volume {volume}" if volume else f"list the backups at {options.target}"
     request = messages.ListBackupsRequest(volume=volume, target=options.target, cluster=options.cluster)
     reply = connected(options, operation).read(operation).ListBackups(request, timeout=LIST_SECONDS_MAX)
     now = time.time_ns() // 1_000_000
@@ -148,7 +145,9 @@ def follow(
         for warning in each.warnings:
             output.warn(warning)
         if each.run.restore.shrunk:
-            output.warn(f"this backup has shrunk; `fairway volume backups {each.run.restore.volume}` lists larger ones")
+            output.warn(
+                f"this backup has shrunk; `fairway backup ls --volume {each.run.restore.volume}` lists larger ones"
+            )
         if not options.detach:
             each.run.result.CopyFrom(_wait(cluster, operation, each, until_s))
         result = each.run.result

@@ -50,5 +50,5 @@ def pools(options: argparse.Namespace) -> int:
         )
         for node, pool, taken in found
     ]
-    output.print_table(("NODE", "POOL", "CLASSES", "SIZE", "RESERVED", "LEFT", "MESSAGE"), rows)
+    output.print_table(("HOST", "POOL", "CLASSES", "SIZE", "RESERVED", "LEFT", "MESSAGE"), rows)
     return EXIT_OK

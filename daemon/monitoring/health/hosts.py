@@ -78,7 +78,7 @@ def _path_problems(node: objects.Node, context: HealthContext) -> Iterator[Probl
         names.PATH_FAILING,
         node,
         f"packets between this host and {names_text(peers, 'hosts')} {fate} ({kinds}){effect}",
-        f"`fairway net trace {node.meta.name} {peers[0]}` says which hop fails",
+        f"`fairway network trace {node.meta.name} {peers[0]}` says which hop fails",
         critical=bool(blocked),
         excused=all(context.any_planned([node.meta.id, each.peer_id]) for each in paths),
         node=node.meta.name,

@@ -240,7 +240,7 @@ def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
         names.TASKS_UNREACHABLE,
         service,
         f"packets between {task.meta.name} on {here} and {names_text(peers, 'hosts')} do not arrive",
-        f"for an admin of the cluster, `fairway net trace {here} {peers[0]}` says which hop fails",
+        f"for an admin of the cluster, `fairway network trace {here} {peers[0]}` says which hop fails",
         excused=all(context.any_planned([each.node_id, peer_id]) for each, ends in cut for peer_id in ends),
         causes=[(node_id, names.PATH_FAILING) for node_id in sorted(set(far.values()))],
         node=here,

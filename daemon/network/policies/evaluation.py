@@ -1,4 +1,4 @@
-"""Answers `fairway net policy test A B PORT`: resolves both endpoints and evaluates the policies. Pure."""
+"""Answers `fairway network policy test A B PORT`: resolves both endpoints and evaluates the policies. Pure."""
 
 from __future__ import annotations
 

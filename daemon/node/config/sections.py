@@ -27,7 +27,7 @@ class ConfigError(ValueError):
 
 @dataclass(frozen=True)
 class HostConfig:
-    name: str = _setting("", check.node_name_or_empty, "name of the node; empty: the host name")
+    name: str = _setting("", check.node_name_or_empty, "name of this host in the cluster; empty: that of the system")
     state_folder: Path = _setting(Path("/var/lib/fairway"), check.absolute_path, "identity, state and volumes")
     run_folder: Path = _setting(Path("/run/fairway"), check.absolute_path, "sockets and namespaces; lost at reboot")
     advertise_address: str = _setting(
@@ -36,7 +36,8 @@ class HostConfig:
     public_address: str = _setting(
         "",
         check.public_address_or_empty,
-        "default of `--public-address` for `init`, `join` and `restore`: where [other sites](sites.md) reach this host",
+        "default of `--public-address` for `init`, `join` and `cluster restore`: where [other sites](sites.md) "
+        "reach this host",
     )
     shutdown_drain_ms_max: int = _setting(
         0,

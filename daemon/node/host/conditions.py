@@ -24,7 +24,7 @@ REBOOT_NEEDED, SECURITY_UPDATES = "reboot needed", "security updates"  # daemon/
 BLOCKING = {
     MEMORY: (
         "hardly any memory to spare",
-        "have tasks on {host} use less memory, or move some away with `fairway node drain {host}`",
+        "have tasks on {host} use less memory, or move some away with `fairway host drain {host}`",
     ),
     DISK: ("a disk that is nearly full", "free space on {host}: remove unused images, logs and volumes"),
     PIDS: (

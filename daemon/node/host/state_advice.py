@@ -8,7 +8,7 @@ from proto.objects_pb2 import NODE_ROLE_VOTER
 from raft.status import RaftStatus
 
 EMPTY = "it has none of the cluster's state"
-_RESTORE = "run `fairway restore BACKUP --passphrase-file FILE` here, which keeps its volumes"
+_RESTORE = "run `fairway cluster restore BACKUP --passphrase-file FILE` here, which keeps its volumes"
 _START_OVER = "run `fairway leave --force` and `fairway init`, and deploy again: that says how to get the volumes back"
 
 
@@ -25,9 +25,9 @@ def state_advice(status: RaftStatus, identity: Identity, view: HostView) -> str:
     if (known | {node.node_id for node in identity.membership.nodes}) - {identity.node_id}:
         return (
             "it fetches the state by itself when the other voters have a leader: start those that are down. If most "
-            f"voters have lost their state, run `fairway recover` on one that has not. If all have, {_RESTORE}"
+            f"voters have lost their state, run `fairway raft recover` on one that has not. If all have, {_RESTORE}"
         )
-    rest = "`fairway recover` goes on with the state if it can still be read. If not, " if status.damaged else ""
+    rest = "`fairway raft recover` goes on with the state if it can still be read. If not, " if status.damaged else ""
     return f"no other voter has the state: {_RESTORE}. Without a backup, {rest}{_START_OVER}"
 
 
@@ -40,7 +40,7 @@ def identity_advice(name: str, voter_address: str, was_alone: bool) -> str:
     if was_alone:
         return f"it was the only voter: {_RESTORE}. Without a backup, {_START_OVER}"
     return (
-        f"to get back its node and its volumes, run `fairway token create --replace {name} -q` on a voter, and then "
-        f"`fairway join {voter_address or 'ADDRESS'} --token TOKEN` here. If no voter is left, {_RESTORE}. To give up "
-        "its cluster, run `fairway leave --force`"
+        f"to get back its place and its volumes, run `fairway host token create --replace {name} -q` on a voter, and "
+        f"then `fairway join {voter_address or 'ADDRESS'} --token TOKEN` here. If no voter is left, {_RESTORE}. To "
+        "give up its cluster, run `fairway leave --force`"
     )

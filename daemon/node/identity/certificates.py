@@ -195,12 +195,12 @@ def parse_peer(certificate_der: bytes, cluster_id: str) -> PeerIdentity:
         raise ValueError(f"the peer's certificate has no identity of Fairway in it: {error}") from error
     match = _URI.fullmatch(uris[0]) if len(uris) == 1 else None
     if match is None:
-        raise ValueError("the peer's certificate names no node and no operator of Fairway")
+        raise ValueError("the peer's certificate names no host and no operator of Fairway")
     if match[1] != cluster_id:
         raise ValueError(f"the peer's certificate belongs to another cluster ({match[1]}, this one is {cluster_id})")
     identity = PeerIdentity(PeerKind(match[2]), match[3])
     if identity.kind is PeerKind.NODE and node_id_of(require_p256(certificate.public_key())) != identity.name:
-        raise ValueError(f"the peer's certificate names node {identity.name} but has another node's key")
+        raise ValueError(f"the peer's certificate names host {identity.name} but has another host's key")
     return identity
 
 

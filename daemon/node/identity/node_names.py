@@ -20,10 +20,10 @@ _LABEL_KEY = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._/-]*[A-Za-z0-9])?")
 def node_name_error(name: str) -> str | None:
     """Returns an error message unless `name` is a valid node name: an RFC 1123 host name in lower case."""
     if len(name) > NAME_CHARACTERS_MAX:
-        return f"{name!r} is too long for a node's name: at most {NAME_CHARACTERS_MAX} characters"
+        return f"{name!r} is too long for a host's name: at most {NAME_CHARACTERS_MAX} characters"
     if _NAME.fullmatch(name) is None:
         return (
-            f"{name!r} cannot be a node's name: use lower-case letters, digits, '-' and '.', "
+            f"{name!r} cannot be a host's name: use lower-case letters, digits, '-' and '.', "
             "and begin and end with a letter or digit"
         )
     return None
@@ -38,7 +38,7 @@ def node_name_from_hostname(hostname: str) -> str:
 def labels_error(labels: Mapping[str, str]) -> str | None:
     """Returns an error message unless `labels` are valid node labels."""
     if len(labels) > LABELS_MAX:
-        return f"{len(labels)} labels are given; a node has at most {LABELS_MAX}"
+        return f"{len(labels)} labels are given; a host has at most {LABELS_MAX}"
     for key, value in labels.items():
         if _LABEL_KEY.fullmatch(key) is None:
             return f"label {key!r} is not made of letters, digits, '.', '_', '/' and '-'"
@@ -55,7 +55,7 @@ def own_labels_error(labels: Mapping[str, str], strict: bool = False) -> str | N
     taken = next(refused, None)
     if taken is not None:
         return (
-            f"a host cannot give itself the label {taken!r}: use `fairway token create --label`, or "
-            "`fairway node label` once it has joined"
+            f"a host cannot give itself the label {taken!r}: use `fairway host token create --label`, or "
+            "`fairway host label` once it has joined"
         )
     return labels_error(labels)

@@ -44,7 +44,7 @@ class NodeTls:
         """Returns the node id in a verified certificate. Raises ValueError unless it is a node of this cluster."""
         peer = certificates.parse_peer(certificate_der, self._identity.cluster_id)
         if peer.kind is not certificates.PeerKind.NODE:
-            raise ValueError(f"{peer.actor} is no node")
+            raise ValueError(f"{peer.actor} is no host")
         return peer.name
 
     def join_server_context(self) -> ssl.SSLContext:

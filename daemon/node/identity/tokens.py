@@ -64,9 +64,9 @@ def parse(text: str) -> ParsedToken:
     """Parses a token. Raises Refused if it is invalid or truncated, without quoting it."""
     parts = text.strip().lower().split("-") if len(text) <= TEXT_CHARACTERS_MAX else []
     if not parts or parts[0] != "fairway":
-        raise Refused("this is not a join token: one begins with 'fairway-'; `fairway token create` makes one")
+        raise Refused("this is not a join token: one begins with 'fairway-'; `fairway host token create` makes one")
     if (kind := tickets.kind_of(text)) not in _ROLE_WORDS and kind in tickets.KIND_ADVICE:
-        raise Refused(f"hosts need a token from `fairway token create`; {tickets.KIND_ADVICE[kind]}")
+        raise Refused(f"hosts need a token from `fairway host token create`; {tickets.KIND_ADVICE[kind]}")
     if len(parts) != 5 or parts[1] not in _ROLE_WORDS:
         raise Refused("the join token is not complete: it reads fairway-(voter|worker)-ID-SECRET-CA; copy all of it")
     _, role, token_id, secret_text, fingerprint_text = parts
@@ -96,14 +96,14 @@ def check(token: objects.JoinToken | None, secret: bytes, now_unix_ms: int, node
     if token is None or not same:
         return (
             "the join token is not known to this cluster: it was removed or mistyped; "
-            "make another with `fairway token create`"
+            "make another with `fairway host token create`"
         )
     if token.revoked:
-        return "the join token was revoked; make another with `fairway token create`"
+        return "the join token was revoked; make another with `fairway host token create`"
     if now_unix_ms >= token.expires_unix_ms:
-        return "the join token has expired; make another with `fairway token create`"
+        return "the join token has expired; make another with `fairway host token create`"
     if is_used_up(token) and node_id not in token.used_by:
         hosts = f"{token.uses_max} hosts have" if token.uses_max > 1 else "a host has"
-        advice = "make another with `fairway token create`, and --uses for several hosts"
+        advice = "make another with `fairway host token create`, and --uses for several hosts"
         return f"the join token is used up: {hosts} joined with it; {advice}"
     return None

@@ -106,7 +106,7 @@ def _trusted_cas(greeting: host_pb2.JoinGreeting, place: str, known: Collection[
     if not cas:
         raise Refused(
             f"this token belongs to another cluster than the one at {place} (the CA's fingerprint differs). "
-            "Nothing was sent. Make a token there with `fairway token create`, or give the right address",
+            "Nothing was sent. Make a token there with `fairway host token create`, or give the right address",
             Kind.DENIED,
         )
     return cas
@@ -122,12 +122,12 @@ def _require_node(
         der = certificates.certificate_der(leaf)
         peer = certificates.parse_peer(der, certificates.cluster_id_of(der))
         if peer.kind is not certificates.PeerKind.NODE:
-            raise ValueError(f"it is {peer.actor}, no node")
+            raise ValueError(f"it is {peer.actor}, no host")
         if node_ids and peer.name not in node_ids:
             raise ValueError(f"it is {peer.actor}, no voter")
     except ValueError as error:
         raise Refused(
-            f"{place} did not prove to be a node of the token's cluster: {error}. Nothing was sent",
+            f"{place} did not prove to be a host of the token's cluster: {error}. Nothing was sent",
             Kind.DENIED,
         ) from error
 

@@ -57,7 +57,7 @@ class Trust:
         if not is_node and issuer != self._identity.ca_certificate and _needs_newest_ca(path):
             raise Refused(
                 "the cluster's CA is being replaced, and this call needs a certificate from the new one; try again "
-                "when `fairway auth rotation` says that it is done",
+                "when `fairway cluster rotation` says that it is done",
                 Kind.UNAVAILABLE,
                 CA_REPLACED,
             )

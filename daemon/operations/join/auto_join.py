@@ -109,10 +109,12 @@ def read_token(path: Path) -> str:
         if mode & stat.S_IROTH:
             raise Refused(f"every user can read it; run `chmod 600 {path}`")
         if len(text.split()) > 1:
-            raise Refused("it holds more than a token; `fairway token create -q` prints only the token")
+            raise Refused("it holds more than a token; `fairway host token create -q` prints only the token")
         tokens.parse(text)
     except FileNotFoundError:
-        raise Refused(f"it waits for a token in {path}; `fairway token create --role worker -q` prints one") from None
+        raise Refused(
+            f"it waits for a token in {path}; `fairway host token create --role worker -q` prints one"
+        ) from None
     except OSError as error:
         raise Refused(f"{path} cannot be read: {error.strerror}") from None
     except (NotText, Refused) as error:

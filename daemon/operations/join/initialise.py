@@ -204,4 +204,4 @@ def first_address(config: Config, wanted: str, sockets: Sockets, suggested: str 
 
 def _cluster_name_error(name: str) -> str | None:
     problem = node_name_error(name)
-    return None if problem is None else problem.replace("a node's name", "a cluster's name")
+    return None if problem is None else problem.replace("a host's name", "a cluster's name")

@@ -35,7 +35,7 @@ def predecessor(store: Store, token: objects.JoinToken, node_id: str) -> objects
         return None
     old = store.get(objects.Node, token.replaces_node_id)
     if old is None:
-        raise Refused("the node that this token replaces is no longer in the cluster", Kind.NOT_POSSIBLE)
+        raise Refused("the host that this token replaces is no longer in the cluster", Kind.NOT_POSSIBLE)
     if (own := store.get(objects.Node, node_id)) is not None:
         raise Refused(f"this host is {own.meta.name}, and the token is for {old.meta.name}", Kind.CONFLICT)
     if old.state == objects.NODE_STATE_READY:  # it takes some seconds to notice that a daemon is gone

@@ -100,7 +100,7 @@ def plan_join(
         if before.voter and token.role != objects.NODE_ROLE_VOTER:
             raise Refused(
                 f"{before.meta.name} votes in this cluster; a worker's token cannot change that. "
-                "Use a voter's token, or remove the node first with `fairway node rm`",
+                "Use a voter's token, or remove the host first with `fairway host rm`",
                 Kind.CONFLICT,
             )
     _describe(node, request, token, expires_unix_ms)
@@ -151,7 +151,7 @@ def plan_join(
     if left_out:
         reply.warnings.append(
             "workers of a strict cluster serve no routes and get none of their keys; to change that, run "
-            f"`fairway node label {node.meta.name} {INGRESS_LABEL}=true`"
+            f"`fairway host label {node.meta.name} {INGRESS_LABEL}=true`"
         )
     return reply
 
@@ -161,7 +161,7 @@ def _check_not_in_the_clear(store: Store, cluster: objects.Cluster, node: object
     if encrypts_for(cluster, address := exposed_address(store, cluster, node)):
         raise Refused(
             f"{address} is a public address, and the cluster's traffic is not encrypted. First {ENCRYPT_ADVICE}; "
-            "or accept it with `fairway net encryption set none`",
+            "or accept it with `fairway network encryption set none`",
             Kind.NOT_POSSIBLE,
         )
 
@@ -169,8 +169,8 @@ def _check_not_in_the_clear(store: Store, cluster: objects.Cluster, node: object
 def _check_encryption_started(store: Store, cluster: objects.Cluster, node: objects.Node) -> None:
     if is_encryption_blocked(store, cluster) and (address := exposed_address(store, cluster, node)):
         raise Refused(
-            f"{address} is a public address, and encryption is wanted but not yet on; `fairway net encryption status` "
-            "says what it waits for. To accept traffic in the clear, run `fairway net encryption set none`",
+            f"{address} is a public address, and encryption is wanted but not yet on; `fairway network encryption "
+            "status` says what it waits for. To accept traffic in the clear, run `fairway network encryption set none`",
             Kind.NOT_POSSIBLE,
         )
 
@@ -245,10 +245,10 @@ def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> No
     named = store.table(objects.Node).unique("name", request.name)
     if named is not None and named.meta.id != node_id:
         raise Refused(
-            f"the cluster has a node named {request.name} already, with another key, at {named.address}. "
-            "If this is that host, it gets back its node and its volumes with "
-            f"`fairway node add USER@HOST --replace {request.name}`, or with a token from "
-            f"`fairway token create --replace {request.name}`. If not, give another name",
+            f"the cluster has a host named {request.name} already, with another key, at {named.address}. "
+            "If this is that host, it gets back its place and its volumes with "
+            f"`fairway host add USER@HOST --replace {request.name}`, or with a token from "
+            f"`fairway host token create --replace {request.name}`. If not, give another name",
             Kind.CONFLICT,
         )
 
@@ -264,8 +264,8 @@ def _set_site(store: Store, node: objects.Node, request: host_pb2.JoinRequest, s
         rules.require_zone(store, node)
     for other in rules.same_address(store, node, node.address):
         raise Refused(
-            f"address {request.address} is that of node {other.meta.name} already. Give this host's own "
-            f"address; or, to take that node's place with its volumes, use a token from `fairway token create "
+            f"address {request.address} is that of host {other.meta.name} already. Give this host's own "
+            f"address; or, to take that host's place with its volumes, use a token from `fairway host token create "
             f"--replace {other.meta.name}`",
             Kind.CONFLICT,
         )

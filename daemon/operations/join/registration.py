@@ -45,7 +45,7 @@ def is_authenticated(store: Store, request: host_pb2.JoinRequest) -> bool:
 def _member(store: Store, node_id: str) -> objects.Node:
     if (node := store.get(objects.Node, node_id)) is None:
         raise Refused(
-            "the join token is missing, and this host is no node of the cluster", Kind.DENIED, removed_refusal().code
+            "the join token is missing, and this host is not in the cluster", Kind.DENIED, removed_refusal().code
         )
     return node
 

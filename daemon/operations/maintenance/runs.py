@@ -53,10 +53,10 @@ def _selected(nodes: Sequence[objects.Node], selector: str) -> list[objects.Node
         elif names := fnmatch.filter((node.meta.name for node in nodes), term):
             named.update(names)
         else:
-            raise Refused(f"there is no host {term!r}; `fairway node ls` lists them", Kind.NOT_FOUND)
+            raise Refused(f"there is no host {term!r}; `fairway host ls` lists them", Kind.NOT_FOUND)
     found = [node for node in found if not named or node.meta.name in named]
     if not found:
-        raise Refused(f"no host matches {selector!r}; `fairway node ls -o wide` shows the labels", Kind.NOT_FOUND)
+        raise Refused(f"no host matches {selector!r}; `fairway host ls -o wide` shows the labels", Kind.NOT_FOUND)
     return found
 
 

@@ -32,7 +32,7 @@ ASK_S_MAX = 5.0
 RETRY_S_MIN, RETRY_S_MAX = 0.5, 10.0
 DEMOTED = (
     "is a worker in the restored state, but was promoted later and still has the cluster key; run "
-    "`fairway node promote` for it again"
+    "`fairway host promote` for it again"
 )
 
 

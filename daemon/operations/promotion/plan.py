@@ -38,7 +38,7 @@ def plan_promote(draft: Draft, request: PromoteNodeRequest) -> None:
     require_build_feature([node, *may_lead], objects.BUILD_FEATURE_PROMOTION, "a promotion")
     if is_running(cluster.rotation):
         raise Refused(
-            "the cluster's keys are being replaced; try again when `fairway auth rotation` says that it is done",
+            "the cluster's keys are being replaced; try again when `fairway cluster rotation` says that it is done",
             Kind.NOT_POSSIBLE,
         )
     draft.check(cluster)

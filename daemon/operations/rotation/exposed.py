@@ -87,7 +87,7 @@ def _groups(store: Store, before_unix_ms: int, now_unix_ms: int) -> Iterator[tup
     yield "environments of services", remedy, [each for each in services if each.spec.container.environment]
     yield (
         "join tokens",
-        "only hashes are stored, but the thief could have created one; `fairway token revoke` them",
+        "only hashes are stored, but the thief could have created one; `fairway host token revoke` them",
         [each for each in store.table(objects.JoinToken) if not each.revoked and each.expires_unix_ms > now_unix_ms],
     )
     yield (

@@ -53,7 +53,7 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
     was_running = is_running(rotation) and not repeated
     if was_running and (request.ca > rotation.ca or request.key > rotation.key or request.stolen > rotation.stolen):
         raise Refused(
-            "a rotation that replaces less is running; start this one when it is done (`fairway auth rotation`)",
+            "a rotation that replaces less is running; start this one when it is done (`fairway cluster rotation`)",
             Kind.CONFLICT,
         )
     if not was_running and not repeated:
@@ -152,7 +152,7 @@ def _check_absent(store: Store, skipped: set[str]) -> None:
     if absent:
         raise Refused(
             f"{absent[0]} is not ready, and would get the new keys when it returns. If it was stolen, run "
-            f"`fairway node rm --force {absent[0]}` first; if it is safe, add --skip {absent[0]}",
+            f"`fairway host rm --force {absent[0]}` first; if it is safe, add --skip {absent[0]}",
             Kind.NOT_POSSIBLE,
         )
 

@@ -360,7 +360,7 @@ class LocalApi:
         if parts is not None:
             raise Refused(
                 f"cannot {what}: this host belongs to cluster {parts.identity.membership.cluster_name!r} as "
-                f"{parts.identity.membership.node_name!r}; remove it there first with `fairway node rm`",
+                f"{parts.identity.membership.node_name!r}; remove it there first with `fairway host rm`",
                 Kind.NOT_POSSIBLE,
             )
 

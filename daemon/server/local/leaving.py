@@ -71,11 +71,12 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
     if not has_vote and request.force:
         parts.agent.removed()
         name = parts.identity.membership.node_name
-        return f"No leader answered. If the cluster still lists the host, run `fairway node rm {name}` there."
+        return f"No leader answered. If the cluster still lists the host, run `fairway host rm {name}` there."
     remedy = "To leave without telling the cluster, add --force"
     if has_vote:
         remedy = (
-            "If the others are gone for good, `fairway recover` makes this host a cluster of its own, which can be left"
+            "If the others are gone for good, `fairway raft recover` makes this host a cluster of its own, "
+            "which can be left"
         )
     raise Refused(
         f"no leader answers that could remove this host from the cluster ({problem}). {remedy}", Kind.UNAVAILABLE
@@ -111,7 +112,7 @@ async def _transfer_leadership(voter: VoterContext) -> None:
         if not others:
             raise Refused(
                 "all other hosts are workers, which cannot lead the cluster: let a host join as a voter, or remove "
-                "them first with `fairway node rm`",
+                "them first with `fairway host rm`",
                 Kind.NOT_POSSIBLE,
             )
         up = [node for node in others if node.state == objects.NODE_STATE_READY]
@@ -140,7 +141,7 @@ async def _ask_leader(parts: Parts, request: leaving.LeaveRequest) -> str:
             raise Refused(f"{leader.address} does not answer", Kind.UNAVAILABLE) from error
         if error.code() == grpc.StatusCode.UNIMPLEMENTED:
             name = parts.identity.membership.node_name
-            raise Refused(f"the leader runs an older version: use `fairway node rm {name}` on a voter") from error
+            raise Refused(f"the leader runs an older version: use `fairway host rm {name}` on a voter") from error
         raise refusal(error, "leave the cluster") from error
     return str(reply.message)
 

@@ -2,7 +2,7 @@
 
 Starting with an empty folder is always safe. A vote belongs to one log (raft/guard.py), so the new log neither votes
 nor counts for a majority until a leader has removed this member, sent it the state and added it again. That needs a
-leader among the other voters. Until there is one, the damaged files stay in place for `fairway recover`.
+leader among the other voters. Until there is one, the damaged files stay in place for `fairway raft recover`.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ async def require_no_other_state(parts: Parts, what: str) -> list[str]:
         best = _name(parts, max(intact, key=lambda node_id: answers[node_id].applied_revision))
         raise Refused(
             f"cannot {what}: {best} still has the cluster's state. Start the voters that are down; if most are lost, "
-            f"run `fairway recover` on {best}",
+            f"run `fairway raft recover` on {best}",
             Kind.NOT_POSSIBLE,
         )
     return sorted(_name(parts, each.node_id) for each in parts.places.voters() if each.node_id not in answers)

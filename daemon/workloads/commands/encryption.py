@@ -24,7 +24,7 @@ def plan_update_encryption(draft: Draft, request: control.UpdateEncryptionReques
         if settings.encryption != objects.ENCRYPTION_WIREGUARD:
             raise Refused(
                 "there are no keys to replace: the cluster does not encrypt; "
-                "turn it on with `fairway net encryption set wireguard`",
+                "turn it on with `fairway network encryption set wireguard`",
                 Kind.NOT_POSSIBLE,
             )
         # A rotation that is already in progress satisfies the request.

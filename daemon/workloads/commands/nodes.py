@@ -179,13 +179,13 @@ def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: lis
     if node.state != objects.NODE_STATE_DOWN and node.availability != objects.AVAILABILITY_DRAINING:
         why = "is in use; move its tasks away" if tasks else "has no tasks, but can still be given some; prevent that"
         raise Refused(
-            f"{name} {why} first with `fairway node drain {name}`, or remove it at once with --force",
+            f"{name} {why} first with `fairway host drain {name}`, or remove it at once with --force",
             Kind.NOT_POSSIBLE,
         )
     if tasks and node.state != objects.NODE_STATE_DOWN:
         raise Refused(
             f"{name} still runs {len(tasks)} task{'s' if len(tasks) > 1 else ''}; wait until the drain is done "
-            f"(`fairway node show {name}`), or remove it at once with --force",
+            f"(`fairway host show {name}`), or remove it at once with --force",
             Kind.NOT_POSSIBLE,
         )
     if volumes:
@@ -211,7 +211,7 @@ def _check_none_kept(node: objects.Node, tasks: list[objects.Task]) -> None:
     if names := sorted(f"{task.app}/{task.meta.name}" for task in tasks if kept(task)):
         raise Refused(
             f"{node.meta.name} may only be cut off, and still run {names_text(names, 'tasks')}. To replace its tasks: "
-            f"`fairway node drain {node.meta.name}`; or remove it at once with --force",
+            f"`fairway host drain {node.meta.name}`; or remove it at once with --force",
             Kind.NOT_POSSIBLE,
         )
 

@@ -148,11 +148,11 @@ def _validated(store: Store, asked: Permission, node: str, tenant: str) -> Permi
     if asked.kind in WITH_VALUE and not asked.limit:
         found.value = _value(asked)
     if node and asked.kind == ADDRESS:
-        raise Refused("a floating address moves between hosts: leave out --node")
+        raise Refused("a floating address moves between hosts: leave out --host")
     if asked.kind == EXPORT:
         require_level(store, SITES_LEVEL, "exports")
         if node:
-            raise Refused("a service is exported from all hosts or none: leave out --node")
+            raise Refused("a service is exported from all hosts or none: leave out --host")
     if node:
         found.node_id = find_node(store, node).meta.id
     if asked.service and not asked.app:

@@ -98,7 +98,7 @@ def host_for(draft: Draft, volume: objects.Volume) -> str:
         and not host_refusal(node, volume.meta.tenant)
     }
     if not ready:
-        raise Refused("no host takes new volumes now; `fairway node ls` shows them", Kind.NOT_POSSIBLE)
+        raise Refused("no host takes new volumes now; `fairway host ls` shows them", Kind.NOT_POSSIBLE)
     near = {each.node_id for each in store.table(objects.Volume).by("app", (volume.meta.tenant, volume.app))}
     counts = {node_id: len(store.table(objects.Volume).by("node", node_id)) for node_id in ready}
     full = {each for each, node in ready.items() if needs_claim(volume) and draft.pools.refusal(node, [volume])}

@@ -75,5 +75,7 @@ def _format_loss(before: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
         change += " and has another schedule"
     going = expired(known, policy, now_unix_ms)
     if not 0 < len(known) < KNOWN_MAX:
-        return f"{change}: this removes those of `fairway volume backups {full_name(before)}` that it no longer covers"
+        return (
+            f"{change}: this removes those of `fairway backup ls --volume {full_name(before)}` that it no longer covers"
+        )
     return f"{change}: this removes {format_backups(going) or 'none yet'}"

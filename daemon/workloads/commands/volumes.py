@@ -312,4 +312,4 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     if fails_over(volume.storage) and (warning := few_voters_warning(nodes)):
         yield f"Warning: {warning}."
     if down and group.home is not None:
-        yield f"If the host will not come back: fairway node rm --force {group.home.meta.name}"
+        yield f"If the host will not come back: fairway host rm --force {group.home.meta.name}"

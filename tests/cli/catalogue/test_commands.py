@@ -209,7 +209,7 @@ def test_ls_and_ps(server: ControlServer, fairway: Fairway) -> None:
     server.on("ListTasks", reply)
     assert fairway("ls", "-q").out == "shop\n"
     lines = fairway("ps", "shop").out.splitlines()
-    assert lines[0].split() == ["TASK", "NODE", "STATE", "READY", "AGE", "MESSAGE"]
+    assert lines[0].split() == ["TASK", "HOST", "STATE", "READY", "AGE", "MESSAGE"]
     assert lines[1].split()[:4] == ["shop/web.1", "host-1", "running", "yes"]
     assert server.asked("ListTasks")[-1].app == "shop"
     fairway("ps", "other/web", "-a")

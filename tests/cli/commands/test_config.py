@@ -1,4 +1,4 @@
-"""`fairway config` without a verb: what Compose files say together."""
+"""`fairway render` without a verb: what Compose files say together."""
 
 import json
 from pathlib import Path

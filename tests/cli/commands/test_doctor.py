@@ -1,4 +1,4 @@
-"""`doctor`, `net trace` and `metrics` against a scripted server."""
+"""`doctor`, `network trace` and `metrics` against a scripted server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`net encryption status`, `set` and `rotate`: what is asked, waited for and shown."""
+"""`network encryption status`, `set` and `rotate`: what is asked, waited for and shown."""
 
 from __future__ import annotations
 

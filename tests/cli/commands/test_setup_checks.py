@@ -1,4 +1,4 @@
-"""`init HOST` and `node add` report success only for what the cluster has."""
+"""`init HOST` and `host add` report success only for what the cluster has."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_only_options_that_differ_are_named() -> None:
     assert "fairway strict" in strict and "keeps --address-pool 10.112.0.0/13" in pool
     for wanted, advice in (("10.112.0.0/14", []), ("10.96.0.0/11", [True])):
         found = setup_checks.cluster_differences(cluster, control.InitialiseRequest(network={"host_pool": wanted}))
-        assert ["net grow" in each for each in found] == advice
+        assert ["network grow" in each for each in found] == advice
     worker = objects.Node(meta={"name": "c", "labels": {"disk": "ssd"}}, role="NODE_ROLE_WORKER")
     (role,) = setup_checks.node_differences(worker, "voter", {"disk": "ssd"})
-    assert "fairway node promote c" in role
+    assert "fairway host promote c" in role

@@ -100,5 +100,5 @@ def test_without_blocks_left_the_words_say_what_to_do() -> None:
     model.apply(TransactionBuilder().update(small))
     pool = LeasePool(model.store)
     pool.host_block("n1")
-    with pytest.raises(Refused, match="fairway node rm"):
+    with pytest.raises(Refused, match="fairway host rm"):
         pool.host_block("n2")

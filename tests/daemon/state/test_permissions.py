@@ -31,8 +31,8 @@ def test_a_deploy_names_all_that_no_host_allows_and_the_commands_that_do() -> No
     assert refusal.value.kind is Kind.DENIED
     said = refusal.value.message
     for command in (
-        "fairway allow mount '/srv/a b' --app shop --node host-1",
-        "fairway allow mount /srv/c --read-only --app shop --node host-1",
+        "fairway allow mount '/srv/a b' --app shop --host host-1",
+        "fairway allow mount /srv/c --read-only --app shop --host host-1",
         "fairway allow privileged shop/ci",
         "fairway allow host-network shop/ci",
     ):

@@ -1,4 +1,4 @@
-"""What may differ from a direct exchange: the changes that docs/reference/routes.md and docs/reference/mesh.md list, and nothing else."""
+"""What may differ from a direct exchange: the changes that routes.md and mesh.md list, and nothing else."""
 
 from __future__ import annotations
 

@@ -184,7 +184,7 @@ def test_a_context_that_ends_soon_is_named_and_an_expired_one_says_the_way_back(
     assert "expires" not in single.fairway("doctor", "--context", "soon", ok=False).stdout  # which has renewed it
     old_context(single, "late", -1)
     failed = single.fairway("ls", "--context", "late", ok=False)
-    assert failed.returncode == 3 and "expired on" in failed.stderr and "fairway context create" in failed.stderr
+    assert failed.returncode == 3 and "expired on" in failed.stderr and "fairway context add-admin" in failed.stderr
     single.fairway("context", "create", "late")
     assert works(single, "late")
 

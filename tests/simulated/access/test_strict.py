@@ -80,7 +80,7 @@ def test_an_admin_decides_where_hosts_talk_already(make_cluster: Callable[..., C
     cluster.fairway("init", "--no-context", "--strict", host=host_in(cluster, "10.1.0.0"))
     join(cluster, host_in(cluster, "10.1.0.0"))
     public = host_in(cluster, "203.0.113.0")
-    assert "fairway net encryption set wireguard" in join(cluster, public, ok=False) and not encrypts(cluster)
+    assert "fairway network encryption set wireguard" in join(cluster, public, ok=False) and not encrypts(cluster)
     cluster.fairway("net", "encryption", "set", "none", host=cluster.wait_leader())
     assert "traffic is not encrypted" in join(cluster, public)
 
@@ -106,7 +106,7 @@ def test_a_public_host_needs_no_choice_while_it_is_alone_in_its_site(make_cluste
         text = cluster.fairway(*token, host=first).stdout.strip()
         done = cluster.fairway("join", first.address, "--token", text, host=host_in(cluster, network), ok=False)
         assert done.returncode == code
-        assert ("net encryption set wireguard" in done.stderr) == (code == 1)
+        assert ("network encryption set wireguard" in done.stderr) == (code == 1)
 
 
 def test_another_cluster_warns_and_the_doctor_says_what_is_open(single: Cluster) -> None:

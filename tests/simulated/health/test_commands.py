@@ -58,7 +58,7 @@ def test_a_tenant_sees_neither_the_problems_of_others_nor_those_of_hosts(make):
     cluster.deploy(app(db=pinned_to("host-2")), "--tenant", "red")
     cluster["host-2"].cut_power()
     cluster.sleep(20)
-    assert "because node host-2" in cluster.fairway("why", "secret").stdout
+    assert "because host host-2" in cluster.fairway("why", "secret").stdout
     seen = red.fairway("why", "-o", "json").stdout
     assert "shop/db" in seen and "secret" not in seen and "host-down" not in seen
 

@@ -114,7 +114,7 @@ def test_the_majority_stays_at_risk_until_three_hosts_vote_again(make):
     lost = next(host for host in cluster.followers() if cluster.node(host).voter)
     lost.cut_power()
     alert = watch.fires("majority-at-risk")
-    advice = "`fairway node promote host-4`"
+    advice = "`fairway host promote host-4`"
     assert advice in alert.advice
     removed = cluster.fairway("node", "rm", "--force", lost.name).stdout
     assert "no longer survives the loss of a host" in removed and advice in removed

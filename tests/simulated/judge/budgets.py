@@ -1,4 +1,4 @@
-"""How many ready tasks the cluster takes away, and in which order: disruption budgets (docs/reference/scheduling.md) and
+"""How many ready tasks the cluster takes away, and in which order: disruption budgets (scheduling.md) and
 `update_config` (docs/reference/rollouts.md).
 
 A failure that the leader has not heard of cannot count, so each decision is judged by the store that it was made in.

@@ -1,4 +1,4 @@
-"""What `deploy`, `scale` and the commands of a rollout say agrees with the store and the containers (docs/reference/rollouts.md).
+"""What `deploy`, `scale` and the commands of a rollout say agrees with the store and the containers (rollouts.md).
 
 A command's last listing is a moment old, so what it says must have been true within its last second, or at any time
 since it made its change if news could have been held up.

@@ -1,4 +1,4 @@
-"""One holder at a time: of a volume (docs/reference/failover.md), of a stateful task's number (docs/reference/stateful.md), and of a
+"""One holder at a time: of a volume (failover.md), of a stateful task's number (stateful.md), and of a
 floating address (docs/reference/publishing.md)."""
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Holders:
         if not volumes and not task.spec.HasField("stateful"):
             return
         others = [other for other in record.running() if other is not life]
-        # After `node rm --force`, only a volume with a lease is the same volume on another host.
+        # After `host rm --force`, only a volume with a lease is the same volume on another host.
         members = [other for other in others if record.cluster.node(other.host) is not None]
         same_slot = [each for each in members if (each.task.service_id, each.task.slot) == (task.service_id, task.slot)]
         if task.spec.HasField("stateful"):

@@ -1,4 +1,4 @@
-"""With `on_disconnect: keep`, a host's silence replaces no task; and no other task starts twice (docs/reference/sites.md)."""
+"""With `on_disconnect: keep`, a host's silence replaces no task; and no other task starts twice (sites.md)."""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ def test_two_of_three_follow_the_one_that_recovers(cluster: Cluster, passphrase:
     cluster.sleep(5)
     assert ["recover"] in commands_in(own_status(cluster, lost[0])["message"])
     refused = cluster.fairway("restore", backup, "--passphrase-file", passphrase, "--yes", host=lost[0], ok=False)
-    assert refused.returncode == 1 and f"`fairway recover` on {intact.name}" in refused.stderr
+    assert refused.returncode == 1 and f"`fairway raft recover` on {intact.name}" in refused.stderr
     cluster.fairway("recover", "--yes", host=intact)
     wait_whole(cluster, data, before)
 
@@ -114,8 +114,8 @@ def test_the_only_voter_is_restored_in_place(single: Cluster, passphrase: str) -
     damaged = database(host).read_bytes()
     for command in (["doctor"], ["ls"], ["leave"], ["recover", "--yes"]):
         done = single.fairway(*command, ok=False)
-        assert done.returncode and "`fairway restore BACKUP" in done.stdout + done.stderr, command
-        assert "node rm" not in done.stdout + done.stderr and "voters that are down" not in done.stdout + done.stderr
+        assert done.returncode and "`fairway cluster restore BACKUP" in done.stdout + done.stderr, command
+        assert "host rm" not in done.stdout + done.stderr and "voters that are down" not in done.stdout + done.stderr
     rehearsal = single.fairway("restore", backup, "--passphrase-file", passphrase, "--yes", "--rehearsal", ok=False)
     assert "a rehearsal needs a host that belongs to no cluster" in rehearsal.stderr
     single.fairway("restore", backup, "--passphrase-file", passphrase, "--plan")
@@ -157,7 +157,7 @@ def test_no_task_starts_beside_the_container_from_before_a_restore(single: Clust
 def test_a_healthy_voter_is_not_restored_over(single: Cluster, passphrase: str) -> None:
     backup = back_up(single, passphrase)
     refused = single.fairway("restore", backup, "--passphrase-file", passphrase, "--yes", ok=False)
-    assert refused.returncode == 1 and "node rm" not in refused.stderr
+    assert refused.returncode == 1 and "host rm" not in refused.stderr
     assert f"rename {database(single.hosts[0]).parent}" in refused.stderr
 
 

@@ -90,7 +90,7 @@ def test_only_a_token_for_that_node_takes_its_place(make_cluster: Callable[..., 
     reboot(cluster, lambda host: remove(host.config.identity_folder), worker)
     cluster.sleep(30)
     refused = cluster.fairway("join", voter.address, "--token", plain, host=worker, ok=False)
-    assert refused.returncode == 1 and "`fairway token create --replace host-2`" in refused.stderr
+    assert refused.returncode == 1 and "`fairway host token create --replace host-2`" in refused.stderr
     assert cluster.node(worker).meta.id == node_id
     cluster.fairway("join", voter.address, "--token", special, host=worker)
     assert cluster.fairway("join", voter.address, "--token", special, host=other, ok=False).returncode == 1
@@ -101,7 +101,7 @@ def test_init_deletes_no_state_of_a_host_that_has_lost_its_identity(single: Clus
     (host,) = single.hosts
     reboot(single, lambda _: overwrite(host.config.identity_folder), host)
     refused = single.fairway("init", "--address", host.address, ok=False)
-    assert refused.returncode == 1 and "`fairway restore BACKUP" in refused.stderr
+    assert refused.returncode == 1 and "`fairway cluster restore BACKUP" in refused.stderr
     single.fairway("leave", "--force")
     assert not own_status(single, host)["message"]
     assert set_aside(host, "identity") and (set_aside(host, "raft")[0] / "cluster.sqlite").exists()

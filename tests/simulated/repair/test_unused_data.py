@@ -19,7 +19,7 @@ from tests.simulated.world.host import Host
 
 
 def remove_and_join(cluster: Cluster, host: Host) -> str:
-    """Returns what `node rm` has said."""
+    """Returns what `host rm` has said."""
     host.cut_power()
     other = cluster.wait_leader()
     said = cluster.fairway("node", "rm", "--force", host.name, host=other).stdout

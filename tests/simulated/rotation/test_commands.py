@@ -1,4 +1,4 @@
-"""`fairway auth rotate-ca` and `rotate-key`, and what becomes of contexts, tokens and a stolen voter's files."""
+"""`fairway cluster rotate-ca` and `rotate-key`, and what becomes of contexts, tokens and a stolen voter's files."""
 
 from __future__ import annotations
 
@@ -159,7 +159,7 @@ def test_the_files_of_a_removed_voter_open_nothing_and_get_no_call_accepted(clus
     old_ca = open_authority(cluster_of(cluster.store), old.cluster_key)
     lost.cut_power()
     cluster.wait_stored(lambda: cluster.node(lost).state == objects.NODE_STATE_DOWN, "it is down")
-    assert f"node rm --force {lost.name}" in cluster.fairway("auth", "rotate-ca", "--stolen", ok=False).stderr
+    assert f"host rm --force {lost.name}" in cluster.fairway("auth", "rotate-ca", "--stolen", ok=False).stderr
     cluster.fairway("node", "rm", "--force", lost.name)
 
     key, now_unix_ms = new_private_key(), leader.clock.unix_ns() // 10**6
@@ -211,7 +211,7 @@ def test_the_files_of_a_removed_voter_open_nothing_and_get_no_call_accepted(clus
         assert "failed to connect" in refusal(cluster, as_node.FindLeader, FindLeaderRequest())
     for context in ("left-on-the-host", "forged"):
         failed = cluster.fairway("ls", "--context", context, ok=False).stderr
-        assert "the cluster's CA was replaced" in failed and "fairway context create" in failed
+        assert "the cluster's CA was replaced" in failed and "fairway context add-admin" in failed
     joining = LocalStub(cluster.new_host().wires.local_channel())
     cluster.sleep(1)
     assert "revoked" in refusal(

@@ -90,7 +90,7 @@ def test_the_first_page_says_what_is_wrong_and_leads_to_the_log(user: User) -> N
     expect(page.get_by_text(f"no queue at {MARKUP}")).to_be_visible()
     page.go_back()
     item(page, "What is wrong now", "store/gpu").get_by_role("link", name="Log of").click()
-    expect(row(page, "host-3")).to_contain_text("fairway node label host-3 gpu=yes")  # in place of a log
+    expect(row(page, "host-3")).to_contain_text("fairway host label host-3 gpu=yes")  # in place of a log
 
 
 def test_hosts(user: User, cluster: Cluster) -> None:

@@ -232,7 +232,7 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
         if stateful and down:
             return (
                 f"waits for {node.meta.name}, which is down and may still run the previous task of {task.meta.name}; "
-                f"if the host will not come back: fairway node rm --force {node.meta.name}"
+                f"if the host will not come back: fairway host rm --force {node.meta.name}"
             )
         if shared and not down:
             return (

@@ -59,7 +59,7 @@ def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
     """Returns the refusals due to the node itself: its state, availability, conditions and missing features."""
     found = []
     if node.state == objects.NODE_STATE_DOWN:
-        found.append(state_refusal("down", "bring {host} back, or remove it with `fairway node rm {host}`"))
+        found.append(state_refusal("down", "bring {host} back, or remove it with `fairway host rm {host}`"))
     elif node.state == objects.NODE_STATE_SILENT:
         verbs = ("is up, but its fairwayd does not respond", "are up, but their fairwayd does not respond")
         found.append(Refusal("silent", *verbs, "wait for fairwayd on {host}, or start it"))
@@ -69,9 +69,9 @@ def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
     elif node.refused_address:
         found.append(Refusal("moved", *_has("an address that is refused"), "see `fairway doctor`"))
     if node.availability == objects.AVAILABILITY_CORDONED:
-        found.append(state_refusal("cordoned", "`fairway node activate {host}`"))
+        found.append(state_refusal("cordoned", "`fairway host activate {host}`"))
     elif node.availability == objects.AVAILABILITY_DRAINING:
-        found.append(state_refusal("draining", "`fairway node activate {host}`"))
+        found.append(state_refusal("draining", "`fairway host activate {host}`"))
     for kind in blocking_conditions(node):
         words, remedy = BLOCKING[kind]
         found.append(Refusal(kind, *_has(words), remedy))
@@ -204,7 +204,7 @@ def _constraint_filter(hosts: Hosts, constraint: constraints.Constraint) -> Filt
     if constraint.key.startswith(constraints.LABEL_PREFIX):
         label = constraint.key.removeprefix(constraints.LABEL_PREFIX)
         change = f"{label}={constraint.value}" if constraint.equal else f"{label}-"
-        remedy = f"`fairway node label {{host}} {change}`"
+        remedy = f"`fairway host label {{host}} {change}`"
     return Filter(Refusal(why, why, why.replace("does not", "do not", 1), remedy), ~hosts.accepting(constraint))
 
 
@@ -285,7 +285,7 @@ _REMEDY = "stop a task that uses one, request fewer, or add another to {host}"
 
 def _filter(requests: Requests, lacks: Flags) -> Filter:
     words = f"have {_asked(requests)}"
-    remedy = "give {host} such a device with a CDI specification (`fairway node show {host}` lists those it has)"
+    remedy = "give {host} such a device with a CDI specification (`fairway host show {host}` lists those it has)"
     return Filter(Refusal(f"devices {_asked(requests)}", f"does not {words}", f"do not {words}", remedy), lacks)
 
 

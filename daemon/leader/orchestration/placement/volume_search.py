@@ -109,7 +109,7 @@ def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:
     if silent := sorted(node.meta.name for node_id, node in nodes.items() if node_id not in finds):
         lines.append(
             f"The cluster looks for its data on all hosts, and waits for {names_text(silent, 'hosts', 10)}. "
-            "Start or join each, or remove it: fairway node rm --force NODE"
+            "Start or join each, or remove it: fairway host rm --force HOST"
         )
     lines += [
         f"{host} has data that may be out of date. To use them: fairway volume move {name} {host} --force"

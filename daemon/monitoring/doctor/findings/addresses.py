@@ -71,8 +71,8 @@ def address_failures(address: ClusterAddress) -> Iterator[Finding]:
         yield error(
             CHECK,
             f"the hook of {subject} fails: {status.hook_problem}",
-            f"it is tried again; to change its settings, run `fairway net address rm {address.meta.name}` and create "
-            "it again. A program must be on every voter",
+            f"it is tried again; to change its settings, run `fairway network address rm {address.meta.name}` and "
+            "create it again. A program must be on every voter",
         )
     if address.HasField("status") and not (status.hosts or status.held):
         yield error(
@@ -115,5 +115,5 @@ def _warnings(store: Store, address: ClusterAddress) -> Iterator[Finding]:
         yield warning(
             CHECK,
             f"region {name} does not keep {subject}, so nobody would take this region out of it",
-            f"run `fairway net address create {address.meta.name} --dns '{subject}' --all-regions ...` there too",
+            f"run `fairway network address create {address.meta.name} --dns '{subject}' --all-regions ...` there too",
         )

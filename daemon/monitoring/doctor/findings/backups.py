@@ -14,5 +14,5 @@ def backup_findings(targets: Sequence[BackupTarget], now_unix_ms: int) -> Iterat
     for target in targets:
         yield from (warning("volumes", each.message, each.advice) for each in target_problems(target, now_unix_ms))
     if targets and not any(each.HasField("policy") for each in targets):
-        advice = f"`fairway backup cluster --to {targets[0].meta.name}`"
+        advice = f"`fairway cluster backup --to {targets[0].meta.name}`"
         yield shown_note("volumes", "the cluster's state and its loaded images go to no backup target", advice)

@@ -55,10 +55,10 @@ SERVICES_MAX = 20
 MOVED_ADVICE = "if it and the voters have new addresses, run `fairway reconnect ITS-ADDRESS` on a voter"
 DOWN_ADVICE = (
     "look at its power and its network, and at `systemctl status fairwayd` and `fairway status` there; "
-    f"{MOVED_ADVICE}; only if it is lost with its volumes: `fairway node rm --force`"
+    f"{MOVED_ADVICE}; only if it is lost with its volumes: `fairway host rm --force`"
 )
 SILENT_ADVICE = "look at `systemctl status fairwayd`, `fairway status` and `journalctl -u fairwayd` there"
-KEPT_ADVICE = "look at the link to its site; if the host is lost, `fairway node drain` replaces the tasks that it keeps"
+KEPT_ADVICE = "look at the link to its site; if the host is lost, `fairway host drain` replaces the tasks that it keeps"
 CLUSTER = "cluster"
 CHECKS = (
     "quorum",
@@ -162,7 +162,7 @@ def ca_expiry(left_ms: int | None) -> Finding | None:
     return warning(
         "certificate authority",
         f"the cluster's own certificate expires in {left_ms / 86_400_000:.0f} days; nothing works after that",
-        "replace it with `fairway auth rotate-ca`",
+        "replace it with `fairway cluster rotate-ca`",
     )
 
 
@@ -212,7 +212,7 @@ def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
             else "this host has lost the cluster's state: see its finding `consensus`"
             if facts.lacks_state
             else "start the voters that are down, or repair their network; `fairway raft status` lists them. "
-            "Containers keep running. Only when a majority is lost for good: `fairway recover`"
+            "Containers keep running. Only when a majority is lost for good: `fairway raft recover`"
         )
         yield error("quorum", raft.summary or "no leader", advice)
     elif is_majority_at_risk(raft.voter_count, raft.voters_up):
@@ -247,7 +247,7 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
                 "hosts",
                 f"the host {why}: {waiting[node.meta.id]} of its tasks wait for it, "
                 f"and start elsewhere in {left_ms // 1000 + 1} s",
-                f"switch it on; {MOVED_ADVICE}; if it is lost, `fairway node rm --force` ends the wait "
+                f"switch it on; {MOVED_ADVICE}; if it is lost, `fairway host rm --force` ends the wait "
                 f"(`timing.{'host_hold_s' if node.held else 'host_return_s'}` in fairwayd.toml)",
             )
         elif node.state == objects.NODE_STATE_DOWN:
@@ -281,10 +281,10 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
                 "hosts", "the host joined and was never heard of", "look at `journalctl -u fairwayd` there"
             )
         elif held := [each.owner for each in node.cordons if each.holder]:
-            finding = note("hosts", f"the host is cordoned for {held[0]}", "`fairway node show` has the details")
+            finding = note("hosts", f"the host is cordoned for {held[0]}", "`fairway host show` has the details")
         elif node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING):
             word = "cordoned" if node.availability == objects.AVAILABILITY_CORDONED else "draining"
-            finding = note("hosts", f"the host is {word}: it gets no new tasks", "`fairway node activate` ends that")
+            finding = note("hosts", f"the host is {word}: it gets no new tasks", "`fairway host activate` ends that")
         if finding is not None:
             finding.where = node.meta.name
             yield (finding)
@@ -358,7 +358,7 @@ def _encryption(facts: ClusterFacts) -> Iterator[Finding]:
             finding = error(
                 "encryption",
                 f"the host cannot encrypt: {node.network.encryption_problem}; it gets no tasks",
-                "install the kernel's WireGuard, or the package wireguard-go; see `fairway net encryption status`",
+                "install the kernel's WireGuard, or the package wireguard-go; see `fairway network encryption status`",
             )
             finding.where = node.meta.name
             yield (finding)
@@ -393,7 +393,7 @@ def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Findi
             finding = make(
                 "conditions",
                 f"{condition.kind}: {condition.message} (since {seconds} s)",
-                f"`fairway net trace {node.meta.name} {names.get(condition.node_id, 'HOST')}`"
+                f"`fairway network trace {node.meta.name} {names.get(condition.node_id, 'HOST')}`"
                 if condition.node_id
                 else f"see {_PAGES.get(condition.kind, Page.NETWORK_CHECKS)}",
             )

@@ -282,7 +282,7 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
         yield warning(
             "data plane",
             f"this host's name server did not answer in time, last {facts.drift[-1][0]:.0f} s ago",
-            "check whether the host is short of CPU or memory: fairway node ls -o wide",
+            "check whether the host is short of CPU or memory: fairway host ls -o wide",
         )
     elif facts.drift:
         count = f"{'at least ' if len(facts.drift) >= DRIFT_KEPT else ''}{len(facts.drift)}"
@@ -294,7 +294,7 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
             "find who changes it (a firewall's reload, a network manager, a script that flushes rules)",
         )
     for problem in facts.path_problems:
-        yield error("paths", problem, "`fairway net trace THIS-HOST OTHER-HOST` says which hop fails")
+        yield error("paths", problem, "`fairway network trace THIS-HOST OTHER-HOST` says which hop fails")
     if facts.blocking_firewalls and facts.in_cluster:
         yield error(
             "packet filters",

@@ -40,6 +40,6 @@ def region_finding(region: Region) -> Finding | None:
 
 def gateway_advice(name: str) -> str:
     return (
-        f"open that port at the hosts of {name} that serve routes; if they are behind NAT, run `fairway node "
+        f"open that port at the hosts of {name} that serve routes; if they are behind NAT, run `fairway host "
         "public-address` there"
     )

@@ -46,9 +46,9 @@ def path_advice(here: objects.Node, there: objects.Node, relay: objects.Node | N
     """Returns advice for a tunnel that carries no traffic between two hosts in different zones."""
     dialled = [node for node in (there, here) if node.public_address] or [node for node in (relay,) if node is not None]
     if not dialled:
-        return "give a host a public address: `fairway node public-address`"
+        return "give a host a public address: `fairway host public-address`"
     places = " and ".join(f"{node.public_port or SITE_PORT} to {node.public_address}" for node in dialled)
-    return f"allow UDP port {places} in firewalls and security groups, and run `fairway check` on both hosts"
+    return f"allow UDP port {places} in firewalls and security groups, and run `fairway host check` on both hosts"
 
 
 def site_findings(facts: SiteFacts) -> Iterator[Finding]:
@@ -102,7 +102,7 @@ def configured_findings(configured: str, own: objects.Node | None) -> Iterator[F
         yield warning(
             CHECK,
             f"fairwayd.toml has the public address {configured}, the cluster has {public_place(own) or 'none'}",
-            f"correct the file, or run `fairway node public-address {own.meta.name} {configured}`",
+            f"correct the file, or run `fairway host public-address {own.meta.name} {configured}`",
         )
 
 
@@ -111,7 +111,7 @@ def relay_findings(nodes: Collection[objects.Node]) -> list[Finding]:
     up = [node for node in nodes if node.public_address and node.state != objects.NODE_STATE_DOWN]
     if len(up) > 1 or len({zone_of(node) for node in nodes if not node.public_address}) <= 1:
         return []
-    advice = "add a host with a public address, or give one to a host: `fairway node public-address`"
+    advice = "add a host with a public address, or give one to a host: `fairway host public-address`"
     if up:
         found = note(CHECK, f"{up[0].meta.name} relays between sites, and no other host could take its place", advice)
     else:

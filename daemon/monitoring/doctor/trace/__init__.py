@@ -1,1 +1,1 @@
-"""Follows the path of a packet, for `fairway net trace`."""
+"""Follows the path of a packet, for `fairway network trace`."""

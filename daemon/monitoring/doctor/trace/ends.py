@@ -1,4 +1,4 @@
-"""Resolves the arguments of `fairway net trace A B` to tasks, services, hosts, names and addresses. Pure."""
+"""Resolves the arguments of `fairway network trace A B` to tasks, services, hosts, names and addresses. Pure."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def find_source(store: Store, text: str) -> Source:
         node = _node(store, text)
         if node is None:
             raise Refused(
-                f"there is no task, service or host {text!r}; `fairway ps` and `fairway node ls` list them",
+                f"there is no task, service or host {text!r}; `fairway ps` and `fairway host ls` list them",
                 Kind.NOT_FOUND,
             ) from None
         return Source(node, None)

@@ -27,7 +27,7 @@ class Verdict:
 
 
 def decide(store: Store, source: Source, target: Target) -> Verdict:
-    """Returns the verdict for a path that `net trace` follows."""
+    """Returns the verdict for a path that `network trace` follows."""
     networks = networks_of(store)
     if target.kind == OUTSIDE:
         by_networks = to_outside(source.task, networks)
@@ -55,7 +55,8 @@ def decide(store: Store, source: Source, target: Target) -> Verdict:
     return Verdict(
         False,
         judged.rule,
-        f"`fairway net policy test {source.label} {target.label} {target.port}` and `fairway net policy ls` say more",
+        f"`fairway network policy test {source.label} {target.label} {target.port}` and `fairway network policy ls` "
+        "say more",
     )
 
 

@@ -13,7 +13,7 @@ from proto.doctor_pb2 import PathObservation
 from raft.store import Store
 from raft.view import unfiltered
 
-_NEEDS_CLUSTER = "needs a grant for the whole cluster; `fairway net policy test` checks it without sending packets"
+_NEEDS_CLUSTER = "needs a grant for the whole cluster; `fairway network policy test` checks it without sending packets"
 
 
 def check_source(source: Source, sees_hosts: bool) -> None:

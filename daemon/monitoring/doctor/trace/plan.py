@@ -54,7 +54,7 @@ def trace(evidence: Evidence) -> TracePathReply:
             name = evidence.source.node.meta.name
             reply.advice += (
                 f"; {name} knows only the services that its tasks and ports need, "
-                f"and `fairway node label {name} {ENDPOINTS_LABEL}={ALL}` lets its own programs reach all"
+                f"and `fairway host label {name} {ENDPOINTS_LABEL}={ALL}` lets its own programs reach all"
             )
     return reply
 

@@ -1,4 +1,4 @@
-"""Runs a built-in hook as a process: `HOOK VERB ARGUMENT...`, as docs/reference/addresses.md and certificates.md say."""
+"""Runs a built-in hook as a process: `HOOK VERB ARGUMENT...`, as addresses.md and certificates.md say."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ class Survivor:
         if last_index not in (0, stored.last_index):
             raise Refused(
                 f"not recovered: this host's log has grown from entry {last_index} to {stored.last_index} since the "
-                "plan was shown; look at `fairway recover --plan` again",
+                "plan was shown; look at `fairway raft recover --plan` again",
                 Kind.CONFLICT,
             )
         keep_copy(self.folder, self.kept)

@@ -26,7 +26,7 @@ NAMES_MAX = 10
 _ACCESS_STEPS = (
     "Check `fairway auth ls`: accounts that were revoked later work again until a host that remembers it connects.",
     "Grants, OIDC providers and rules, and join tokens that were removed later are valid again: check "
-    "`fairway auth ls`, `fairway auth rule ls` and `fairway token ls`.",
+    "`fairway auth ls`, `fairway auth rule ls` and `fairway host token ls`.",
 )
 
 
@@ -84,7 +84,7 @@ def _add_other_hosts(plan: control.DisasterPlan, store: Store, node: objects.Nod
         plan.next.append(
             f"{_names(others)}: on each host that still exists run "
             f"`fairway join {node.public_address or node.address} --token TOKEN` "
-            "(`fairway token create`); remove the others with `fairway node rm --force NAME`."
+            "(`fairway host token create`); remove the others with `fairway host rm --force NAME`."
         )
 
 
@@ -172,7 +172,7 @@ def recover_plan(
         "Hosts that come back take over this host's state and discard newer changes. The cluster then grows to "
         "three voters again."
     )
-    plan.next.append("Remove hosts that are gone for good with `fairway node rm --force NAME`.")
+    plan.next.append("Remove hosts that are gone for good with `fairway host rm --force NAME`.")
     plan.next.extend(_ACCESS_STEPS)
     return plan
 
@@ -183,8 +183,8 @@ def _require_disaster(
     if own_id not in voters:
         raise Refused(
             "cannot recover: this host had no vote; recover on one that had. If all of those are lost, run `fairway "
-            "leave --force` here, and then `fairway restore` or, without a backup, `fairway init` and `fairway volume "
-            "adopt`",
+            "leave --force` here, and then `fairway cluster restore` or, without a backup, `fairway init` and "
+            "`fairway volume adopt`",
             Kind.NOT_POSSIBLE,
         )
     if len(voters) == 1:

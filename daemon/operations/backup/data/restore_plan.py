@@ -61,7 +61,7 @@ def choose(
     if request.snapshot:
         found = [each for each in snapshots if each.id.startswith(request.snapshot)]
         if len(found) != 1 or len(request.snapshot) < ID_CHARACTERS:
-            words = f"volume {name} has no backup {request.snapshot!r}; see `fairway volume backups {name}`"
+            words = f"volume {name} has no backup {request.snapshot!r}; see `fairway backup ls --volume {name}`"
             raise Refused(words, Kind.NOT_FOUND)
         return found[0]
     whole = [each for each in snapshots if not each.incomplete and (request.cluster or not each.foreign)]
@@ -97,7 +97,7 @@ def restore_choice(
         name = full_name(volume)
         raise Refused(
             f"volume {name} has adopted other data since its backup of {utc_text(chosen.unix_ms)}. Choose one of "
-            f"`fairway volume backups {name}` with --backup ID, or those of an earlier cluster with --cluster",
+            f"`fairway backup ls --volume {name}` with --backup ID, or those of an earlier cluster with --cluster",
             Kind.NOT_POSSIBLE,
         )
     damaged = sum(each.damaged for each in snapshots if each.unix_ms > chosen.unix_ms and not each.foreign)
@@ -128,7 +128,7 @@ def waiting_volumes(store: Store) -> list[Volume]:
 
 
 def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:
-    """Returns whether it is still unknown if the data is lost. Right after `fairway restore`, no host is ready yet."""
+    """Returns whether it is still unknown if the data is lost. Right after `cluster restore`, no host is ready yet."""
     asked = [each for each, node in nodes.items() if node.state == NODE_STATE_READY]
     unanswered = volume.HasField("search") and any(each not in volume.search.finds for each in asked)
     return not asked or unanswered or is_orphaned(volume, nodes)
@@ -222,7 +222,7 @@ def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) 
     if unsure := sorted(node.meta.name for each, node in nodes.items() if each not in finds or finds[each].kind):
         raise Refused(
             f"newer data of volume {name} may be on {names_text(unsure, 'hosts', 10)}. Start or join each host, or "
-            "remove it with `fairway node rm --force NODE`; --replace restores regardless",
+            "remove it with `fairway host rm --force HOST`; --replace restores regardless",
             Kind.NOT_POSSIBLE,
         )
 
@@ -323,7 +323,7 @@ def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:
     if not (able := nodes.keys() - why_not.keys()):
         reasons = "; ".join(sorted(f"{nodes[each].meta.name} {why}" for each, why in why_not.items())[:5])
         raise Refused(
-            f"no host can take volume {full_name(volume)}: {reasons}. Name one with --node", Kind.NOT_POSSIBLE
+            f"no host can take volume {full_name(volume)}: {reasons}. Name one with --host", Kind.NOT_POSSIBLE
         )
     counts = dict.fromkeys(nodes, 0)
     for each in draft.volumes():

@@ -143,7 +143,7 @@ class StoredState:
         states = of_cluster([each for each in snapshots if each.kind == STATE and not each.incomplete], request.cluster)
         states = [each for each in states if not 0 < request.at_unix_ms // 1000 < each.unix_ms // 1000]
         if not states:
-            when = " from that time or before" if request.at_unix_ms else "; `fairway backup cluster` puts it there"
+            when = " from that time or before" if request.at_unix_ms else "; `fairway cluster backup` puts it there"
             raise Refused(f"the repository has no state of a cluster{when}", Kind.NOT_FOUND)
         require_one_history(states)
         if unreadable := await self._repository.unreadable_snapshots():

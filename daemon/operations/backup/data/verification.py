@@ -148,7 +148,7 @@ class Verifier:
         if (is_whole and known) or (newest.volume and (newest.tenant, newest.volume) not in present):
             options = f" --volume {newest.volume}" * bool(newest.volume) + tenant
             return f"to remove them, run `fairway backup rm --from {name}{options} {' '.join(damaged_ids[:SHOWN_MAX])}`"
-        back_up = f"volume backup {newest.volume}{tenant}" if newest.volume else "backup cluster"
+        back_up = f"volume backup {newest.volume}{tenant}" if newest.volume else "cluster backup"
         return f"run `fairway {back_up} --to {name}`, which may make them whole, and verify again"
 
     async def _verify_snapshot(self, subject: str, snapshot: BackupSnapshot) -> None:
@@ -165,7 +165,7 @@ class Verifier:
         except ResticFailure as error:
             await self._fail(subject, f"backup {short}: {error}")
         except Refused:
-            advice = f"run `fairway backup cluster --to {self.target.meta.name}`"
+            advice = f"run `fairway cluster backup --to {self.target.meta.name}`"
             await self._fail(subject, f"backup {short} needs an earlier password; {advice}")
 
     async def _check_last_backup(self, subject: Subject, name: str, snapshots: Sequence[BackupSnapshot]) -> None:

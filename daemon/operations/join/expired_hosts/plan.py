@@ -40,7 +40,7 @@ def plan_forget(draft: Draft, node_id: str) -> bool:
         return False
     try:
         plan_remove_node(draft, control.RemoveNodeRequest(node=node_id))
-    except Refused:  # what `node rm` does only with --force is left to an operator
+    except Refused:  # what `host rm` does only with --force is left to an operator
         draft.discard()
         return False
     return True

@@ -97,7 +97,7 @@ def _require_majority_without(context: VoterContext, store: Store, node: objects
     if names := sorted(each.meta.name for each in lacking if each is not None):
         raise Refused(
             f"the cluster would lose its majority without {node.meta.name}, because of {names_text(names, 'voters')}; "
-            "nothing was changed. First bring back the voters that are down, or remove them with `fairway node rm`",
+            "nothing was changed. First bring back the voters that are down, or remove them with `fairway host rm`",
             Kind.NOT_POSSIBLE,
         )
 
@@ -196,7 +196,7 @@ class ControlCluster:
             ]
             if len(matches) != 1:
                 what = "there is no token" if not matches else f"{len(matches)} tokens match"
-                raise Refused(f"{what} {request.token!r}; `fairway token ls` lists them", Kind.NOT_FOUND)
+                raise Refused(f"{what} {request.token!r}; `fairway host token ls` lists them", Kind.NOT_FOUND)
             token = deepcopy(matches[0])
             token.revoked = True
             draft.update(token)

@@ -63,7 +63,7 @@ class ControlContexts:
 
     async def renew_context(self, request: contexts.RenewContextRequest, call: Call) -> contexts.RenewContextReply:
         if (peer := call.caller.peer) is None:
-            raise Refused("root has no certificate to renew; `fairway context create` issues one", Kind.NOT_POSSIBLE)
+            raise Refused("root has no certificate to renew; `fairway context add-admin` issues one", Kind.NOT_POSSIBLE)
         try:
             key = requested_key(request.request_pem)
         except ValueError as error:

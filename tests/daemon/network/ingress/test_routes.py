@@ -154,7 +154,7 @@ def test_a_host_gets_only_what_its_proxy_needs(model):
     asked = ReadProxySecretsRequest(secrets=[ProxySecret(kind=kind, id=name) for kind in kinds for name in names])
     given = [read_secrets(model.store, identity, f"node-host-{number}", asked, 10**12).secrets for number in (1, 2, 3)]
     assert [[each.id for each in one] for one in given] == [["page", "ingress", web], ["page", "ingress"], []]
-    with pytest.raises(ValueError, match="names no node and no operator"):
+    with pytest.raises(ValueError, match="names no host and no operator"):
         parse_peer(certificate_der(x509.load_pem_x509_certificate(given[0][-1].content)), cluster.meta.id)
 
 

@@ -1,4 +1,4 @@
-"""What `fairway check` says on a kernel such as a Raspberry Pi's."""
+"""What `fairway host check` says on a kernel such as a Raspberry Pi's."""
 
 from __future__ import annotations
 

@@ -141,7 +141,7 @@ def test_a_node_id_that_is_not_its_keys_is_refused() -> None:
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .sign(authority.key, hashes.SHA256())
     )
-    with pytest.raises(ValueError, match="another node's key"):
+    with pytest.raises(ValueError, match="another host's key"):
         parse_peer(certificate_der(forged), cluster_id)
 
 

@@ -118,7 +118,7 @@ def test_without_an_address_the_connections_is_taken(tmp_path: Path) -> None:
     async def main() -> None:
         async with join_port(cluster) as port:
             # On loopback that is the first host's own address, which tells that it was taken.
-            with pytest.raises(Refused, match=r"address 127\.0\.0\.1 is that of node first already"):
+            with pytest.raises(Refused, match=r"address 127\.0\.0\.1 is that of host first already"):
                 await join(tmp_path / "second", port, cluster.token(), address="")
 
     within_deadline(main)
@@ -133,8 +133,8 @@ def test_what_is_refused_leaves_nothing_behind(tmp_path: Path) -> None:
         (cluster.token(valid_ms=-1), "second", JOINER, "has expired"),
         (cluster.token(revoked=True), "second", JOINER, "was revoked"),
         ("-".join(wrong_secret), "second", JOINER, "not known to this cluster"),
-        (cluster.token(), "first", JOINER, "a node named first already"),
-        (cluster.token(), "second", ADDRESS, "is that of node first already"),
+        (cluster.token(), "first", JOINER, "a host named first already"),
+        (cluster.token(), "second", ADDRESS, "is that of host first already"),
         (cluster.token(), "Second", JOINER, "lower-case"),
         (cluster.token(), "second", "0.0.0.0", "no address of one host"),
         (cluster.token(), "second", "10.112.0.7", "lies in the host pool"),
@@ -173,7 +173,7 @@ def test_who_only_shows_the_clusters_ca_is_sent_nothing(tmp_path: Path) -> None:
 
     async def main() -> None:
         async with join_port(impostor) as port:
-            with pytest.raises(Refused, match="did not prove to be a node"):
+            with pytest.raises(Refused, match="did not prove to be a host"):
                 await join(tmp_path / "second", port, cluster.token())
         assert impostor.registered_from == []
 

@@ -46,7 +46,7 @@ def test_the_cluster_key_goes_to_voters_only(tmp_path: Path) -> None:
         ({"token_id": "0" * 26}, Kind.DENIED, "not known"),
         ({"name": ""}, Kind.INVALID, "node's name"),
         ({"name": "first"}, Kind.CONFLICT, "named first already"),
-        ({"address": "127.0.0.1"}, Kind.CONFLICT, "is that of node first"),
+        ({"address": "127.0.0.1"}, Kind.CONFLICT, "is that of host first"),
         ({"address": ""}, Kind.INVALID, "not an IP address"),
         ({"address": "10.120.4.4"}, Kind.INVALID, "VIP pool"),
         ({"address": "2001:db8::2"}, Kind.INVALID, "reach each other by IPv4"),

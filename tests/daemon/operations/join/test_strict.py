@@ -78,4 +78,4 @@ def test_a_worker_of_a_strict_cluster_serves_routes_only_if_it_is_told_to(
     cluster.apply(builder.build("join", "test", 0))
     node = cluster.store.get(objects.Node, keys.node_id_of(key))
     assert node is not None and serves_ingress(node) == serves
-    assert any("fairway node label second ingress=true" in each for each in reply.warnings) != serves
+    assert any("fairway host label second ingress=true" in each for each in reply.warnings) != serves

@@ -84,7 +84,7 @@ def test_hosts_get_as_many_blocks_as_announced_and_none_with_a_vip(vip_pool: str
     count, leases = grow(model, host_pool="10.96.0.0/11").host_count_max, LeasePool(model.store)
     blocks = {leases.host_block(f"node-{number}")[1] for number in range(count)}
     assert len(blocks) == count and not any(IPv4Network(block).overlaps(IPv4Network(vip_pool)) for block in blocks)
-    with pytest.raises(Refused, match=r"fairway net grow --address-pool 10\.64\.0\.0/10"):
+    with pytest.raises(Refused, match=r"fairway network grow --address-pool 10\.64\.0\.0/10"):
         leases.host_block("one more")
 
 

@@ -73,7 +73,7 @@ def test_a_permission_covers_its_range_for_its_app(permission: dict[str, Any], a
         ("router", "", "must be an address or a range"),
         ("198.51.100.77/24", "", "must be an address or a range"),
         ("fe80::1%eth0", "", "must be an address or a range"),
-        (ADDRESS, "host-1", "leave out --node"),
+        (ADDRESS, "host-1", "leave out --host"),
     ],
 )
 def test_what_cannot_be_allowed(value: str, node: str, said: str) -> None:

@@ -215,7 +215,7 @@ def test_labels_and_availability_of_a_node() -> None:
             Draft(model.store, 0, str),
             control.UpdateNodeRequest(node="host-1", remove_labels=["disk"]),
         )
-    with pytest.raises(Refused, match="there is no node"):
+    with pytest.raises(Refused, match="there is no host"):
         run_plan(plan_update_node, Draft(model.store, 0, str), control.UpdateNodeRequest(node="host-9"))
 
 

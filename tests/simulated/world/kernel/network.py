@@ -83,7 +83,7 @@ class SimulatedNetwork(Network):
         return {}
 
     async def observe_path(self, request: ObservePathRequest) -> NoReturn:
-        raise NotImplementedError("`fairway net trace` is not simulated")
+        raise NotImplementedError("`fairway network trace` is not simulated")
 
     def _why_no_ipv6(self, desired: DesiredNetwork) -> str:
         return ""

@@ -33,7 +33,7 @@ def test_every_host_says_all_that_is_against_it_and_the_nearest_comes_first() ->
         ("host-1", ["is cordoned", "has less than 8 GiB of memory left to reserve (it has 4 GiB)"]),
         ("host-2", ["is down", "is cordoned", "has less than 8 GiB of memory left to reserve (it has 4 GiB)"]),
     ]
-    assert entry.hosts[1].against[0].remedy == "`fairway node activate host-1`"
+    assert entry.hosts[1].against[0].remedy == "`fairway host activate host-1`"
 
 
 def test_a_task_that_has_a_host_says_where() -> None:

@@ -1,4 +1,4 @@
-"""What `net trace` says, hop by hop: a path that is well, and that path with one thing broken at a time."""
+"""What `network trace` says, hop by hop: a path that is well, and that path with one thing broken at a time."""
 
 from __future__ import annotations
 
@@ -290,7 +290,7 @@ def test_what_was_repaired_is_said_although_the_path_is_well(world: World) -> No
 
 def test_a_host_with_a_partial_view_is_told_how_to_reach_everything(world: World) -> None:
     world.here.connects[0].connected = False
-    assert "`fairway node label host-3 endpoints=all`" in world.trace("host-3", "shop/db", partial=True).advice
+    assert "`fairway host label host-3 endpoints=all`" in world.trace("host-3", "shop/db", partial=True).advice
     assert "endpoints=all" not in world.trace("host-3", "shop/db").advice + world.trace(partial=True).advice
 
 
@@ -368,4 +368,4 @@ def test_a_policy_in_the_way_is_named(world: World) -> None:
     world.model.apply(TransactionBuilder().create(policy))
     reply = world.trace()
     assert reply.verdict.startswith("policy on host-1: no ingress rule of policy backups-only allows it")
-    assert reply.advice.startswith("`fairway net policy test shop/web.1 shop/db 5432`")
+    assert reply.advice.startswith("`fairway network policy test shop/web.1 shop/db 5432`")

@@ -1,0 +1,94 @@
+"""Writes the manual's command reference from the catalogue; `--check` only compares."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from cli.catalogue.aliases import ALIASES, VERBS
+from cli.catalogue.command import Command, Option
+from cli.catalogue.families import COMMANDS, LISTED, family_help
+from cli.catalogue.form_options import options_of
+from cli.catalogue.overview import GROUPS, paths_below
+from cli.failure import EXIT_STATUSES, OWN_EXIT_STATUS
+from spec.pages import DOCS
+from spec.reference import pages, write
+
+MODULE = "cli.catalogue.reference"
+FOLDER = DOCS / "reference/commands"
+_COUNTS = {None: "{}", "?": "[{}]", "+": "{}...", "*": "[{}...]", "...": "[{}...]"}  # by argparse's nargs
+
+
+def files() -> dict[Path, str]:
+    aliases = {**ALIASES, **{each.path: each.replaced_by for each in COMMANDS if each.replaced_by}}
+    aliases |= {f"KIND {old}": f"KIND {new}" for old, new in VERBS.items()}
+    parts = {
+        "commands": [*_index()][:-1],
+        "aliases": _table("Alias | Command", (f"`{old}` | `{new}`" for old, new in sorted(aliases.items()))),
+        "exit statuses": [
+            *_table("Status | Meaning", (f"{status} | {meaning}" for status, meaning in EXIT_STATUSES.items())),
+            "",
+            OWN_EXIT_STATUS,
+        ],
+    }
+    words = " ".join(GROUPS.values()).split()
+    return pages(parts, MODULE) | {FOLDER / f"{word}.md": "\n".join(_page(word)) for word in words}
+
+
+def _index() -> Iterator[str]:
+    for title, words in GROUPS.items():
+        summaries = {word: family_help(word).rstrip(".") or LISTED[word].summary for word in words.split()}
+        rows = (f"[`{word}`](commands/{word}.md) | {_text(summary)}" for word, summary in summaries.items())
+        yield from (f"## {title}", "", *_table("Command | Description", rows), "")
+
+
+def _page(word: str) -> Iterator[str]:
+    yield from (f"# fairway {word}", "", f"<!-- made by python -m {MODULE} -->", "")
+    if word not in LISTED:
+        yield from (family_help(word), "")
+    for path in paths_below(word):
+        if path != word:
+            yield from (f"## fairway {path}", "")
+        yield from _command(LISTED[path])
+    yield from ("[Commands](../commands.md) lists the other commands, and the options that all of them take.", "")
+
+
+def _command(command: Command) -> Iterator[str]:
+    options = [each for each in options_of(command) if not each.hidden]
+    needed = [each for each in options if not each.names[0].startswith("-") or each.settings.get("required")]
+    usage = ["fairway", command.path, *["[OPTIONS]"] * (needed != options), *map(_spelling, needed)]
+    yield from (_text(command.help), "", "```sh", *command.examples, "```", "", f"Usage: `{' '.join(usage)}`", "")
+    rows = [
+        # GitHub ends a cell at a bar within a code span, and MkDocs would show the backslash of an escaped one.
+        f"`{_spelling(each).replace('|', ' or ')}` | {_text(each.settings.get('help', '').replace('%%', '%'))}"
+        for each in options
+        if "help" in each.settings or each not in needed
+    ]
+    if rows:
+        yield from (*_table("Argument | Description", rows), "")
+
+
+def _spelling(option: Option) -> str:
+    settings = option.settings
+    choices = f"{{{','.join(settings['choices'])}}}" if "choices" in settings else ""
+    value = settings.get("metavar") or choices or option.names[-1].lstrip("-").upper()
+    takes_value = not str(settings.get("action")).startswith("store_") and settings.get("nargs") != 0
+    value = _COUNTS[settings.get("nargs")].format(value) if takes_value else ""
+    return f"{', '.join(option.names)} {value}".strip() if option.names[0].startswith("-") else value
+
+
+def _text(plain: str) -> str:
+    """Returns help as Markdown. Its code spans stay as they are."""
+    parts = re.sub(r"'(fairway [^']+)'", r"`\1`", plain).split("`")
+    parts[::2] = (re.sub(r"[*|\\]", r"\\\g<0>", part).replace("<", "&lt;") for part in parts[::2])
+    return "`".join(parts)
+
+
+def _table(header: str, rows: Iterable[str]) -> list[str]:
+    return [f"| {row} |" for row in (header, "--- | ---", *rows)]
+
+
+if __name__ == "__main__":
+    sys.exit(write(files(), MODULE))
