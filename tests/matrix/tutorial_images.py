@@ -1,15 +1,20 @@
-"""Real Gitea and PostgreSQL under the tutorial's image names, set up by the variables of the official images."""
+"""Stand-ins for the images that the tutorial and the examples pull, set up by the variables of the official images.
+
+Gitea, PostgreSQL, Python and its libraries are real. BusyBox serves nginx's folder.
+"""
 
 from __future__ import annotations
 
+import compileall
 import shutil
 from pathlib import Path
+from py_compile import PycInvalidationMode
 
 from lab import debian_packages
 from lab.conda_programs import program
 from lab.images import ARCHITECTURE, base_root
 from lab.oci_archive import ImageSettings, RootFilesystem, archive
-from tests.volumes.database_images import PROGRAMS, postgres_root
+from tests.volumes.database_images import PROGRAMS, add_files, postgres_root
 
 GITEA = r"""#!/bin/sh -e
 mkdir -p /data/gitea/custom/conf
@@ -24,31 +29,54 @@ chown -R git /data
 exec su git -c 'exec /usr/bin/gitea web'
 """
 POSTGRES = f"""#!/bin/sh -e
-chown service "$PGDATA"
+export POSTGRES_USER="${{POSTGRES_USER:-postgres}}" POSTGRES_PASSWORD_FILE="${{POSTGRES_PASSWORD_FILE:-/tmp/password}}"
+echo "$POSTGRES_PASSWORD" >/tmp/password
+chown service /tmp/password "$PGDATA"
 chmod 700 "$PGDATA"
 exec su service -c 'set -e; PATH={PROGRAMS}:/usr/bin
 if [ ! -e "$PGDATA/PG_VERSION" ]; then
     initdb -N -E UTF8 -U "$POSTGRES_USER" --pwfile "$POSTGRES_PASSWORD_FILE"
     echo "host all all all scram-sha-256" >>"$PGDATA/pg_hba.conf"
-    echo "create database $POSTGRES_USER" | postgres --single postgres
+    [ "$POSTGRES_USER" = postgres ] || echo "create database $POSTGRES_USER" | postgres --single postgres
 fi
 exec postgres -h "*" -k /tmp'
 """
+NGINX = "#!/bin/sh\nexec httpd -f -p 80 -h /usr/share/nginx/html\n"
+# A lab has no PyPI, so the image has Debian's builds of the libraries, and its pip only checks that they load.
+PIP = "#!/bin/sh\nexec python -c 'import flask, gunicorn.app.wsgiapp, psycopg2'\n"
+LIBRARIES = (
+    *("flask", "click", "itsdangerous", "jinja2", "markupsafe", "werkzeug"),
+    *("gunicorn", "pkg-resources", "psycopg2"),
+)
 
 
-def write(names: list[str], folder: Path) -> list[Path]:
-    """An archive for each name."""
-    files = []
-    for name in names:
-        is_gitea = "gitea" in name
-        root, script = (_gitea_root(), GITEA) if is_gitea else (postgres_root(), POSTGRES)
-        root.add_text("usr/bin/start", script, 0o755)
-        own = ("GITEA_WORK_DIR=/data/gitea",) if is_gitea else ("PGDATA=/var/lib/postgresql/data", "PGHOST=/tmp")
-        environment = (f"PATH={PROGRAMS}:/usr/bin", f"IMAGE={name}", *own)
-        settings = ImageSettings(name, ("start",), environment, stop_signal="SIGINT", architecture=ARCHITECTURE)
-        files.append(folder / f"image-{len(files)}.tar")
-        files[-1].write_bytes(archive(settings, root))
-    return files
+def write(name: str, folder: Path) -> Path:
+    """Writes the stand-in for the image `name`, and returns its archive."""
+    program = name.partition(":")[0].rpartition("/")[2]
+    make_root, script, own = {
+        "gitea": (_gitea_root, GITEA, ("GITEA_WORK_DIR=/data/gitea",)),
+        "postgres": (postgres_root, POSTGRES, ("PGDATA=/var/lib/postgresql/data", "PGHOST=/tmp")),
+        "nginx": (base_root, NGINX, ()),
+        "python": (_python_root, "#!/bin/sh\nexec python\n", ()),
+    }[program]
+    root = make_root()
+    root.add_text("usr/bin/start", script, 0o755)
+    environment, stop = (f"PATH={PROGRAMS}:/usr/bin", *own), "SIGINT" if program == "postgres" else "SIGTERM"
+    settings = ImageSettings(name, ("start",), environment, stop_signal=stop, architecture=ARCHITECTURE)
+    (file := folder / f"{program}.tar").write_bytes(archive(settings, root))
+    return file
+
+
+def _python_root() -> RootFilesystem:
+    packages = ["python3.11-minimal", *(f"python3-{name}" for name in LIBRARIES)]
+    root, tree = base_root(), debian_packages.unpacked("flask", packages)
+    # Without compiled files, each start of a task takes seconds of CPU.
+    compileall.compile_dir(tree / "usr/lib", quiet=2, invalidation_mode=PycInvalidationMode.UNCHECKED_HASH)
+    add_files(root, tree, "usr/bin/python3.11", *(f"usr/lib/python3*/**/*.{end}" for end in ("py", "pyc", "so")))
+    root.links["usr/bin/python"] = "python3.11"
+    root.add_text("usr/bin/pip", PIP, 0o755)
+    root.add_text("usr/bin/gunicorn", '#!/bin/sh\nexec python -m gunicorn "$@"\n', 0o755)
+    return root
 
 
 def _gitea_root() -> RootFilesystem:
