@@ -2,23 +2,70 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from typing import IO
+
+import grpc
 
 from cli.connection import Cluster
-from cli.failure import CommandFailed
+from cli.failure import EXIT_UNREACHABLE, CommandFailed
 from proto import control_pb2
 
 LOAD_SECONDS_MAX = 3600.0
+ATTEMPTS_MAX = 3
+CHUNK_BYTES = 512 * 1024
+
+Archive = Callable[[], Iterator[bytes]]  # reads it from its start; the iterator may raise CommandFailed or OSError
 
 
 def load(
-    cluster: Cluster, operation: str, reading: str, chunks: Iterator[bytes], first: control_pb2.LoadImageRequest
+    cluster: Cluster, operation: str, archive: Archive, first: control_pb2.LoadImageRequest, *, repeatable: bool = True
 ) -> control_pb2.LoadImageReply:
-    """`chunks`: the archive, whose iterator may raise CommandFailed, or OSError: `reading` begins the message of that.
-    `first`: what the first message has besides data."""
-    messages = _Messages(chunks, reading, first)
+    """`first` is the first message without its data. `repeatable` says whether the archive can be read again.
+
+    An archive goes to the leader, so an election ends the call. Writing a large image can itself cause one, by
+    stalling the leader's disk. Loading the same archive twice does no harm, so it is sent again."""
+    attempts_left = ATTEMPTS_MAX if repeatable else 1
+    while True:
+        attempts_left -= 1
+        try:
+            return _send(cluster, operation, _Messages(archive, operation, first), repeatable)
+        except CommandFailed as failure:
+            was_cut_short = failure.exit_code == EXIT_UNREACHABLE and isinstance(failure.__cause__, grpc.RpcError)
+            if not (was_cut_short and attempts_left):
+                raise
+        print("The upload was interrupted; sending it again.", file=sys.stderr)
+
+
+def of_file(file: IO[bytes]) -> Archive:
+    """Only a file that can seek is repeatable."""
+    start = file.tell() if file.seekable() else 0
+    lock = threading.Lock()  # gRPC's thread of a failed call may still be reading
+
+    def read(offset: int) -> bytes:
+        with lock:
+            if file.seekable():
+                file.seek(offset)
+            return file.read(CHUNK_BYTES)
+
+    def chunks() -> Iterator[bytes]:
+        offset = start
+        while data := read(offset):
+            offset += len(data)
+            yield data
+
+    return chunks
+
+
+def _send(cluster: Cluster, operation: str, messages: _Messages, repeatable: bool) -> control_pb2.LoadImageReply:
     try:
-        return cluster.call(operation, lambda control: control.LoadImage(iter(messages), timeout=LOAD_SECONDS_MAX))
+        return cluster.call(
+            operation,
+            lambda control: control.LoadImage(iter(messages), timeout=LOAD_SECONDS_MAX),
+            repeatable=repeatable,
+        )
     except CommandFailed:
         if messages.failure is not None:
             raise messages.failure from None
@@ -29,23 +76,23 @@ class _Messages:
     """The archive as messages. gRPC pulls them in a thread of its own and swallows what that raises, so a
     failure to read is kept in `failure`."""
 
-    def __init__(self, chunks: Iterator[bytes], reading: str, first: control_pb2.LoadImageRequest) -> None:
-        self._chunks = chunks
-        self._reading = reading
+    def __init__(self, archive: Archive, operation: str, first: control_pb2.LoadImageRequest) -> None:
+        self._archive = archive
+        self._operation = operation
         self._first = first
         self.failure: CommandFailed | None = None
 
     def __iter__(self) -> Iterator[control_pb2.LoadImageRequest]:
         message: control_pb2.LoadImageRequest | None = self._first
         try:
-            for data in self._chunks:
+            for data in self._archive():
                 yield control_pb2.LoadImageRequest(data=data) if message is None else _with_data(message, data)
                 message = None
         except CommandFailed as failure:
             self.failure = failure
             raise
         except OSError as error:
-            self.failure = CommandFailed(self._reading, error.strerror or str(error))
+            self.failure = CommandFailed(self._operation, f"cannot read it: {error.strerror or error}")
             raise
 
 

@@ -87,9 +87,7 @@ def load(builder: Builder, order: Order, built: str, described: ImageBuild, clus
     else:
         operation, first = f"load the image {order.image}", LoadImageRequest(name=order.image, build=described)
         first.app = described.app
-        (image, *_) = image_archives.load(
-            cluster, operation, operation, _archive(builder, built, operation), first
-        ).images
+        (image, *_) = image_archives.load(cluster, operation, lambda: _archive(builder, built, operation), first).images
         print(f"Loaded {image.meta.name} ({words.size(image.size_bytes)}, {image.manifest_digest})", file=stream)
         digest = image.manifest_digest
     for name in order.further_names:

@@ -20,8 +20,6 @@ from cli.printing import output, words
 from cli.printing.output import print_details
 from proto import control_pb2, objects_pb2
 
-CHUNK_BYTES = 512 << 10
-
 
 def pull(options: argparse.Namespace) -> int:
     cluster = connect(options)
@@ -40,8 +38,7 @@ def load(options: argparse.Namespace) -> int:
     if options.from_containerd:
         return _load_from_containerd(options)
     with opened(options.file) as file:
-        chunks = iter(lambda: file.read(CHUNK_BYTES), b"")
-        return _give(options, f"load the image {options.file}", f"read {options.file}", chunks, options.name)
+        return _give(options, image_archives.of_file(file), options.name, repeatable=file.seekable())
 
 
 def push(options: argparse.Namespace) -> int:
@@ -53,13 +50,13 @@ def _load_from_containerd(options: argparse.Namespace) -> int:
     from cli.containerd_image import ContainerdImage  # containerd's whole API, which the other commands do not need
 
     with ContainerdImage(options.file, options.containerd, options.namespace) as image:
-        name = options.name or image.name
-        return _give(options, f"load the image {options.file}", f"read {image.name}", image.archive(), name)
+        return _give(options, image.archive, options.name or image.name, repeatable=True)
 
 
-def _give(options: argparse.Namespace, operation: str, reading: str, chunks: Iterator[bytes], name: str) -> int:
+def _give(options: argparse.Namespace, archive: image_archives.Archive, name: str, *, repeatable: bool) -> int:
     """Sends an archive to the cluster."""
-    reply = image_archives.load(connect(options), operation, reading, chunks, control_pb2.LoadImageRequest(name=name))
+    operation, first = f"load the image {options.file}", control_pb2.LoadImageRequest(name=name)
+    reply = image_archives.load(connect(options), operation, archive, first, repeatable=repeatable)
     for warning in reply.warnings:
         output.warn(warning)
     if options.output == "json":

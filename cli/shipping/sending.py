@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from cli import image_archives
 from cli.boundary import Boundary
 from cli.connection import Cluster
 from cli.failure import CommandFailed
@@ -17,7 +18,6 @@ from cli.shipping.packing import Packed
 from proto import control_pb2, shipped_pb2
 from proto.rules.levels import COMPOSE_LEVEL
 
-SEND_SECONDS_MAX = 1800.0
 MESSAGE_BYTES = 512 << 10
 KEPT_SHOWN = 10
 _KEPT = {
@@ -72,21 +72,17 @@ def _check(cluster: Cluster, operation: str, request: shipped_pb2.CheckShippedRe
 
 
 def _send(cluster: Cluster, operation: str, packed: Packed, app: str = "") -> None:
-    cluster.call(
-        operation,
-        lambda control: control.LoadImage(_messages(packed, app), timeout=SEND_SECONDS_MAX),
-        repeatable=True,  # the same files are the same image
-    )
+    image_archives.load(cluster, operation, lambda: _chunks(packed), control_pb2.LoadImageRequest(app=app))
 
 
-def _messages(packed: Packed, app: str) -> Iterator[control_pb2.LoadImageRequest]:
+def _chunks(packed: Packed) -> Iterator[bytes]:
     waiting = bytearray()
     for piece in packed.archive():
         waiting += piece
         if len(waiting) >= MESSAGE_BYTES:
-            yield control_pb2.LoadImageRequest(data=bytes(waiting), app=app)
+            yield bytes(waiting)
             waiting.clear()
-    yield control_pb2.LoadImageRequest(data=bytes(waiting), app=app)
+    yield bytes(waiting)
 
 
 def _warnings(reply: shipped_pb2.CheckShippedReply) -> Iterator[str]:

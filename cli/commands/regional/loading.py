@@ -9,7 +9,7 @@ import tempfile
 from typing import Any
 
 from cli import image_archives
-from cli.commands.images import CHUNK_BYTES, opened
+from cli.commands.images import opened
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
@@ -33,13 +33,11 @@ def load(options: argparse.Namespace) -> int:
                 shutil.copyfileobj(pipe, file)
             except OSError as error:
                 raise CommandFailed(operation, f"cannot keep a copy in {tempfile.gettempdir()}: {error}") from error
+        file.seek(0)
+        archive = image_archives.of_file(file)
         for name in names:
-            file.seek(0)
-            chunks = iter(lambda: file.read(CHUNK_BYTES), b"")
             with in_region(home, name, listed) as there, named_failures(name):
-                reply = image_archives.load(
-                    there, operation, f"read {options.file}", chunks, LoadImageRequest(name=options.name)
-                )
+                reply = image_archives.load(there, operation, archive, LoadImageRequest(name=options.name))
             for warning in reply.warnings:
                 output.warn(f"{name}: {warning}")
             for image in reply.images:
