@@ -85,10 +85,8 @@ def options_of(builder: Builder, section: Mapping[str, Any], around: Surrounding
         found += ["--file", "-"]
     elif name := section.get("dockerfile"):
         found += ["--file", name if is_remote(context) else posixpath.join(context, name)]
-    if (
-        builder.kind in _CONTAINERS
-    ):  # as Docker does: what was built before is used, and pulled only where it is missing
-        found += ["--layers", "--pull=always" if section.get("pull") else "--pull=false"]
+    if builder.kind in _CONTAINERS:  # as in Docker, earlier layers are used, and only missing images are pulled
+        found += ["--layers", "--pull=always" if section.get("pull") else "--pull=missing"]
     elif section.get("pull"):
         found.append("--pull")
     return found
