@@ -1,4 +1,4 @@
-# Publishes a tag such as v0.7.0: the files as a GitHub release, the apt repository on GitHub Pages.
+# Publishes a tag such as v0.7.0: the files as a GitHub release, the apt repository and the manual on GitHub Pages.
 # See docs/development/releases.md.
 name: release
 
@@ -45,8 +45,26 @@ jobs:
           path: dist
           if-no-files-found: error
 
+  # A job of its own, so that the tools of the site never run beside the keys.
+  manual:
+    runs-on: ubuntu-24.04
+    container: debian:12
+    timeout-minutes: 15
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: ./run docs
+      - uses: actions/upload-artifact@v4
+        with:
+          name: manual
+          path: dist/manual
+          if-no-files-found: error
+
   publish:
-    needs: build
+    needs: [build, manual]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     environment: github-pages
@@ -59,6 +77,10 @@ jobs:
         with:
           name: dist
           path: dist
+      - uses: actions/download-artifact@v4
+        with:
+          name: manual
+          path: dist/apt/manual
       - name: Create the release
         env:
           GH_TOKEN: ${{ github.token }}

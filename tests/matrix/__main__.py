@@ -51,7 +51,7 @@ ROWS |= {
 }
 ROWS |= {
     "12-ssh": Row("a release; init and node add over ssh, also after failures", partial(over_ssh.run, "12")),
-    "12-tutorial": Row("the tutorial's commands, with Gitea and PostgreSQL", partial(tutorial.run, "12")),
+    "12-tutorial": Row("the tutorial's commands, and the examples", partial(tutorial.run, "12")),
     "12-uml-runtime": Row("containers with cgroup v2 and AppArmor", partial(user_mode.run, user_mode.RUNTIME)),
     "12-uml-volumes": Row("network volumes on NFS and SMB servers", partial(user_mode.run, user_mode.VOLUMES)),
     "13-qemu": Row("the .deb on Debian's kernel: init, deploy, exec, restart", emulated.run),

@@ -1,4 +1,4 @@
-"""The manual: links and messages lead somewhere, and every page can be found from the README."""
+"""The manual: links and messages lead somewhere, and the way in stays short."""
 
 from __future__ import annotations
 
@@ -35,6 +35,6 @@ def test_links_lead_somewhere() -> None:
     assert broken == []
 
 
-def test_the_readme_lists_every_page_for_users() -> None:
-    readme = (ROOT / "README.md").read_text()
-    assert [page.name for page in DOCS.glob("*.md") if f"(docs/{page.name})" not in readme] == []
+def test_start_concepts_and_guides_are_short() -> None:
+    pages = [page for page in PAGES if page.parent.name in ("start", "concepts", "guides")]
+    assert 0 < sum(len(page.read_text().split()) for page in [DOCS / "index.md", *pages]) < 20_000

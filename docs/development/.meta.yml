@@ -1,0 +1,2 @@
+# Most readers search for something else.
+search: {boost: 0.2}
