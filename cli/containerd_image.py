@@ -35,11 +35,11 @@ class ContainerdImage:
     """Use as a context. `name` is the image's whole name; raises CommandFailed where there is none of it."""
 
     def __init__(self, text: str, socket: str, namespace: str) -> None:
-        self._asked = f"push {text}"
+        self._asked = f"load the image {text}"
         self._socket = socket
         self._metadata = (("containerd-namespace", namespace),)
         if not Path(socket).exists():
-            raise CommandFailed(self._asked, f"there is no such file, and no containerd at {socket}")
+            raise CommandFailed(self._asked, f"there is no containerd at {socket}")
         options = [("grpc.max_receive_message_length", MESSAGE_BYTES_MAX)]
         self._channel = grpc.insecure_channel(f"unix:{socket}", options=options)
         try:
@@ -95,7 +95,7 @@ class ContainerdImage:
                 return found
         raise CommandFailed(
             self._asked,
-            f"there is no file {text}, and no image {text} in the namespace {namespace} of the containerd at "
+            f"there is no image {text} in the namespace {namespace} of the containerd at "
             f"{self._socket}; `ctr -n {namespace} images ls` lists them, and --namespace names another",
         )
 

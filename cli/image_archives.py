@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import sys
-import threading
+import time
 from collections.abc import Callable, Iterator
-from typing import IO
 
 import grpc
 
@@ -15,7 +14,7 @@ from proto import control_pb2
 
 LOAD_SECONDS_MAX = 3600.0
 ATTEMPTS_MAX = 3
-CHUNK_BYTES = 512 * 1024
+PAUSE_SECONDS = 1.0
 
 Archive = Callable[[], Iterator[bytes]]  # reads it from its start; the iterator may raise CommandFailed or OSError
 
@@ -31,41 +30,19 @@ def load(
     while True:
         attempts_left -= 1
         try:
-            return _send(cluster, operation, _Messages(archive, operation, first), repeatable)
+            return _send(cluster, operation, _Messages(archive, operation, first))
         except CommandFailed as failure:
             was_cut_short = failure.exit_code == EXIT_UNREACHABLE and isinstance(failure.__cause__, grpc.RpcError)
             if not (was_cut_short and attempts_left):
                 raise
-        print("The upload was interrupted; sending it again.", file=sys.stderr)
+        print("The cluster was unavailable during the upload; trying again.", file=sys.stderr)
+        cluster.reconnect()
+        time.sleep(PAUSE_SECONDS)
 
 
-def of_file(file: IO[bytes]) -> Archive:
-    """Only a file that can seek is repeatable."""
-    start = file.tell() if file.seekable() else 0
-    lock = threading.Lock()  # gRPC's thread of a failed call may still be reading
-
-    def read(offset: int) -> bytes:
-        with lock:
-            if file.seekable():
-                file.seek(offset)
-            return file.read(CHUNK_BYTES)
-
-    def chunks() -> Iterator[bytes]:
-        offset = start
-        while data := read(offset):
-            offset += len(data)
-            yield data
-
-    return chunks
-
-
-def _send(cluster: Cluster, operation: str, messages: _Messages, repeatable: bool) -> control_pb2.LoadImageReply:
+def _send(cluster: Cluster, operation: str, messages: _Messages) -> control_pb2.LoadImageReply:
     try:
-        return cluster.call(
-            operation,
-            lambda control: control.LoadImage(iter(messages), timeout=LOAD_SECONDS_MAX),
-            repeatable=repeatable,
-        )
+        return cluster.call(operation, lambda control: control.LoadImage(iter(messages), timeout=LOAD_SECONDS_MAX))
     except CommandFailed:
         if messages.failure is not None:
             raise messages.failure from None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import functools
 import shutil
 import subprocess
 from collections.abc import Mapping
@@ -36,6 +37,11 @@ class Builder:
     @property
     def is_docker(self) -> bool:
         return self.kind in (Kind.BUILDX, Kind.DOCKER)
+
+    @functools.cached_property
+    def pull_if_missing(self) -> str:
+        """The option of Podman and Buildah. Old versions take only a boolean, and new ones read false as never."""
+        return "--pull=missing" if _succeeds(self.program, "build", "--pull=missing", "--help") else "--pull=false"
 
 
 def find(operation: str, environment: Mapping[str, str], named: str = "") -> Builder | None:

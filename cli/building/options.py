@@ -86,7 +86,7 @@ def options_of(builder: Builder, section: Mapping[str, Any], around: Surrounding
     elif name := section.get("dockerfile"):
         found += ["--file", name if is_remote(context) else posixpath.join(context, name)]
     if builder.kind in _CONTAINERS:  # as in Docker, earlier layers are used, and only missing images are pulled
-        found += ["--layers", "--pull=always" if section.get("pull") else "--pull=missing"]
+        found += ["--layers", "--pull=always" if section.get("pull") else builder.pull_if_missing]
     elif section.get("pull"):
         found.append("--pull")
     return found

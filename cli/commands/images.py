@@ -15,6 +15,7 @@ from cli import image_archives, pulling
 from cli.connection import CALL_SECONDS_MAX, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.file_chunks import file_chunks
 from cli.own_host import ask_or_own
 from cli.printing import output, words
 from cli.printing.output import print_details
@@ -38,7 +39,7 @@ def load(options: argparse.Namespace) -> int:
     if options.from_containerd:
         return _load_from_containerd(options)
     with opened(options.file) as file:
-        return _give(options, image_archives.of_file(file), options.name, repeatable=file.seekable())
+        return _give(options, lambda: file_chunks(file), options.name, repeatable=file.seekable())
 
 
 def push(options: argparse.Namespace) -> int:

@@ -119,7 +119,7 @@ def _require_one_cluster(servers: Sequence[installing.Server], daemons: Sequence
                 operation,
                 f"{server.given} is in a cluster already, and {first} is not; no cluster was created.\n"
                 f"To add {first} to that cluster: {command}\n"
-                f"If it was in that cluster and has been reinstalled: {command} --replace HOST",
+                f"If it was in that cluster and has been reinstalled: {command} --replace NAME",
             )
 
 
@@ -157,7 +157,7 @@ def _warn_of_earlier_cluster(given: str, address: str) -> None:
                 output.warn(
                     f"this is a new cluster, though the context {context.name} names the same host. To return the host "
                     f"to that cluster, run `fairway leave` on {given}, and then "
-                    f"`fairway context use {context.name}` and `fairway host add {given} --replace HOST`"
+                    f"`fairway context use {context.name}` and `fairway host add {given} --replace NAME`"
                 )
             elif address in context.addresses:
                 output.warn(

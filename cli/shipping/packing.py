@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import IO
 
 from cli import system
+from cli.file_chunks import file_chunks
 from cli.printing import words
 from proto.formats.shipped_files import (
     MOUNT_BYTES_MAX,
@@ -89,9 +90,7 @@ class Packed:
         """An OCI layout, in pieces."""
         head, tail = archive_ends(self.manifest, self.config)
         yield head
-        self.layer.seek(0)
-        while data := self.layer.read(CHUNK_BYTES):
-            yield data
+        yield from file_chunks(self.layer)
         yield tail
 
 

@@ -6,7 +6,8 @@ import random
 import grpc
 import pytest
 
-from cli.image_archives import ATTEMPTS_MAX, CHUNK_BYTES
+from cli.file_chunks import CHUNK_BYTES
+from cli.image_archives import ATTEMPTS_MAX
 from proto import control_pb2
 
 CONTENT = random.Random(1).randbytes(3 * CHUNK_BYTES + 5)
@@ -28,7 +29,8 @@ def failing(server, times, status=grpc.StatusCode.UNAVAILABLE):
 
 
 @pytest.fixture
-def archive(tmp_path):
+def archive(tmp_path, monkeypatch):
+    monkeypatch.setattr("cli.image_archives.PAUSE_SECONDS", 0)
     (tmp_path / "web.tar").write_bytes(CONTENT)
     return str(tmp_path / "web.tar")
 

@@ -32,7 +32,7 @@ def test_a_reinstalled_first_host_makes_no_second_cluster_and_gets_its_node_back
         lab.start("host-1")
         wait_for_daemon(lab.socket("host-1"), "host-1", lambda: None)
 
-        assert f"--context fairway host add {hosts[0]} --replace HOST" in laptop.type("init", *hosts, ok=False).stderr
+        assert f"--context fairway host add {hosts[0]} --replace NAME" in laptop.type("init", *hosts, ok=False).stderr
         assert cluster.json("status")["cluster"] is None and "fairway-2" not in laptop.type("context", "ls").stdout
         assert "joined as a voter" in laptop.type("node", "add", hosts[0], "--replace", "host-1").stdout
         cluster.wait_steady()

@@ -1,4 +1,4 @@
-"""`auth invite`, `host token create`, `token renew`, `ls`, `show`, `revoke` and `rm`."""
+"""`auth invite`, `token create`, `token renew`, `ls`, `show`, `revoke` and `rm`."""
 
 from __future__ import annotations
 

@@ -38,6 +38,7 @@ _OF_TENANTS = {
 }
 _WITH_KIND = ("secret", "config", "volume", "network")
 _NOT_OF_A_NETWORK = {f"network {word}" for word in ("address", "encryption", "grow", "policy", "trace")}
+_LOCAL = ("host check", "cluster restore", "raft recover")  # they need root on the host, and no right
 ACTIONS = {
     **{command.strip(): method for method, commands in _COMMANDS_OF.items() for command in commands.split(",")},
     **{command.path: command.method for command in COMMANDS if command.method},
@@ -54,7 +55,7 @@ def action_of(given: Sequence[str]) -> tuple[str, str]:
     paths = {*ACTIONS, *PATHS}
     length = max((count for count in range(1, len(words) + 1) if " ".join(words[:count]) in paths), default=0)
     known = [ACTIONS[path] for count in range(length, 0, -1) if (path := " ".join(words[:count])) in ACTIONS]
-    if not known:
+    if not known or " ".join(words[:length]) in _LOCAL:
         near = meant(" ".join(words[:1]), ACTIONS)
         hint = f"did you mean {' or '.join(near)}?" if near else f"use {', '.join(verb.value for verb in Verb)}"
         raise CommandFailed(

@@ -12,6 +12,7 @@ from cli import image_archives
 from cli.commands.images import opened
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.file_chunks import file_chunks
 from cli.printing import output, words
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
 from proto.control_pb2 import LoadImageRequest
@@ -33,11 +34,11 @@ def load(options: argparse.Namespace) -> int:
                 shutil.copyfileobj(pipe, file)
             except OSError as error:
                 raise CommandFailed(operation, f"cannot keep a copy in {tempfile.gettempdir()}: {error}") from error
-        file.seek(0)
-        archive = image_archives.of_file(file)
         for name in names:
             with in_region(home, name, listed) as there, named_failures(name):
-                reply = image_archives.load(there, operation, archive, LoadImageRequest(name=options.name))
+                reply = image_archives.load(
+                    there, operation, lambda: file_chunks(file), LoadImageRequest(name=options.name)
+                )
             for warning in reply.warnings:
                 output.warn(f"{name}: {warning}")
             for image in reply.images:

@@ -65,7 +65,7 @@ export function VolumeBackups({ name, stored: { app, backup, backupStatus } }: {
           <Table rows={known.slice(-SHOWN_MAX).reverse()} columns={BACKUPS} rowKey={({ id }) => id} />
           <p class="pager">
             <span class="muted">
-              <code class="command">fairway volume backups {name}</code> lists all of them, and{" "}
+              <code class="command">fairway backup ls --volume {name}</code> lists all of them, and{" "}
               <code class="command">fairway volume restore {name}</code> brings one back.
             </span>
           </p>

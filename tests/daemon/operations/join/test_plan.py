@@ -44,7 +44,7 @@ def test_the_cluster_key_goes_to_voters_only(tmp_path: Path) -> None:
     [
         ({"token_secret": b"x"}, Kind.DENIED, "not known"),
         ({"token_id": "0" * 26}, Kind.DENIED, "not known"),
-        ({"name": ""}, Kind.INVALID, "node's name"),
+        ({"name": ""}, Kind.INVALID, "host's name"),
         ({"name": "first"}, Kind.CONFLICT, "named first already"),
         ({"address": "127.0.0.1"}, Kind.CONFLICT, "is that of host first"),
         ({"address": ""}, Kind.INVALID, "not an IP address"),

@@ -1,0 +1,25 @@
+"""Reads a file in chunks, once for each attempt to upload it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from typing import IO
+
+CHUNK_BYTES = 512 * 1024
+_reading = threading.Lock()
+
+
+def file_chunks(file: IO[bytes]) -> Iterator[bytes]:
+    """Begins at the start of a file that can seek. It keeps its own position, because gRPC's thread of a failed
+    attempt may still be reading."""
+    offset = 0
+    while True:
+        with _reading:
+            if file.seekable():
+                file.seek(offset)
+            data = file.read(CHUNK_BYTES)
+        if not data:
+            return
+        offset += len(data)
+        yield data
