@@ -19,6 +19,7 @@ class Page(enum.Enum):
     MAINTENANCE = "reference/maintenance"
     OPERATIONS = "reference/operations"
     NETWORK_CHECKS = "reference/network-checks"
+    ROTATION = "reference/rotation"
     UPGRADE = "reference/upgrade"
     WEB = "reference/web"
 

@@ -60,7 +60,7 @@ class Repository:
             if await trio.to_thread.run_sync(look, abandon_on_cancel=True):
                 return
             if not initialised:
-                raise ResticFailure(f"there is no folder {path}; is it mounted?")
+                raise ResticFailure(f"there is no folder {path}; is it mounted? For a new target, create it")
             advice = "If it is lost, `fairway backup target create --replace` begins a new one"
             raise ResticFailure(f"there is no repository in {path}; is it mounted? {advice}")
         raise ResticFailure(f"{path} does not answer")

@@ -215,7 +215,7 @@ def require_best_survivor(
 def _contents(store: Store) -> str:
     running = sum(not ended(task) for task in store.table(objects.Task))
     counts = (
-        (len(store.table(objects.Node)), "node"),
+        (len(store.table(objects.Node)), "host"),
         (len(store.table(objects.App)), "app"),
         (len(store.table(objects.Service)), "service"),
         (running, "task"),

@@ -32,6 +32,7 @@ from raft.errors import NotServed
 from raft.schema import without_secrets
 from raft.store import Store
 from spec.formatting import names_text
+from spec.pages import Page
 
 VOTERS_WAIT_S_MAX, VOTERS_POLL_S = 3.0, 0.1
 
@@ -78,7 +79,7 @@ def _theft_note(store: Store, node: objects.Node) -> str:
     issued = (each for each in store.table(Account) if each.issued_on == node.meta.name and not each.revoked_unix_ms)
     admins = names_text(sorted(each.meta.name for each in issued), "admins", 10)
     more = f", and root there created {admins}" if admins else ""
-    return f' Its disk has the cluster\'s keys{more}; if others have it, follow "After a theft" in rotation.md.'
+    return f' Its disk has the cluster\'s keys{more}; if others have it, follow "After a theft" in {Page.ROTATION}.'
 
 
 def _voters_lacking(context: VoterContext, store: Store, node_id: str) -> frozenset[str]:
