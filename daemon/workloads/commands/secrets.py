@@ -164,7 +164,12 @@ def plan_create_file(
         change = "; a new version of it: `fairway secret rotate`" if kind == objects.FILE_KIND_SECRET else ""
         raise Refused(f"there is a {word} {name} already{change}", Kind.CONFLICT)
     if request.new_version and newest is None:
-        raise Refused(f"there is no {word} {name}; `fairway {word} create` makes it", Kind.NOT_FOUND)
+        files = (
+            each for each in draft.store.table(objects.TaskFile) if (each.meta.tenant, each.kind) == (tenant, kind)
+        )
+        of_apps = sorted({each.meta.name for each in files if each.meta.name == f"{each.app}_{name}"})
+        hint = f" (did you mean {' or '.join(of_apps[:2])}?)" if of_apps else ""
+        raise Refused(f"there is no {word} {name}{hint}; `fairway {word} create` makes it", Kind.NOT_FOUND)
     if newest is not None and newest.app and not newest.generated:
         raise Refused(_in_file(newest), Kind.NOT_POSSIBLE)
     if draft.store.table(objects.Tenant).unique("name", tenant) is None:

@@ -164,6 +164,7 @@ def test_a_generated_secret_lives_as_long_as_the_volumes(cluster: Cluster) -> No
     cluster.deploy(from_secret(generated, 2))
     assert password(cluster) == first
 
+    assert "did you mean shop_db?" in cluster.fairway("secret", "rotate", "db", "-", stdin="chosen", ok=False).stderr
     cluster.fairway("secret", "rotate", "shop_db", "-", stdin="chosen")
     cluster.deploy(from_secret(generated, 3))
     cluster.fairway("rollback", "shop")
