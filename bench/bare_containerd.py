@@ -30,6 +30,7 @@ from lab.oci_archive import ImageSettings, RootFilesystem, archive
 from proto import containerd_pb2 as api
 from proto import objects_pb2 as objects
 from runtime import cgroups as cgroup
+from runtime.features import ulimits_max
 from runtime.images.users import ProcessUser
 from runtime.model import ContainerRequest, ImageConfig
 from runtime.oci import build as oci_spec
@@ -89,6 +90,7 @@ class BareContainerd:
         image.write_bytes(archive(ImageSettings("bench:1", ("sh",), architecture=ARCHITECTURE), self._root))
         output_of(["ctr", "-a", str(socket), "-n", NAMESPACE, "image", "import", str(image)], "ctr image import")
         self._channel = grpc.insecure_channel(f"unix:{socket}")
+        self._ulimits_max = ulimits_max(socket)
         filters = api.ListSnapshotsRequest(snapshotter=SNAPSHOTTER)
         call = self._channel.unary_stream(
             "/containerd.services.snapshots.v1.Snapshots/List",
@@ -130,7 +132,9 @@ class BareContainerd:
         wanted = objects.ContainerSpec()
         wanted.command.values.extend(command)
         request = ContainerRequest(identity, "", wanted, objects.Resources())
-        facts = oci_spec.HostFacts(ARCHITECTURE, cgroup.detect(), f"/{self._folder.name}")
+        facts = oci_spec.HostFacts(
+            ARCHITECTURE, cgroup.detect(), f"/{self._folder.name}", ulimits_max=self._ulimits_max
+        )
         return oci_spec.build(request, ImageConfig(ARCHITECTURE, "linux", ()), ProcessUser(0, 0, (), "/root"), facts)
 
     def _call(self, method: str, request: Message, reply_type: type[Reply] = Empty) -> Reply:  # type: ignore[assignment]

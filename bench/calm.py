@@ -9,19 +9,22 @@ from pathlib import Path
 from typing import TypeVar
 
 from bench.process_cost import cpu_seconds
+from bench.size import sized
 
 FOREIGN_SHARE_CALM = 0.05  # of all processors; below it a round counts as undisturbed
-ROUNDS_FACTOR_MAX = 3  # rounds tried at most, per round wanted
+ROUNDS_FACTOR_MAX = sized(3, 1)  # rounds tried at most, per round wanted
 
 QUIET_SHARE_MAX = 0.1  # of all processors
 QUIET_WINDOW_SECONDS = 0.5
-QUIET_WAIT_SECONDS_MAX = 15.0
+QUIET_WAIT_SECONDS_MAX = sized(15.0, 0.0)
 
 T = TypeVar("T")
 
 
 def wait_quiet() -> None:
     """Before a side's turn, until the other has finished cleaning up. On a machine that stays busy it gives up."""
+    if not QUIET_WAIT_SECONDS_MAX:
+        return  # a sync would stall the tests that run beside a tiny run
     os.sync()
     deadline = time.monotonic() + QUIET_WAIT_SECONDS_MAX
     while time.monotonic() < deadline:

@@ -14,6 +14,8 @@ import grpc
 
 from bench.process_cost import shims_beside
 from bench.programs import ROOT, output_of, wait
+from bench.size import sized
+from lab import cgroups
 from lab.cluster import Lab
 from lab.host import program_folder
 from lab.images import ARCHITECTURE
@@ -37,7 +39,9 @@ class FairwaySide:
 
     def __enter__(self) -> FairwaySide:
         try:
-            self._lab = Lab.make(f"bench-{secrets.token_hex(3)}", self._host_count, build=ROOT, host_cpu_millis=64_000)
+            name = f"bench-{secrets.token_hex(3)}"
+            cgroups.weigh(name, sized(1, 2 * self._host_count))  # a tiny run shares the machine with tests
+            self._lab = Lab.make(name, self._host_count, build=ROOT, host_cpu_millis=64_000)
             image = Path(self._folder.name) / "image.tar"
             image.write_bytes(archive(ImageSettings(IMAGE, ("sh",), architecture=ARCHITECTURE), self._root))
             self.fairway("image", "load", str(image))

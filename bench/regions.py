@@ -146,7 +146,8 @@ def _until_served_elsewhere(regions: _Regions, vip: str) -> float:
     wait(lambda: serving() == {"us", "ap"} - {dark}, "the other region serves")
     taken_s = time.monotonic() - began_s
     regions.lab.heal()
-    wait(lambda: serving() == {dark}, "the nearer region serves again")
+    own = regions.address(f"api.shop.{dark}")  # both are equally far, so calls to `vip` need not return to it
+    wait(lambda: _answerer(regions.caller, own, HTTP_PORT) == dark, "the region answers again")
     return taken_s
 
 

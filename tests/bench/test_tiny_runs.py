@@ -16,8 +16,8 @@ from bench.programs import ROOT
 
 pytestmark = pytest.mark.lab
 
-SECONDS = {"database": 300, "recovery": 120, "scale": 120}
-USUAL_SECONDS = 30
+SECONDS = {"database": 300, "recovery": 200, "volume": 200}
+USUAL_SECONDS = 50
 
 
 @pytest.mark.parametrize(
