@@ -48,8 +48,11 @@ def measure(parts: Sequence[Part] = PARTS) -> Report:
     for part in parts:
         began = time.monotonic()
         try:
-            rows = [row for row in part.measure().rows if row.bar]
+            measured = part.measure()
+            rows = [row for row in measured.rows if row.bar]
             rows = [row for row in rows if not part.peer_names or row.peer_name in part.peer_names]
+            if not all(row.met for row in rows):  # the notes may say why
+                report.notes += [f"{part.name}: {note}" for note in measured.notes]
         except Exception as error:
             traceback.print_exc()
             report.notes.append(f"{part.name} failed: {error}")

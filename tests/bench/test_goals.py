@@ -25,3 +25,12 @@ def test_a_part_without_a_result_fails_the_bar_and_the_others_run() -> None:
     assert [row.met for row in report.rows] == [None, None, True]
     assert not report.bars_met()
     assert "raft failed: no etcd" in report.text()
+
+
+def test_a_part_that_misses_a_bar_keeps_its_notes() -> None:
+    def noted(share: float) -> goals.Part:
+        report = starts(share).measure()
+        report.notes[:] = [f"at {share}"]
+        return goals.Part("start", lambda: report, (start.RUNC,))
+
+    assert goals.measure([noted(1.0), noted(0.1)]).notes[:-1] == ["start: at 0.1"]
