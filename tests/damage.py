@@ -49,11 +49,11 @@ def follow(message: str, here: Callable[..., str], elsewhere: Callable[..., str]
     host and on a healthy voter, and return its output. `values`: for BACKUP, FILE and ADDRESS."""
     for command in commands_in(message):
         arguments = [values.get(word, word) for word in command]
-        if command[:2] == ["token", "create"] and elsewhere is not None:
+        if command[:3] == ["host", "token", "create"] and elsewhere is not None:
             values["TOKEN"] = elsewhere(*arguments).strip()
         elif command[0] == "join" and elsewhere is not None:
             here(*arguments)
             return
-        elif command[0] == "restore" and elsewhere is None:
+        elif command[:2] == ["cluster", "restore"] and elsewhere is None:
             here(*arguments, "--yes")
             return

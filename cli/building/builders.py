@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-import functools
 import shutil
 import subprocess
 from collections.abc import Mapping
@@ -33,15 +32,11 @@ PROGRAMS = {"docker": Kind.BUILDX, "podman": Kind.PODMAN, "buildah": Kind.BUILDA
 class Builder:
     kind: Kind
     program: str
+    pull_if_missing: str = "--pull=missing"  # the option of Podman and Buildah
 
     @property
     def is_docker(self) -> bool:
         return self.kind in (Kind.BUILDX, Kind.DOCKER)
-
-    @functools.cached_property
-    def pull_if_missing(self) -> str:
-        """The option of Podman and Buildah. Old versions take only a boolean, and new ones read false as never."""
-        return "--pull=missing" if _succeeds(self.program, "build", "--pull=missing", "--help") else "--pull=false"
 
 
 def find(operation: str, environment: Mapping[str, str], named: str = "") -> Builder | None:
@@ -71,10 +66,17 @@ def find(operation: str, environment: Mapping[str, str], named: str = "") -> Bui
 def _checked(kind: Kind, program: str) -> Builder:
     """What the program really is: podman-docker calls Podman `docker`, and BuildKit is a plugin."""
     if kind is not Kind.BUILDX:
-        return Builder(kind, program)
+        return _with_pull_option(kind, program)
     if "podman" in _said(program, "--version").lower():
-        return Builder(Kind.PODMAN, program)
+        return _with_pull_option(Kind.PODMAN, program)
     return Builder(Kind.BUILDX if _succeeds(program, "buildx", "version") else Kind.DOCKER, program)
+
+
+def _with_pull_option(kind: Kind, program: str) -> Builder:
+    """Old versions take only a boolean, and new ones read false as never."""
+    if _succeeds(program, "build", Builder.pull_if_missing, "--help"):
+        return Builder(kind, program)
+    return Builder(kind, program, "--pull=false")
 
 
 def _succeeds(*command: str) -> bool:

@@ -1,4 +1,4 @@
-"""`cluster export`, `backup verify`, `restore` and `recover`."""
+"""`cluster export`, `backup verify`, `cluster restore` and `raft recover`."""
 
 from __future__ import annotations
 

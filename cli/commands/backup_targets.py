@@ -1,4 +1,4 @@
-"""`backup target`, `cluster backup`, and what `backup verify` and `restore` do with a repository."""
+"""`backup target`, `cluster backup`, and what `backup verify` and `cluster restore` do with a repository."""
 
 from __future__ import annotations
 

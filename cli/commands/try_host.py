@@ -1,4 +1,4 @@
-"""`check --try`: runs a small app on this host, removes it again, and prints a report for a bug tracker."""
+"""`host check --try`: runs a small app on this host, removes it again, and prints a report for a bug tracker."""
 
 from __future__ import annotations
 

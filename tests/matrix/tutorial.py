@@ -23,7 +23,7 @@ from tests.matrix.tutorial_pages import EXAMPLES, POWER_CUT, SITE, Command, File
 from tests.matrix.versions import versions
 from tests.name_server import SECRET
 from tests.system.cluster import Cluster
-from tests.system.test_addresses import name_server, records
+from tests.system.dynamic_dns import name_server, records
 from tests.volumes.object_store import KEYS, object_store
 
 WAIT_SECONDS_MAX = 120

@@ -18,7 +18,7 @@ from daemon.network.ingress.plan import ProxyView
 from tests.matrix.tutorial_pages import EXAMPLES, POWER_CUT, File, copy_example, localised, pulled_images, sections
 from tests.runtime import image_builder
 from tests.simulated.access.accounts import with_token
-from tests.simulated.access.test_strict import encrypts, host_in
+from tests.simulated.access.host_networks import encrypts, host_in
 from tests.simulated.addresses import wait_records
 from tests.simulated.backups import PASSWORD, add_target
 from tests.simulated.receivers import Receivers

@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from lab import formation
-from lab.cluster import Lab
-from tests.name_server import KEY, running_bind
 from tests.system.cluster import ROOT, Cluster
 from tests.system.conftest import keep_logs, make_lab
+from tests.system.dynamic_dns import FLOATING, NAME, name_server, records
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
 
-FLOATING, NAME = "10.99.0.200", "app.example.test"
 SITE = f"""
 name: site
 services:
@@ -27,22 +23,6 @@ services:
     deploy: {{mode: global}}
     x-fairway: {{http: {{port: 8000, routes: [{{hosts: {NAME}}}]}}}}
 """
-LOOK_UP = """
-import sys, dns.message, dns.query
-print(*(one for each in dns.query.tcp(dns.message.make_query(sys.argv[1], "A"), sys.argv[2], 5).answer for one in each))
-"""
-
-
-@contextlib.contextmanager
-def name_server(lab: Lab, folder: Path) -> Iterator[str]:
-    """Yields the variables of the hook."""
-    address = lab.address(lab.client("dns"))
-    with running_bind(folder, address, 53, lab.command_in("dns", ["env"])):
-        yield f"RFC2136_SERVER={address}\nRFC2136_KEY={KEY}\n"
-
-
-def records(lab: Lab) -> set[str]:
-    return set(lab.run_in("dns", [sys.executable, "-c", LOOK_UP, NAME, lab.address("dns")]).stdout.split())
 
 
 def test_routes_contexts_and_join_work_through_both_after_a_power_cut(tmp_path: Path) -> None:

@@ -85,7 +85,7 @@ def test_tasks_lie_as_the_file_says_and_what_is_pending_says_what_helps(
     (later,) = cluster.json("why", f"{app}/later.1")["tasks"]
     nearest = later["hosts"][0]
     command = nearest["against"][0]["remedy"].strip("`").split()
-    assert command[:3] == ["fairway", "node", "label"]
+    assert command[:3] == ["fairway", "host", "label"]
     cluster.fairway(*command[1:])
     cluster.wait(lambda: hosts("later") == [nearest["node"]], "the task is on the host that was made fit")
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Callable
 
 import pytest
@@ -12,8 +11,8 @@ from daemon.node.identity.certificates import serves_api
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account
 from tests.simulated.access.accounts import add_tenant
+from tests.simulated.access.host_networks import encrypts, host_in
 from tests.simulated.rotation.rotating import identity_of
-from tests.simulated.world import host as simulated_host
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
 from tests.simulated.world.regions import World
@@ -21,21 +20,9 @@ from tests.simulated.world.regions import World
 APP = "name: %s\nservices:\n  web: {image: 'static-web:1', cap_add: [NET_ADMIN]}\n"
 
 
-def host_in(cluster: Cluster, network: str) -> Host:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(simulated_host, "FIRST_ADDRESS", ipaddress.ip_address(network))
-        host = cluster.new_host()
-    cluster.sleep(1)
-    return host
-
-
 def join(cluster: Cluster, host: Host, ok: bool = True) -> str:
     token = cluster.fairway("token", "create", "--role", "worker", "-q").stdout.strip()
     return cluster.fairway("join", cluster.wait_leader().address, "--token", token, host=host, ok=ok).stderr
-
-
-def encrypts(cluster: Cluster) -> bool:
-    return cluster_of(cluster.store).network.encryption == objects.ENCRYPTION_WIREGUARD
 
 
 @pytest.mark.parametrize(

@@ -73,7 +73,7 @@ def test_two_of_three_follow_the_one_that_recovers(cluster: Cluster, passphrase:
     lost = [host for host in cluster.hosts if host is not intact]
     reboot(cluster, LOSSES[loss], *lost)
     cluster.sleep(5)
-    assert ["recover"] in commands_in(own_status(cluster, lost[0])["message"])
+    assert ["raft", "recover"] in commands_in(own_status(cluster, lost[0])["message"])
     refused = cluster.fairway("restore", backup, "--passphrase-file", passphrase, "--yes", host=lost[0], ok=False)
     assert refused.returncode == 1 and f"`fairway raft recover` on {intact.name}" in refused.stderr
     cluster.fairway("recover", "--yes", host=intact)
@@ -168,7 +168,7 @@ def test_the_only_voter_goes_on_with_what_is_left_when_told_to(single: Cluster) 
     wait_whole(single, data, before)
     single.sleep(2)
     reboot(single, lambda _: shutil.copy(old, database(host)), host)
-    assert ["recover"] in commands_in(own_status(single, host)["message"])
+    assert ["raft", "recover"] in commands_in(own_status(single, host)["message"])
     single.fairway("recover", "--yes")
     wait_whole(single, data, before)
 
