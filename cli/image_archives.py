@@ -20,7 +20,13 @@ Archive = Callable[[], Iterator[bytes]]  # reads it from its start; the iterator
 
 
 def load(
-    cluster: Cluster, operation: str, archive: Archive, first: control_pb2.LoadImageRequest, *, repeatable: bool = True
+    cluster: Cluster,
+    operation: str,
+    archive: Archive,
+    first: control_pb2.LoadImageRequest,
+    *,
+    repeatable: bool = True,
+    timeout_s: float = LOAD_SECONDS_MAX,
 ) -> control_pb2.LoadImageReply:
     """`first` is the first message without its data. `repeatable` says whether the archive can be read again.
 
@@ -30,7 +36,7 @@ def load(
     while True:
         attempts_left -= 1
         try:
-            return _send(cluster, operation, _Messages(archive, operation, first))
+            return _send(cluster, operation, _Messages(archive, operation, first), timeout_s)
         except CommandFailed as failure:
             was_cut_short = failure.exit_code == EXIT_UNREACHABLE and isinstance(failure.__cause__, grpc.RpcError)
             if not (was_cut_short and attempts_left):
@@ -40,9 +46,9 @@ def load(
         time.sleep(PAUSE_SECONDS)
 
 
-def _send(cluster: Cluster, operation: str, messages: _Messages) -> control_pb2.LoadImageReply:
+def _send(cluster: Cluster, operation: str, messages: _Messages, timeout_s: float) -> control_pb2.LoadImageReply:
     try:
-        return cluster.call(operation, lambda control: control.LoadImage(iter(messages), timeout=LOAD_SECONDS_MAX))
+        return cluster.call(operation, lambda control: control.LoadImage(iter(messages), timeout=timeout_s))
     except CommandFailed:
         if messages.failure is not None:
             raise messages.failure from None

@@ -18,6 +18,7 @@ from cli.shipping.packing import Packed
 from proto import control_pb2, shipped_pb2
 from proto.rules.levels import COMPOSE_LEVEL
 
+SEND_SECONDS_MAX = 1800.0
 MESSAGE_BYTES = 512 << 10
 KEPT_SHOWN = 10
 _KEPT = {
@@ -72,7 +73,8 @@ def _check(cluster: Cluster, operation: str, request: shipped_pb2.CheckShippedRe
 
 
 def _send(cluster: Cluster, operation: str, packed: Packed, app: str = "") -> None:
-    image_archives.load(cluster, operation, lambda: _chunks(packed), control_pb2.LoadImageRequest(app=app))
+    first = control_pb2.LoadImageRequest(app=app)
+    image_archives.load(cluster, operation, lambda: _chunks(packed), first, timeout_s=SEND_SECONDS_MAX)
 
 
 def _chunks(packed: Packed) -> Iterator[bytes]:
