@@ -25,9 +25,10 @@ def process_count() -> int:
 
 
 def put_in_order(items: list[pytest.Item]) -> None:
-    """Modules with a test that takes minutes come first, so that the run does not end with one. Shared labs come last,
-    so that none stays up beside the lab of a later module."""
-    rank = {item.path: -seconds for item in sorted(items, key=tiers.stated_s) if (seconds := tiers.stated_s(item))}
+    """Modules with a test that takes minutes come first, and then the long random runs, so that the run does not end
+    with one. Shared labs come last, so that none stays up beside the lab of a later module."""
+    rank = {item.path: tiers.scaled(0.0, -1.0) for item in items if hasattr(item.module, "scaled")}
+    rank |= {item.path: -seconds for item in sorted(items, key=tiers.stated_s) if (seconds := tiers.stated_s(item))}
     rank |= {
         item.path: position
         for position, fixture in enumerate(SHARED_LABS, 1)
