@@ -32,7 +32,7 @@ HEALTHY_SECONDS_MAX = 120.0
 POLL_SECONDS = 0.5
 LINE = "GET /orders/12345 200 1532 bytes in 12 ms for 203.0.113.7 by a client of the shop"
 # moment -> (lines that a task writes at once, seconds until the next)
-MOMENTS = {"idle": (1, 5.0), "under load": (10, 0.1)}
+MOMENTS = {"idle": (1, sized(5.0, 0.1)), "under load": (10, 0.1)}
 
 
 @dataclass(frozen=True)

@@ -67,9 +67,7 @@ def measure(sides: Sequence[str], seconds: int = SECONDS) -> Report:
 
 
 def _one_round(found: Found, server: Server, wire: Wire, questions: Path, seconds: int) -> None:
-    _ask(
-        wire, questions, f"-n1 -Q{2 * RATE // len(CLIENTS)}".split()
-    )  # once, so that nobody is asked for the first time
+    _ask(wire, questions, [sized("-n1", "-l1"), f"-Q{2 * RATE // len(CLIENTS)}"])  # fills the server's caches
     before = server.cpu_seconds()
     server.lateness_ms()
     load = _ask(wire, questions, f"-l{seconds} -q{UNDER_WAY}".split())

@@ -9,6 +9,7 @@ import time
 from collections import Counter
 from pathlib import Path
 from types import TracebackType
+from typing import Any
 
 import grpc
 
@@ -28,6 +29,13 @@ POLL_SECONDS = 0.05
 IMAGE = "bench:1"
 
 
+def make_lab(host_count: int, **options: Any) -> Lab:
+    """Starts a lab. In a tiny run, it gets as much CPU as the labs of the tests beside it."""
+    name = f"bench-{secrets.token_hex(3)}"
+    cgroups.weigh(name, sized(1, cgroups.CPU_WEIGHT_PER_HOST * host_count))
+    return Lab.make(name, host_count, **options)
+
+
 class FairwaySide:
     """A cluster with the image on it, of one host unless said otherwise; leaving the `with` block removes all of it."""
 
@@ -39,9 +47,7 @@ class FairwaySide:
 
     def __enter__(self) -> FairwaySide:
         try:
-            name = f"bench-{secrets.token_hex(3)}"
-            cgroups.weigh(name, sized(1, 2 * self._host_count))  # a tiny run shares the machine with tests
-            self._lab = Lab.make(name, self._host_count, build=ROOT, host_cpu_millis=64_000)
+            self._lab = make_lab(self._host_count, build=ROOT, host_cpu_millis=64_000)
             image = Path(self._folder.name) / "image.tar"
             image.write_bytes(archive(ImageSettings(IMAGE, ("sh",), architecture=ARCHITECTURE), self._root))
             self.fairway("image", "load", str(image))

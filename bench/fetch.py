@@ -7,7 +7,6 @@ Fairway each blob once, whatever the number of hosts; the hosts have the rest fr
 
 from __future__ import annotations
 
-import secrets
 import shutil
 import subprocess
 import sys
@@ -19,6 +18,7 @@ from pathlib import Path
 import grpc
 
 from bench.calm import wait_quiet
+from bench.fairway_side import make_lab
 from bench.programs import ROOT, output_of
 from bench.pull import LAYER_BYTES, LAYERS, Registry, fill, registry, require_skopeo
 from bench.size import sized
@@ -41,7 +41,7 @@ def measure(_sides: Sequence[str]) -> Report:
     require_skopeo()
     seconds: dict[str, list[float]] = {"fairway": [], "ctr": []}
     read: dict[str, list[float]] = {"fairway": [], "ctr": []}
-    lab = Lab.make(f"bench-{secrets.token_hex(3)}", HOSTS, build=ROOT)
+    lab = make_lab(HOSTS, build=ROOT)
     folder = Path(tempfile.mkdtemp(prefix="fairway-bench-"))
     try:
         lab.client("registry")

@@ -19,6 +19,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from bench.fairway_side import make_lab
 from bench.process_cost import cpu_seconds
 from bench.programs import ROOT, output_of, wait
 from bench.size import sized
@@ -76,9 +77,8 @@ class Cost:
 
 
 def measure(_sides: Sequence[str]) -> Report:
-    """As the issue's bar says."""
     with contextlib.ExitStack() as stack:
-        lab = stack.enter_context(Lab.make(f"bench-{secrets.token_hex(3)}", HOSTS, host_cpu_millis=64_000))
+        lab = stack.enter_context(make_lab(HOSTS, host_cpu_millis=64_000))
         found, cost = run(lab, TASKS, LINES_A_SECOND, SECONDS, KILLS)
     growth = [statistics.median(seen[-3:]) - seen[0] for seen in cost.memory_mb.values() if len(seen) > 3]
     most = max((value for seen in cost.memory_mb.values() for value in seen), default=0.0)

@@ -23,11 +23,11 @@ def serve(address: str, port: int) -> None:
 
 def ask(address: str, port: int, seconds: float) -> dict[str, float]:
     """Median and 99th percentile of a round trip, in microseconds."""
-    taken = []
+    taken: list[float] = []
     with socket.create_connection((address, port), 5) as connection:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         end = time.perf_counter() + seconds
-        while (started := time.perf_counter()) < end:
+        while (started := time.perf_counter()) < end or not taken:
             connection.sendall(MESSAGE)
             missing = len(MESSAGE)
             while missing:

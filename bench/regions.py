@@ -6,7 +6,6 @@ import contextlib
 import http.client
 import json
 import os
-import secrets
 import socket
 import socketserver
 import tempfile
@@ -15,7 +14,8 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from bench.programs import ROOT, output_of, wait
+from bench.fairway_side import make_lab
+from bench.programs import ROOT, WAIT_SECONDS_MAX, output_of, wait
 from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab import images
@@ -130,17 +130,21 @@ def _milliseconds(call: Callable[[], str]) -> list[float]:
 def _latencies(namespace: Path, address: str, port: int) -> dict[str, list[float]]:
     new = _milliseconds(lambda: _answerer(namespace, address, port))
     with contextlib.closing(_connect(namespace, address, port)) as connection:
+        connection.sock.settimeout(WAIT_SECONDS_MAX)  # a call on it cannot be tried again
         return {"a new": new, "an open": _milliseconds(lambda: _ask(connection))}
 
 
 def _until_served_elsewhere(regions: _Regions, vip: str) -> float:
     """From the cut of the region that serves until HTTP and TCP are both answered by the other."""
 
+    answerers: dict[int, str] = {}
+
     def serving() -> set[str]:
-        return {_answerer(regions.caller, vip, port) for port in (HTTP_PORT, TCP_PORT)}
+        answerers.update({port: _answerer(regions.caller, vip, port) for port in (HTTP_PORT, TCP_PORT)})
+        return set(answerers.values())
 
     wait(lambda: serving() in ({"us"}, {"ap"}), "one region serves")
-    dark = max(serving())
+    dark = answerers[HTTP_PORT]
     began_s = time.monotonic()
     regions.lab.cut(dark)
     wait(lambda: serving() == {"us", "ap"} - {dark}, "the other region serves")
@@ -155,8 +159,7 @@ def measure(_sides: Sequence[str]) -> Report:
     report = Report("regions", f"Calls between regions that are {DELAY_MS} ms apart; medians")
     with contextlib.ExitStack() as stack:
         sites = parse_sites(",".join(f"{each}/{each}=public" for each in HOSTS))
-        name = f"bench-{secrets.token_hex(3)}"
-        lab = stack.enter_context(Lab.make(name, len(HOSTS), build=ROOT, sites=sites, delay_ms=DELAY_MS))
+        lab = stack.enter_context(make_lab(len(HOSTS), build=ROOT, sites=sites, delay_ms=DELAY_MS))
         regions = _Regions(lab, Path(stack.enter_context(tempfile.TemporaryDirectory())), stack)
         bare = _latencies(regions.namespace("eu"), lab.public_address(HOSTS["us"]), TCP_PORT)
         imported = regions.address("api.shop.us")

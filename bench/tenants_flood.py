@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterator
 
 from bench.fairway_side import IMAGE
+from bench.programs import WAIT_SECONDS_MAX
 from cli.connection import Cluster, connect
 from cli.failure import CommandFailed
 from proto import control_pb2 as control
@@ -53,16 +54,19 @@ def main(kind: str) -> None:
     cluster, answers = connect(argparse.Namespace(context=None, socket=None)), itertools.count()
     cluster.read("connect").ListApps(control.ListAppsRequest())
     work, threads = KINDS[kind]
+    answered = threading.Event()
 
     def flood(number: int) -> None:
         while True:
             with contextlib.suppress(CommandFailed):
                 for _ in work(cluster, number):
                     next(answers)
+                    answered.set()
 
     for number in range(threads):
         threading.Thread(target=flood, args=(number,), daemon=True).start()
     sys.stdin.read()
+    answered.wait(WAIT_SECONDS_MAX)
     print(next(answers), flush=True)
     os._exit(0)  # its threads are in the middle of calls
 

@@ -8,6 +8,7 @@ import signal
 import time
 from pathlib import Path
 
+CPU_WEIGHT_PER_HOST = 2  # in processes: fairwayd, and containerd with the tasks
 _ROOT = Path("/sys/fs/cgroup")
 # Daemons of a host join these; cpuset would first need its CPUs and memory nodes set, runc does so itself.
 _JOINED = ("memory", "cpu", "cpuacct", "pids", "unified", "systemd")

@@ -17,6 +17,7 @@ from pathlib import Path
 from bench.ingress.peers import HOST_NAME, SECURE_NAME, from_debian
 from bench.process_cost import pss_mb, user_and_kernel_seconds
 from bench.programs import WAIT_SECONDS_MAX, output_of
+from bench.size import sized
 from lab.layout import LabError
 from net.netlink.namespaces import within_namespace
 
@@ -56,7 +57,8 @@ class Way:
         shape = ["--h1", f"-c{AT_ONCE}"]
         if self.protocol == HTTP2:
             shape = ["--npn-list=h2", f"-c{HTTP2_CONNECTIONS}", f"-m{AT_ONCE // HTTP2_CONNECTIONS}"]
-        options = [*shape, f"-D{seconds * 1000:.0f}ms", f"--connect-to={self.address}:{self.port}", *more]
+        amount = sized(f"-D{seconds * 1000:.0f}ms", f"-n{AT_ONCE}")  # a busy machine may answer nothing in that time
+        options = [*shape, amount, f"--connect-to={self.address}:{self.port}", *more]
         place = ["nsenter", f"--net={self.network}", "taskset", "-c", cores]
         url = f"http://{HOST_NAME}/" if self.protocol == PLAIN else f"https://{SECURE_NAME}/"
         return [*place, *from_debian("usr/bin/h2load", "nghttp2-client"), *options, url]

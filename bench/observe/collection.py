@@ -18,7 +18,7 @@ from bench.deploy import COMMAND
 from bench.fairway_side import FairwaySide
 from bench.idle import APP, TASK_COUNT, wait_running
 from bench.process_cost import cpu_percent, programs_beside
-from bench.programs import ROOT
+from bench.programs import ROOT, wait
 from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab.debian_packages import unpacked
@@ -27,6 +27,7 @@ from lab.layout import LabError
 
 HOST = "host-1"
 SETTLE_SECONDS = 25.0  # for the first scrapes
+SCRAPE_SECONDS_MAX = sized(0.0, 60.0)  # after the measurement, whose figures count only with scrapes
 RESTART_SECONDS_MAX = 60.0
 WATCH_SECONDS = sized(60.0, 1.0)
 CPU_PERCENT_MAX = 1.0
@@ -57,10 +58,7 @@ def measure() -> Report:
         pids += programs_beside(pids[0], "prometheus-node")
         cpu, bare_cpu, peer_cpu = cpu_percent([[pid] for pid in pids], WATCH_SECONDS)
         memory, bare_memory, peer_memory = map(_anonymous_mb, pids)
-        for expression, wanted in (("sum(up)", 2), ("count(fairway_task_memory_bytes)", TASK_COUNT)):
-            found = json.loads(whole.lab.run_in(HOST, [*query, expression]).stdout)
-            if [int(each["value"][1]) for each in found] != [wanted]:
-                raise LabError(f"Prometheus says {found} of {expression}, not {wanted}")
+        wait(lambda: _is_scraped(whole, query), "Prometheus has both targets and every task", SCRAPE_SECONDS_MAX, 1.0)
     report = Report("collection", f"Collection at {TASK_COUNT} tasks, with history and a scrape every 15 s")
     for unit, ours, peer, limit in (
         ("% of a core", cpu - bare_cpu, peer_cpu, CPU_PERCENT_MAX),
@@ -76,6 +74,13 @@ def measure() -> Report:
         "Memory is resident and anonymous. The node exporter measures only the host, and keeps no history.",
     ]
     return report
+
+
+def _is_scraped(side: FairwaySide, query: list[str]) -> bool:
+    def values(expression: str) -> list[int]:
+        return [int(each["value"][1]) for each in json.loads(side.lab.run_in(HOST, [*query, expression]).stdout)]
+
+    return values("sum(up)") == [2] and values("count(fairway_task_memory_bytes)") == [TASK_COUNT]
 
 
 def _restart(side: FairwaySide, build: Path) -> None:

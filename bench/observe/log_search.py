@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import random
-import secrets
 import statistics
 import subprocess
 import tempfile
@@ -16,6 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from bench.fairway_side import make_lab
 from bench.logs import fairway
 from bench.size import sized
 from bench.table import Report, Row, quotient
@@ -65,7 +65,7 @@ class Times:
 
 
 def measure() -> Report:
-    with Lab.make(f"bench-{secrets.token_hex(3)}", HOSTS, host_cpu_millis=64_000) as lab:
+    with make_lab(HOSTS, host_cpu_millis=64_000) as lab:
         socket = str(lab.socket(lab.hosts()[0]))
         paths = _prepare(lab, socket)
         size_bytes = sum(path.stat().st_size for path in paths)

@@ -12,7 +12,10 @@ WARM_UP_SHARE = 0.2  # of the window, before which nothing counts
 
 
 class Measurement:
-    """Operations of any number of clients over `seconds`, of which the first part only warms up."""
+    """Operations of any number of clients over `seconds`, of which the first part only warms up.
+
+    The window lasts until an operation has counted, so that a slow side has a rate too.
+    """
 
     def __init__(self, seconds: float, operations_each: int = 1) -> None:
         """`operations_each`: what one call of a client counts as."""
@@ -22,16 +25,19 @@ class Measurement:
         self._took: list[float] = []
 
     def goes_on(self) -> bool:
-        return time.perf_counter() < self._until
+        return not self._took or time.perf_counter() < self._until
 
     def took(self, seconds: float) -> None:
         """One operation ended now."""
-        if self._counts_from <= time.perf_counter() <= self._until:
+        now = time.perf_counter()
+        if not self._took:
+            self._until = max(self._until, now)
+        if self._counts_from <= now <= self._until:
             self._took.append(seconds)
 
     def result(self) -> dict[str, Any]:
         """As JSON: see `Load`."""
-        ordered = sorted(self._took) or [float("nan")]
+        ordered = sorted(self._took)
         return {
             "per_second": self._operations_each * len(self._took) / (self._until - self._counts_from),
             "p50_ms": statistics.median(ordered) * 1000,

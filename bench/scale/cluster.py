@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import secrets
 import subprocess
 import sys
 import tempfile
@@ -17,7 +16,7 @@ from typing import Any
 
 import grpc
 
-from bench.fairway_side import IMAGE
+from bench.fairway_side import IMAGE, make_lab
 from bench.programs import ROOT, output_of
 from bench.scale.fleet import ADDRESSES
 from daemon.leader.distribution.holding import hold_s_for
@@ -147,7 +146,7 @@ def running_cluster(profiled: bool) -> Iterator[Cluster]:
     module = "bench.scale.profiled" if profiled else "daemon.main"
     daemon = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-P", "-m", module, "--config", FAIRWAYD_CONFIG]
     with contextlib.ExitStack() as stack:
-        lab = stack.enter_context(Lab.make(f"bench-{secrets.token_hex(3)}", len(VOTERS) + 1, daemon_command=daemon))
+        lab = stack.enter_context(make_lab(len(VOTERS) + 1, daemon_command=daemon))
         client = lab.client()
         command = [sys.executable, "-m", "bench.scale.fleet"]
         fleet = stack.enter_context(

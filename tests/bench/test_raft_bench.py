@@ -31,6 +31,17 @@ def test_a_window_counts_only_what_ends_in_it_after_warming_up(monkeypatch: pyte
     assert result.p50_ms == result.p99_ms == 250.0
 
 
+def test_a_window_lasts_until_an_operation_has_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = [100.0]
+    monkeypatch.setattr("bench.raft.load.time.perf_counter", lambda: now[0])
+    window = Measurement(10.0)
+    now[0] = 122.0
+    assert window.goes_on()
+    window.took(22.0)
+    assert not window.goes_on()
+    assert Load(**window.result()).per_second == pytest.approx(1 / 20.0)
+
+
 def test_rounds_that_others_disturbed_are_run_again_and_the_calmest_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     foreign = iter([0.0, 5.0, 5.0, 5.0, 5.0, 9.0, 9.0, 9.0])
     moments = iter(range(100))

@@ -28,7 +28,6 @@ SMALL_DISK_BYTES = 320 << 20
 SHARED_CLUSTERS = frozenset(["cluster", "lonely", "disaster", "grown", "mixed"])  # fixtures
 # Beside other labs on two processors, a daemon may need more than the 10 s after which its tasks are replaced.
 SLOW_RESTARTS = "host_restart_ms = 30000\nwithdraw_wait_ms_max = 32000\n"
-CPU_WEIGHT_PER_HOST = 2  # in processes: fairwayd, and containerd with the tasks
 
 _shared: list[Cluster] = []  # `cluster`, while it is up
 
@@ -123,7 +122,7 @@ def make_lab(
         hosts = sum(site.hosts for site in options["sites"])
     name, names = unique_name(), [f"host-{number + 1}" for number in range(hosts)]
     tables = {host: f"[timing]\n{timing}{(settings or {}).get(host, '')}" for host in names}
-    cgroups.weigh(name, CPU_WEIGHT_PER_HOST * hosts)
+    cgroups.weigh(name, cgroups.CPU_WEIGHT_PER_HOST * hosts)
     return Lab.make(name, hosts, settings=tables, progress=_log, **options)
 
 
