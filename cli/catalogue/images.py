@@ -17,10 +17,21 @@ from cli.catalogue.command import (
     repeated,
 )
 
-_CONTAINERD = "/run/containerd/containerd.sock"
+CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
+CONTAINERD_NAMESPACE = "default"
 _OF_CONTAINERD = (
-    option("-n", "--namespace", default="default", help="containerd namespace (default: default)"),
-    option("--containerd", metavar="SOCKET", default=_CONTAINERD, help=f"containerd socket (default {_CONTAINERD})"),
+    option(
+        "-n",
+        "--namespace",
+        default=CONTAINERD_NAMESPACE,
+        help=f"containerd namespace (default: {CONTAINERD_NAMESPACE})",
+    ),
+    option(
+        "--containerd",
+        metavar="SOCKET",
+        default=CONTAINERD_SOCKET,
+        help=f"containerd socket (default {CONTAINERD_SOCKET})",
+    ),
 )
 _IMAGE = option("image", metavar="IMAGE", help="image name or digest prefix")
 _REGISTRY = option("registry", metavar="REGISTRY", help="registry host, such as docker.io or registry.example:5000")

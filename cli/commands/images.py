@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from cli import image_archives, pulling
+from cli.catalogue.images import CONTAINERD_NAMESPACE, CONTAINERD_SOCKET
 from cli.connection import CALL_SECONDS_MAX, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
@@ -38,6 +39,7 @@ def pull(options: argparse.Namespace) -> int:
 def load(options: argparse.Namespace) -> int:
     if options.from_containerd:
         return _load_from_containerd(options)
+    warn_of_containerd_options(options)
     with opened(options.file) as file:
         return _give(options, lambda: file_chunks(file), options.name, repeatable=file.seekable())
 
@@ -45,6 +47,11 @@ def load(options: argparse.Namespace) -> int:
 def push(options: argparse.Namespace) -> int:
     options.from_containerd = options.file != "-" and not Path(options.file).is_file()
     return load(options)
+
+
+def warn_of_containerd_options(options: argparse.Namespace) -> None:
+    if (options.containerd, options.namespace) != (CONTAINERD_SOCKET, CONTAINERD_NAMESPACE):
+        output.warn("--containerd and --namespace have no effect on an archive; they are for --from-containerd")
 
 
 def _load_from_containerd(options: argparse.Namespace) -> int:

@@ -99,6 +99,16 @@ def received(server: ControlServer) -> list[control_pb2.LoadImageRequest]:
     return found
 
 
+@pytest.mark.usefixtures("received")
+@pytest.mark.parametrize("options", [(), ("-n", "k8s.io"), ("--containerd", "/nowhere")])
+def test_options_for_containerd_get_a_warning_with_an_archive(
+    fairway: Run, tmp_path: Path, options: tuple[str, ...]
+) -> None:
+    (archive := tmp_path / "web.tar").write_bytes(b"archive")
+    ended = fairway("image", "load", str(archive), *options)
+    assert (ended.code, "--from-containerd" in ended.err) == (0, bool(options))
+
+
 def test_an_image_of_containerd_is_sent_as_an_archive_of_this_platform(
     containerd: Containerd, received: list[control_pb2.LoadImageRequest], fairway: Run, tmp_path: Path
 ) -> None:

@@ -9,7 +9,7 @@ import tempfile
 from typing import Any
 
 from cli import image_archives
-from cli.commands.images import opened
+from cli.commands.images import opened, warn_of_containerd_options
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.file_chunks import file_chunks
@@ -22,6 +22,7 @@ def load(options: argparse.Namespace) -> int:
     operation = f"load the image {options.file}"
     if options.from_containerd:
         raise CommandFailed(operation, "--regions needs an archive, not --from-containerd", EXIT_USAGE)
+    warn_of_containerd_options(options)
     home = connect(options)
     listed = list_regions(home)
     names = chosen_regions(options.regions, listed)
