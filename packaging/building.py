@@ -36,7 +36,7 @@ def wheel_of(project: Path, folder: Path) -> Path:
 def whole_wheel(work: Path) -> Path:
     """From a copy, because setuptools writes beside what it builds."""
     say("building the wheel of Fairway")
-    hidden = (".git", ".[!dg]*")  # the examples need their .dockerignore, .gitattributes and .gitignore
+    hidden = (".git", ".mypy_cache", ".[!dgm]*")  # keeps .dockerignore, .gitattributes, .gitignore and .meta.yml
     left_out = shutil.ignore_patterns(*hidden, "tests", "build", "dist", "*.egg-info", "__pycache__", "node_modules")
     shutil.copytree(SOURCE, work / "source", ignore=left_out)
     return wheel_of(work / "source", work / "wheel")

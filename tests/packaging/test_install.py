@@ -50,7 +50,7 @@ INSTALLED = (
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("wheel")
     source = folder / "source"
-    hidden = (".git", ".[!dg]*")  # the examples need their .dockerignore, .gitattributes and .gitignore
+    hidden = (".git", ".mypy_cache", ".[!dgm]*")  # keeps .dockerignore, .gitattributes, .gitignore and .meta.yml
     left_out = shutil.ignore_patterns(*hidden, "tests", "build", "*.egg-info", "__pycache__", "node_modules")
     shutil.copytree(ROOT, source, ignore=left_out)
     for lock in (source / "packaging").glob("*.lock"):
