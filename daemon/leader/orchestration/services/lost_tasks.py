@@ -41,13 +41,14 @@ REPORT_WAIT_MS_MAX = 60_000  # from a host's return
 
 def plan_absences(draft: Draft, tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> None:
     """Updates or resumes the lost tasks of one service. Runs before the service's other steps."""
+    relief: dict[bool, bool] = {}  # what `_is_relieved` gave, by whether the lost task was the primary
     for task in sorted((task for task in tasks if task.HasField("absence")), key=age_key):
         if draft.full:
             return
-        _plan_absence(draft, task, nodes.get(task.node_id))
+        _plan_absence(draft, task, nodes.get(task.node_id), relief)
 
 
-def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -> None:
+def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None, relief: dict[bool, bool]) -> None:
     service = draft.get(objects.Service, task.service_id)
     if node is None or service is None or service.removing or task.fenced or not _holds_volumes(draft, task):
         draft.edit(task).ClearField("absence")
@@ -64,14 +65,14 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -
     if may_resume and back:
         if _is_accounted_for(draft, task):
             _resume(draft, task, service, in_slot)
+            relief.clear()
             return
         until_unix_ms = node.state_since_unix_ms + REPORT_WAIT_MS_MAX
         may_resume = draft.now_unix_ms < until_unix_ms and not task.absence.reported.end_unseen
         if may_resume:
             draft.wake_at(until_unix_ms)
-    others = (each for each in draft.tasks_of(task.service_id) if each.meta.id != task.meta.id)
-    takers = (each for each in others if serving(each) and gets_traffic(service, each))
-    relieved = any(each.status.primary or not task.status.primary for each in takers)
+    if (relieved := relief.get(task.status.primary)) is None:
+        relieved = relief[task.status.primary] = _is_relieved(draft, service, task.status.primary)
     if relieved and task.status.primary:  # for good, or it would get the clients back when the new primary fails
         task = draft.edit(task)
         task.status.primary = False
@@ -82,6 +83,12 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None) -
     elif (may_resume, relieved) != (task.absence.resumable, task.absence.relieved):
         absence = draft.edit(task).absence
         absence.resumable, absence.relieved = may_resume, relieved
+
+
+def _is_relieved(draft: Draft, service: objects.Service, was_primary: bool) -> bool:
+    """Returns whether a task of the service can take the traffic of a lost one."""
+    takers = (each for each in draft.tasks_of(service.meta.id) if serving(each) and gets_traffic(service, each))
+    return any(each.status.primary or not was_primary for each in takers)
 
 
 def _is_given_up(node: objects.Node) -> bool:
