@@ -19,8 +19,9 @@ from daemon.state.tasks import gone, named_volumes
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
+from raft.derived import Groups
 from raft.store import Store
-from raft.view import caller_view
+from raft.view import caller_view, unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.files import content_problem, file_name_problem
 from spec.http.files import all_files
@@ -64,7 +65,9 @@ class AppFiles:
         fresh = [name for (_, name), each in self._versions.items() if each.generated and each.version == 1]
         table = self.draft.store.table(objects.TaskFile)
         fresh = [name for name in fresh if not table.by("name", (self.tenant, objects.FILE_KIND_SECRET, name))]
-        own = (each for each in table if fresh and (each.meta.tenant, each.app) == (self.tenant, self.app))
+        if not fresh:
+            return
+        own = (each for each in table.grouped(_tenant_of, self.tenant) if each.app == self.app)
         dropped = {
             each.meta.name for each in own if each.generated and (each.kind, each.meta.name) not in self._versions
         }
@@ -74,7 +77,7 @@ class AppFiles:
                 f"keep it with `name: {name}`"
             )
         volumes = {each.meta.name for each in self.draft.store.table(objects.Volume).by("app", (self.tenant, self.app))}
-        for name in sorted(specs) if fresh and not dropped else ():
+        for name in sorted(specs) if not dropped else ():
             has_data = specs[name].external_volumes or volumes.intersection(named_volumes(specs[name]))
             if has_data and any(each.name in fresh for each in specs[name].container.files):
                 yield (
@@ -187,9 +190,13 @@ def plan_create_file(
     return reply
 
 
+def _tenant_of(file: objects.TaskFile) -> tuple[str]:
+    return (file.meta.tenant,)
+
+
 def _created(draft: Draft, prepared: objects.TaskFile, newest: objects.TaskFile | None, app: str) -> objects.TaskFile:
-    tenant, table = prepared.meta.tenant, draft.store.table(objects.TaskFile)
-    if sum(each.meta.tenant == tenant for each in table) >= FILES_MAX:
+    tenant, table = prepared.meta.tenant, unfiltered(draft.store).table(objects.TaskFile)
+    if len(table.derived(Groups, _tenant_of).ids.get(tenant, ())) >= FILES_MAX:
         raise Refused(f"tenant {tenant} has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
     made = deepcopy(prepared)
     made.meta.id, made.app, made.fingerprint = draft.new_id(), app, prepared.fingerprint[:FINGERPRINT_BYTES]
