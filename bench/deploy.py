@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import shutil
 import sys
 import time
 from collections.abc import Sequence
@@ -20,6 +21,7 @@ from lab.layout import LabError
 COUNTS = sized((1, 10, 50), (1, 2))
 BAR_AT = COUNTS[-1]  # tasks, beside runc
 RUNC = "runc run -d, 4 at a time"
+CRUN = "crun"
 COMMAND = ["sleep", "1000000"]
 RUNS = sized(3, 1)
 RUNNING_SECONDS_MAX = 180.0
@@ -34,6 +36,22 @@ class Orchestrator(Protocol):
     def create(self, name: str, count: int, command: list[str]) -> None: ...
     def running_count(self, name: str) -> int: ...
     def remove(self, name: str) -> None: ...
+
+
+class WithCrun:
+    """Fairway's side with `runtime: crun`."""
+
+    def __init__(self, side: FairwaySide) -> None:
+        self._side = side
+
+    def create(self, name: str, count: int, command: list[str]) -> None:
+        self._side.create(name, count, command, CRUN)
+
+    def running_count(self, name: str) -> int:
+        return self._side.running_count(name)
+
+    def remove(self, name: str) -> None:
+        self._side.remove(name)
 
 
 def time_one(side: Orchestrator, name: str, count: int) -> tuple[float, float]:
@@ -63,11 +81,13 @@ def measure(sides: Sequence[str], counts: Sequence[int] = COUNTS) -> Report:
         if "swarm" in sides:
             orchestrators["swarm"] = stack.enter_context(Swarm(root))
         if "fairway" in sides:
-            orchestrators["fairway"] = stack.enter_context(FairwaySide(root))
+            orchestrators["fairway"] = fairway = stack.enter_context(FairwaySide(root))
+            if shutil.which(CRUN):
+                orchestrators[CRUN] = WithCrun(fairway)
         for run in range(RUNS):
             for count in counts:
                 for side_name, side in orchestrators.items():
-                    returned, started = time_one(side, f"n{count}r{run}", count)
+                    returned, started = time_one(side, f"{side_name}-n{count}r{run}", count)
                     since_return.setdefault((side_name, count), []).append(returned)
                     since_start.setdefault((side_name, count), []).append(started)
                     _progress(f"run {run + 1} of {RUNS}: {side_name}, {count} tasks: {returned:.2f} s")
@@ -106,6 +126,13 @@ def _report(
             met = ratio >= LIMIT_SHARE_MIN if bar and ratio is not None else None
             name = "fairway / runc"
             report.rows.append(Row(f"{count} tasks, {words}", "tasks/s", ours, RUNC, limit, name, ratio, bar, met))
+    if ours := since_return.get((CRUN, BAR_AT), []):
+        for peer, ratio_min in (("swarm", SWARM_RATIOS_MIN[BAR_AT]), ("runc", LIMIT_SHARE_MIN)):
+            ratio = quotient(theirs := since_return.get((peer, BAR_AT), []), ours)
+            what, met = f"{BAR_AT} running with crun", None if ratio is None else ratio >= ratio_min
+            report.rows.append(
+                Row(what, "s", ours, peer, theirs, f"{peer} / fairway", ratio, f"at least {ratio_min:g}", met)
+            )
     report.notes.append(
         "Swarm: Debian's docker.io, single node, --no-resolve-image, offline images, no published ports, tasks on\n"
         "its default bridge. The same root file system everywhere. runc: no network, no image, no supervision."

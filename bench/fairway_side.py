@@ -89,13 +89,14 @@ class FairwaySide:
         file.write_text(text)
         self.fairway("deploy", str(file))
 
-    def create(self, name: str, count: int, command: list[str]) -> None:
+    def create(self, name: str, count: int, command: list[str], runtime: str = "") -> None:
         """`fairway deploy --detach` of a file with one service, which returns as soon as it is accepted."""
         file = Path(self._folder.name) / f"{name}.yaml"
         words = ", ".join(f'"{word}"' for word in command)
         file.write_text(
             f"name: {name}\nservices:\n  tasks:\n    image: {IMAGE}\n    command: [{words}]\n"
             f"    stop_grace_period: 0s\n    deploy:\n      replicas: {count}\n"
+            + (f"    runtime: {runtime}\n" if runtime else "")
         )
         self.fairway("deploy", str(file), "--detach")
 

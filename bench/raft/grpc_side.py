@@ -1,4 +1,4 @@
-"""Writes through the public gRPC API of a lab of three hosts: deploys of apps with many services.
+"""Writes through the public gRPC API of a lab of three hosts: configs, and deploys of apps with many services.
 
 A deploy is one call and one transaction; what it writes is its services, each with a value of 200 bytes in its
 environment, and the app. Replicas are 0, so that nothing but the cluster's state changes.
@@ -7,6 +7,7 @@ environment, and the app. Replicas are 0, so that nothing but the cluster's stat
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Any
@@ -19,6 +20,7 @@ from lab.images import base_root
 from lab.layout import LabError
 from proto import control_pb2 as control
 from proto import control_pb2_grpc as control_grpc
+from proto import files_pb2 as files
 from proto import objects_pb2 as objects
 
 SERVICES = 50
@@ -45,14 +47,14 @@ class GrpcSide:
         return asyncio.run(self._write(clients, seconds, SERVICES))
 
     def write_singly(self, clients: int, seconds: float) -> Load:
-        """Each client changes a label of a host again and again: one call, one object."""
+        """Each call creates one config, which no service uses: nothing is planned, and no host is told."""
         return asyncio.run(self._write(clients, seconds, 0))
 
     async def _write(self, clients: int, seconds: float, services: int) -> Load:
         measurement = Measurement(seconds, operations_each=services + 1)
         async with grpc.aio.insecure_channel(f"unix:{self._leader_socket()}") as channel:
             stub: Any = control_grpc.ControlStub(channel)
-            ask: Callable[[int, int], Awaitable[Any]] = _deploy(stub, services) if services else _label(stub)
+            ask = _deploy(stub, services) if services else await _create_config(stub)
 
             async def client(number: int) -> None:
                 count = 0
@@ -89,10 +91,13 @@ def _deploy(stub: Any, services: int) -> Callable[[int, int], Awaitable[Any]]:
     return ask
 
 
-def _label(stub: Any) -> Callable[[int, int], Awaitable[Any]]:
+async def _create_config(stub: Any) -> Callable[[int, int], Awaitable[Any]]:
+    tenant = f"bench-{secrets.token_hex(4)}"  # a new one for each window, since a tenant's configs are limited
+    await stub.SetQuota(control.SetQuotaRequest(tenant=tenant, quota=objects.Quota(tasks=1)), timeout=CALL_SECONDS_MAX)
+
     async def ask(number: int, count: int) -> None:
-        request = control.UpdateNodeRequest(node="host-1")
-        request.set_labels[f"bench-{number}"] = str(count)
-        await stub.UpdateNode(request, timeout=CALL_SECONDS_MAX)
+        name, content = f"{tenant}/config-{number}-{count}", bytes(VALUE_BYTES)
+        request = files.CreateFileRequest(kind=files.FILE_KIND_CONFIG, name=name, content=content)
+        await stub.CreateFile(request, timeout=CALL_SECONDS_MAX)
 
     return ask

@@ -163,7 +163,7 @@ def _report(
         larger_is_better=True,
     )
     report.rows.append(_with_bar(row, GRPC_RATIO_MIN))
-    row = _compared("labels by gRPC, 64 clients, 1 a call", "per s", grpc_single, theirs, "per_second", True)
+    row = _compared("configs by gRPC, 64 clients, 1 a call", "per s", grpc_single, theirs, "per_second", True)
     report.rows.append(_with_bar(row, GRPC_RATIO_MIN))
     for what, unit, mine_values, theirs_values, limit in (
         ("leader killed to next write", "s", ours.failover_seconds, etcd.failover_seconds, FAILOVER_SECONDS_MAX),
