@@ -79,11 +79,14 @@ class _Tenants:
                 )
                 stack.callback(flood.kill)
             began = time.monotonic()
+            for kind, flood in floods.items():
+                if flood.stdout is None or not flood.stdout.readline():
+                    raise LabError(f"the flood of {kind} got no answer")
             time.sleep(WARM_UP_SECONDS)
             yield rates
             for kind, flood in floods.items():
                 answers = flood.communicate(timeout=FLOOD_END_SECONDS_MAX)[0]
-                if flood.returncode or not int(answers):
+                if flood.returncode:
                     raise LabError(f"the flood of {kind} did not work")
                 rates[kind] = int(answers) / (time.monotonic() - began)
 

@@ -1,4 +1,7 @@
-"""Floods the API as the holder of FAIRWAY_TOKEN, until its input ends; then prints how many answers it got."""
+"""Floods the API as the holder of FAIRWAY_TOKEN, until its input ends.
+
+It prints an empty line after its first answer, and the number of answers at the end.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +14,11 @@ import threading
 from collections.abc import Callable, Iterator
 
 from bench.fairway_side import IMAGE
-from bench.programs import WAIT_SECONDS_MAX
 from cli.connection import Cluster, connect
 from cli.failure import CommandFailed
 from proto import control_pb2 as control
 
+FIRST_ANSWER_SECONDS_MAX = 120.0
 REPLICAS = 2  # of each app that is deployed over and over
 CHATTY = "chatty"  # the app whose logs are followed
 
@@ -65,8 +68,10 @@ def main(kind: str) -> None:
 
     for number in range(threads):
         threading.Thread(target=flood, args=(number,), daemon=True).start()
+    if not answered.wait(FIRST_ANSWER_SECONDS_MAX):
+        os._exit(1)
+    print(flush=True)
     sys.stdin.read()
-    answered.wait(WAIT_SECONDS_MAX)
     print(next(answers), flush=True)
     os._exit(0)  # its threads are in the middle of calls
 

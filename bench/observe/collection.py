@@ -58,7 +58,8 @@ def measure() -> Report:
         pids += programs_beside(pids[0], "prometheus-node")
         cpu, bare_cpu, peer_cpu = cpu_percent([[pid] for pid in pids], WATCH_SECONDS)
         memory, bare_memory, peer_memory = map(_anonymous_mb, pids)
-        wait(lambda: _is_scraped(whole, query), "Prometheus has both targets and every task", SCRAPE_SECONDS_MAX, 1.0)
+        _wait_for_value(whole, [*query, "sum(up)"], 2)
+        _wait_for_value(whole, [*query, "count(fairway_task_memory_bytes)"], TASK_COUNT)
     report = Report("collection", f"Collection at {TASK_COUNT} tasks, with history and a scrape every 15 s")
     for unit, ours, peer, limit in (
         ("% of a core", cpu - bare_cpu, peer_cpu, CPU_PERCENT_MAX),
@@ -76,11 +77,14 @@ def measure() -> Report:
     return report
 
 
-def _is_scraped(side: FairwaySide, query: list[str]) -> bool:
-    def values(expression: str) -> list[int]:
-        return [int(each["value"][1]) for each in json.loads(side.lab.run_in(HOST, [*query, expression]).stdout)]
+def _wait_for_value(side: FairwaySide, query: list[str], wanted: int) -> None:
+    def values() -> list[int]:
+        return [int(each["value"][1]) for each in json.loads(side.lab.run_in(HOST, query).stdout)]
 
-    return values("sum(up)") == [2] and values("count(fairway_task_memory_bytes)") == [TASK_COUNT]
+    try:
+        wait(lambda: values() == [wanted], f"{query[-1]} is {wanted}", SCRAPE_SECONDS_MAX, 1.0)
+    except LabError as error:
+        raise LabError(f"{error}; Prometheus answers {values()}") from None
 
 
 def _restart(side: FairwaySide, build: Path) -> None:
