@@ -51,7 +51,9 @@ def push(options: argparse.Namespace) -> int:
 
 def warn_of_containerd_options(options: argparse.Namespace) -> None:
     if (options.containerd, options.namespace) != (CONTAINERD_SOCKET, CONTAINERD_NAMESPACE):
-        output.warn("--containerd and --namespace have no effect on an archive; they are for --from-containerd")
+        output.warn(
+            "--containerd and --namespace have no effect on an archive; they are for image load --from-containerd"
+        )
 
 
 def _load_from_containerd(options: argparse.Namespace) -> int:
