@@ -26,7 +26,7 @@ def commands(page: Path) -> list[list[str]]:
     """Prose may name a command without its arguments."""
     found = COMMAND.findall(OUTPUT.sub("", page.read_text()).replace("\\\n", " "))
     lines = [line for before, line in found if not (before == "`" and line in LISTED)]
-    return [shlex.split(re.split(" [<>|] ", line)[0], comments=True) for line in lines]
+    return [shlex.split(re.split(" [<>|] | &&[^']*$", line)[0], comments=True) for line in lines]
 
 
 def test_every_command_parses_and_is_no_alias() -> None:
