@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import subprocess
 import textwrap
 from pathlib import Path
 
@@ -26,7 +27,15 @@ def commands(page: Path) -> list[list[str]]:
     """Prose may name a command without its arguments."""
     found = COMMAND.findall(OUTPUT.sub("", page.read_text()).replace("\\\n", " "))
     lines = [line for before, line in found if not (before == "`" and line in LISTED)]
-    return [shlex.split(re.split(" [<>|] | &&[^']*$", line)[0], comments=True) for line in lines]
+    return [shlex.split(re.split(" [<>|] | &&(?!.*fairway )[^']*$", line)[0], comments=True) for line in lines]
+
+
+def test_every_shell_block_has_valid_syntax() -> None:
+    blocks = [(page.name, block) for page in PAGES for block in re.findall(r"(?s)```sh\n(.*?)```", page.read_text())]
+    assert len(blocks) > 50
+    for name, block in blocks:
+        checked = subprocess.run(["bash", "-n"], input=block, text=True, capture_output=True, check=False)
+        assert (checked.returncode, checked.stderr) == (0, ""), name
 
 
 def test_every_command_parses_and_is_no_alias() -> None:
