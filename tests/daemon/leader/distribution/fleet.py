@@ -96,10 +96,6 @@ class Host:
         self._reports_in.send_nowait(report)
 
     async def _take(self, data: bytes) -> None:
-        self.take(data)
-        await trio.lowlevel.checkpoint()
-
-    def take(self, data: bytes) -> None:
         self._counts.update(instructions=1, bytes=len(data))
         self.last = self._read(data)
         if self.last.HasField("state"):
@@ -110,6 +106,7 @@ class Host:
             if not self.slow:
                 self.catch_up()
         self.on_instruction(self)
+        await trio.lowlevel.checkpoint()
 
     def _read(self, data: bytes) -> HostInstruction:
         return HostInstruction.FromString(data)
