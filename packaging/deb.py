@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import argparse
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-from building import SOURCE, digest, whole_wheel
+from building import SOURCE, digest, say, whole_wheel
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from deb_archive import compress
 from deb_contents import build_package
 from libraries import Wheels
 
-from proto.formats.packages import signed_text
+from proto.formats.packages import OLDER_HOST_PACKAGE_BYTES_MAX, signed_text
 
 
 def main() -> None:
@@ -27,11 +29,26 @@ def main() -> None:
     try:
         arguments.output.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix="fairway-package-") as work:
-            package = build_package(Path(work), whole_wheel(Path(work)), Wheels(), arguments.output)
+            package = build(Path(work), whole_wheel(Path(work)), arguments.output)
         sign(package, arguments.sign)
-    except (OSError, subprocess.SubprocessError) as error:
+    except (OSError, ValueError, subprocess.SubprocessError) as error:
         sys.exit(f"./run package: {error}")
     sys.stdout.write(f"{package}\n")
+
+
+def build(work: Path, wheel: Path, output: Path) -> Path:
+    """Builds the package into `output`. Raises ValueError, and writes nothing there, if hosts would refuse it."""
+    plain = build_package(work, wheel, Wheels())
+    say(f"compressing {plain.name}")
+    package = work / "compressed.deb"
+    compress(plain, package)
+    size_bytes = package.stat().st_size
+    if size_bytes > OLDER_HOST_PACKAGE_BYTES_MAX:
+        raise ValueError(
+            f"{plain.name} has {size_bytes:,} bytes, but hosts up to 0.13.1 refuse an upgrade of more than "
+            f"{OLDER_HOST_PACKAGE_BYTES_MAX:,}; leave files out of the package, or raise the level in deb_archive.py"
+        )
+    return Path(shutil.move(package, output / plain.name))
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:

@@ -37,8 +37,8 @@ COMPLETIONS = {
 }
 
 
-def build_package(work: Path, wheel: Path, wheels: Wheels, output: Path, *, on_host: bool = False) -> Path:
-    """Returns the new package in `output`. With `on_host` it is for this machine alone, and barely compressed."""
+def build_package(work: Path, wheel: Path, wheels: Wheels, *, on_host: bool = False) -> Path:
+    """Builds an uncompressed package in `work`. With `on_host` it is for this machine alone, and lightly compressed."""
     architecture, root = run("dpkg", "--print-architecture").strip(), work / "root"
     build, docs = root / BUILD_IN_PACKAGE, root / "usr/share/doc/fairway"
     _add_libraries(build, wheel, wheels)
@@ -58,9 +58,10 @@ def build_package(work: Path, wheel: Path, wheels: Wheels, output: Path, *, on_h
         _write(root / place, run(build / "bin/python", "-IB", build / "bin/fairway", "completion", shell))
     _add_control(root, version, architecture, wheels.minors)
     run("chmod", "-R", "u=rwX,go=rX,a-s", root)
-    package = output / f"fairway_{version}_{architecture}.deb"
-    say(f"compressing {package.name}")
-    run("dpkg-deb", "--root-owner-group", "-Zzstd", "-z1" if on_host else "-z9", "--build", root, package)
+    package = work / f"fairway_{version}_{architecture}.deb"
+    say(f"packing {package.name}")
+    compression = ("-Zzstd", "-z1") if on_host else ("-Znone",)
+    run("dpkg-deb", "--root-owner-group", *compression, "--build", root, package)
     return package
 
 

@@ -18,7 +18,7 @@ def main() -> None:
         sys.exit(f"this version of Fairway needs Python 3.{PYTHON_MINORS[0]} to 3.{PYTHON_MINORS[-1]}, not 3.{own}")
     wheels = Wheels(tuple(minor for minor in PYTHON_MINORS if minor >= own), work)
     try:
-        build_package(work, wheel, wheels, work, on_host=True).rename(folder / "fairway.deb")
+        build_package(work, wheel, wheels, on_host=True).rename(folder / "fairway.deb")
     except (OSError, subprocess.SubprocessError) as error:
         sys.exit(f"the package was not built: {error}")
 

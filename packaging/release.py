@@ -14,7 +14,6 @@ from pathlib import Path
 import apt_repository
 import client
 import deb
-import deb_contents
 import libraries
 from building import digest, say, settings, whole_wheel
 
@@ -47,7 +46,7 @@ def _build(work: Path, arguments: argparse.Namespace, signer: apt_repository.Sig
     output: Path = arguments.output
     output.mkdir(parents=True, exist_ok=True)
     version, whole = settings()["metadata"]["version"], whole_wheel(work)
-    package = deb_contents.build_package(work, whole, libraries.Wheels(), output)
+    package = deb.build(work, whole, output)
     wheels = [Path(shutil.copy(wheel, output)) for wheel in (whole, client.build_wheel(work / "client", whole))]
     for each in (package, wheels[0]):
         deb.sign(each, arguments.sign)

@@ -154,6 +154,8 @@ class _BuildFeatureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_BuildFea
     """it enforces `Quota.backup_bytes`"""
     BUILD_FEATURE_WHEELS: _BuildFeature.ValueType  # 4
     """it can be upgraded with a wheel"""
+    BUILD_FEATURE_LARGE_PACKAGES: _BuildFeature.ValueType  # 5
+    """it can be upgraded with a package of more than 100 MiB"""
 
 class BuildFeature(_BuildFeature, metaclass=_BuildFeatureEnumTypeWrapper):
     """what only some hosts must know, so that it needs no feature level"""
@@ -167,6 +169,8 @@ BUILD_FEATURE_BACKUP_QUOTA: BuildFeature.ValueType  # 3
 """it enforces `Quota.backup_bytes`"""
 BUILD_FEATURE_WHEELS: BuildFeature.ValueType  # 4
 """it can be upgraded with a wheel"""
+BUILD_FEATURE_LARGE_PACKAGES: BuildFeature.ValueType  # 5
+"""it can be upgraded with a package of more than 100 MiB"""
 Global___BuildFeature: _TypeAlias = BuildFeature  # noqa: Y015
 
 @_typing.final

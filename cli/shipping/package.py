@@ -5,16 +5,17 @@ from __future__ import annotations
 import argparse
 import contextlib
 import re
-from collections.abc import Collection
+from collections.abc import Mapping
 from pathlib import Path
 
 from cli.connection import Cluster
 from cli.failure import EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.shipping.packing import CannotPack, pack
+from cli.printing import words
+from cli.shipping.packing import CannotPack, pack_file
 from cli.shipping.sending import send_if_missing
 from proto import control_pb2, objects_pb2
-from proto.formats.packages import DEB_MAGIC, WHEEL_MAGIC
+from proto.formats.packages import DEB_MAGIC, OLDER_HOST_PACKAGE_BYTES_MAX, PACKAGE_BYTES_MAX, WHEEL_MAGIC
 from proto.maintenance_pb2 import StartMaintenanceRequest
 from proto.rules.levels import COMPOSE_LEVEL
 from spec.formatting import names_text
@@ -22,6 +23,8 @@ from spec.maintenance.runs import may_reboot
 
 OPERATION = "upgrade Fairway"
 BESIDE_BYTES_MAX = 4096  # of a digest's or signature's file
+
+Hosts = Mapping[str, objects_pb2.NodeDescription]  # by name
 
 
 def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: argparse.Namespace) -> None:
@@ -33,13 +36,18 @@ def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: arg
     path, package = Path(options.package), request.spec.package
     request.spec.no_drain |= not may_reboot(request.spec)
     try:
+        if path.exists() and not path.is_file():
+            raise CommandFailed(OPERATION, f"{path} is not a regular file", EXIT_USAGE)
         if not (start := _start_of(path)).startswith((DEB_MAGIC, WHEEL_MAGIC)):
             why = f"{path} is no Debian package and no wheel; without a file, hosts get the version of this client"
             raise CommandFailed(OPERATION, why, EXIT_USAGE)
         package.name, package.sha256 = path.name, _expected_digest(path, options.sha256)
         with contextlib.suppress(FileNotFoundError):
             package.signature = _start_of(Path(f"{path}.sig"))
-        packed = pack(path, str(path))
+        if (size_bytes := path.stat().st_size) > PACKAGE_BYTES_MAX:
+            why = f"{path} has {words.size(size_bytes)}; the maximum for a package is {words.size(PACKAGE_BYTES_MAX)}"
+            raise CommandFailed(OPERATION, why)
+        packed = pack_file(path)
     except OSError as error:
         raise CommandFailed(OPERATION, f"{error.filename or path}: {error.strerror}", EXIT_USAGE) from error
     except CannotPack as error:
@@ -52,21 +60,37 @@ def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: arg
         trial = StartMaintenanceRequest(spec=request.spec, script=request.script, dry_run=True)
         # What the cluster refuses is not uploaded.
         chosen = {host.name for host in cluster.ask(OPERATION, repeatable=True).StartMaintenance(trial).hosts}
+        nodes = cluster.read(OPERATION).GetCluster(control_pb2.GetClusterRequest()).nodes
+        hosts = {node.meta.name: node.description for node in nodes if node.meta.name in chosen}
+        _check_size(hosts, path, packed.size_bytes)
         if start.startswith(WHEEL_MAGIC):
-            _check_hosts(cluster, chosen, getattr(options, "own_version", ""))
+            _check_wheel(hosts, getattr(options, "own_version", ""))
         if not options.dry_run:
             cluster.tenant = ""  # the package is the cluster's, whatever FAIRWAY_TENANT says
             send_if_missing(cluster, OPERATION, packed)
 
 
-def _check_hosts(cluster: Cluster, names: Collection[str], own_version: str) -> None:
-    """Refuses a wheel for hosts that cannot take one, and the client's own version for hosts that have a later one."""
-    nodes = cluster.read(OPERATION).GetCluster(control_pb2.GetClusterRequest()).nodes
-    hosts = {node.meta.name: node.description for node in nodes if node.meta.name in names}
-    if old := [name for name, each in hosts.items() if objects_pb2.BUILD_FEATURE_WHEELS not in each.build_features]:
+def _hosts_without(hosts: Hosts, feature: objects_pb2.BuildFeature.ValueType) -> list[str]:
+    return sorted(name for name, description in hosts.items() if feature not in description.build_features)
+
+
+def _check_size(hosts: Hosts, path: Path, size_bytes: int) -> None:
+    """Refuses a package that an older host would reject only after the run has begun."""
+    old = _hosts_without(hosts, objects_pb2.BUILD_FEATURE_LARGE_PACKAGES)
+    if old and size_bytes > OLDER_HOST_PACKAGE_BYTES_MAX:
         raise CommandFailed(
             OPERATION,
-            f"the version on {names_text(sorted(old), 'hosts')} can only be upgraded with a Debian package; "
+            f"{path} has {words.size(size_bytes)}, and the version on {names_text(old, 'hosts')} takes at most "
+            f"{words.size(OLDER_HOST_PACKAGE_BYTES_MAX)}; use a package of Fairway 0.13.2 or later, which is smaller",
+        )
+
+
+def _check_wheel(hosts: Hosts, own_version: str) -> None:
+    """Refuses a wheel for hosts that cannot take one, and the client's own version for hosts that have a later one."""
+    if old := _hosts_without(hosts, objects_pb2.BUILD_FEATURE_WHEELS):
+        raise CommandFailed(
+            OPERATION,
+            f"the version on {names_text(old, 'hosts')} can only be upgraded with a Debian package; "
             "build one with `./run package`, and give it to this command",
         )
     for name, each in hosts.items():

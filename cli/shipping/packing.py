@@ -108,6 +108,11 @@ def pack(path: Path, shown: str, owners: frozenset[int] | None = None) -> Packed
     return _packed(path, shown, [Found(b"", info)], path.name, owners, [])
 
 
+def pack_file(path: Path) -> Packed:
+    """Packs a file that is not for a mount, so the caller limits its size. Raises as `pack` does."""
+    return _packed(path, str(path), [Found(b"", path.stat())], path.name, own_users(), [])
+
+
 def pack_empty_file(name: str) -> Packed:
     """One that belongs to the container's user and that nobody else may read: certificates are kept in such files."""
     with _Writing() as writing:
@@ -293,7 +298,7 @@ class _Writing:
                 with os.fdopen(opened, "rb") as file:
                     before = os.fstat(opened)
                     hashed, size_bytes = hashlib.sha256(), 0
-                    while (data := file.read(CHUNK_BYTES)) and size_bytes <= MOUNT_BYTES_MAX:
+                    while (data := file.read(CHUNK_BYTES)) and size_bytes <= before.st_size:
                         hashed.update(data)
                         copy.write(data)
                         size_bytes += len(data)

@@ -16,7 +16,18 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.matrix import booted, emulated, from_clone, neighbours, over_ssh, short, tutorial, user_mode, walk
+from tests.matrix import (
+    booted,
+    emulated,
+    from_clone,
+    from_release,
+    neighbours,
+    over_ssh,
+    short,
+    tutorial,
+    user_mode,
+    walk,
+)
 
 
 @dataclass(frozen=True)
@@ -48,6 +59,10 @@ ROWS |= {
 ROWS |= {
     f"{release}-clone": Row("from a Git URL to three hosts, and an upgrade", partial(from_clone.run, release))
     for release in ("12", "testing")
+}
+ROWS |= {
+    f"12-from-{version}": Row("an upgrade to the output of ./run package", partial(from_release.run, version))
+    for version in ("0.7.0", "0.13.1")
 }
 ROWS |= {
     "12-ssh": Row("a release; init and node add over ssh, also after failures", partial(over_ssh.run, "12")),

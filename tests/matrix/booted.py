@@ -67,6 +67,21 @@ class Booted(Servers):
     def versions(self) -> set[str]:
         return {view["node"]["description"]["fairway_version"] for view in self.json("node ls")}
 
+    def wait_booted(self) -> None:
+        for host in self.hosts:
+            self.wait(lambda host=host: self.unit(host, "containerd", "ActiveState") == "active", f"{host} has booted")
+
+    def form_cluster(self) -> None:
+        """Joins the hosts and deploys APP, with commands that earlier releases have too."""
+        first = self.lab.address("host-1")
+        self.shell("host-1", f"fairway init --address {first}")
+        token = self.shell("host-1", "fairway token create -q --role voter").strip()
+        for host in self.hosts[1:]:
+            self.shell(host, f"fairway join {first} --token {token}")
+        self.wait_whole()
+        self.shell("host-1", f"fairway image load {images.build('static-web')}")
+        self.deploy(APP)
+
     def wait_whole(self) -> None:
         for host in self.hosts:
             self.wait(lambda host=host: self._works(host), f"{host} works")
@@ -122,8 +137,7 @@ def run(release: str, folder: Path) -> dict[str, str]:
 
 def install(hosts: Booted) -> None:
     """host-3 gets Fairway by install.sh."""
-    for host in hosts.hosts:
-        hosts.wait(lambda host=host: hosts.unit(host, "containerd", "ActiveState") == "active", f"{host} has booted")
+    hosts.wait_booted()
     for host in ("host-1", "host-2"):
         hosts.shell(host, f"{APT} install {builds.package('first')}")
     copy = f"mkdir {COPY} && tar -C {SOURCE} --exclude='./.*' --exclude=./dist -c . | tar -C {COPY} -x"
@@ -131,14 +145,7 @@ def install(hosts: Booted) -> None:
     assert not (said := hosts.shell("host-1", "systemd-analyze verify fairwayd.service 2>&1; dpkg -V fairway")), said
     print("  verify is clean;", hosts.shell("host-1", "systemd-analyze security fairwayd | tail -1").strip())
     hosts.shell("host-1", "setpriv --reuid=65534 fairway --help")
-    first = hosts.lab.address("host-1")
-    hosts.shell("host-1", f"fairway init --address {first}")
-    token = hosts.shell("host-1", "fairway host token create -q --role voter").strip()
-    for host in hosts.hosts[1:]:
-        hosts.shell(host, f"fairway join {first} --token {token}")
-    hosts.wait_whole()
-    hosts.shell("host-1", f"fairway image load {images.build('static-web')}")
-    hosts.deploy(APP)
+    hosts.form_cluster()
     with hosts.unharmed("upgrade of a host of install.sh, then the package in its place"):
         hosts.shell("host-1", f"fairway upgrade {builds.package('first')} --hosts host-3")
         hosts.shell("host-3", f"{APT} install {builds.package('first')} && rm -r /opt/fairway")

@@ -1,10 +1,11 @@
-"""Real packages of this source tree, as they are and with faults; built once for all rows."""
+"""Real packages of this source tree, as it is and with faults, and of earlier releases; built once for all rows."""
 
 from __future__ import annotations
 
 import atexit
 import functools
 import hashlib
+import os
 import re
 import shutil
 import subprocess
@@ -15,6 +16,7 @@ from pathlib import Path
 from lab.layout import CACHE
 from lab.trees import SOURCE
 from proto.rules.levels import FEATURE_LEVEL
+from tests.system.releases import COMMITS, source_tree
 
 BUILD_SECONDS_MAX = 900
 _START = "    interpreter.tune()"
@@ -61,6 +63,25 @@ def package(name: str) -> Path:
         options = ["--output", folder(), "--sign", folder() / "key.pem"]
         command = [sys.executable, source / "packaging/deb.py", *options]
         return Path(subprocess.check_output(command, text=True, timeout=BUILD_SECONDS_MAX).strip())
+
+
+@functools.cache
+def unchanged_package() -> Path:
+    """Runs `./run package`, as a release does."""
+    command = [SOURCE / "run", "package", "--output", folder()]
+    return Path(subprocess.check_output(command, text=True, timeout=BUILD_SECONDS_MAX).strip())
+
+
+def released_package(version: str) -> Path:
+    """Builds an earlier release with its own scripts, and keeps the package in the cache."""
+    cached = CACHE / f"package-{COMMITS[version]}"
+    if not any(cached.glob("*.sha256")):  # it is written last
+        with tempfile.TemporaryDirectory() as work:
+            source = source_tree(COMMITS[version], Path(work))
+            (source / ".cache").symlink_to(CACHE)  # for the libraries' wheels
+            command = [sys.executable, source / "packaging/deb.py", "--output", cached]
+            subprocess.run(command, env=os.environ | {"PYTHONPATH": str(source)}, check=True, timeout=BUILD_SECONDS_MAX)
+    return next(cached.glob("*.deb"))
 
 
 def damaged() -> Path:

@@ -1,4 +1,4 @@
-"""The Debian package builds, and the program in it starts."""
+"""The Debian package builds, `fairway upgrade` accepts it for older hosts, and the program in it starts."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ import pytest
 from daemon.operations.upgrade.package import BUILD_IN_PACKAGE
 from lab.trees import SOURCE
 from proto.rules.levels import FEATURE_LEVEL
+from tests.simulated.builds import run_older_build
+from tests.simulated.world.cluster import simulated_cluster
 
 pytestmark = [pytest.mark.root, pytest.mark.release(seconds=120)]
 
@@ -19,6 +21,9 @@ pytestmark = [pytest.mark.root, pytest.mark.release(seconds=120)]
 def test_it_builds_and_starts(tmp_path: Path) -> None:
     build = [sys.executable, SOURCE / "packaging/deb.py", "--output", tmp_path]
     package = subprocess.check_output(build, text=True, timeout=900).strip()
+    with simulated_cluster(0, tmp_path, hosts=1) as cluster:
+        run_older_build(cluster, cluster["host-1"])
+        cluster.fairway("upgrade", package, "--dry-run")
     subprocess.run(["dpkg-deb", "--extract", package, root := tmp_path / "root"], check=True, timeout=300)
     folder = root / BUILD_IN_PACKAGE
     assert json.loads((folder / "build.json").read_text())["feature_level"] == FEATURE_LEVEL

@@ -16,7 +16,7 @@ import trio
 
 from daemon.agent.images.agent import ImageAgent
 from daemon.node.errors import Kind, Refused
-from proto.formats.shipped_files import FILE_BYTES_MAX
+from proto.formats.packages import PACKAGE_BYTES_MAX
 from proto.packages_pb2 import FairwayPackage
 from runtime.images.store import ImageStore
 
@@ -74,8 +74,10 @@ class PackageFetcher:
         layer.seek(0)
         with tarfile.open(fileobj=layer, mode="r:") as archive:
             entry = next((each for each in archive if each.isfile()), None)
-            if entry is None or entry.size > FILE_BYTES_MAX or (content := archive.extractfile(entry)) is None:
+            if entry is None or (content := archive.extractfile(entry)) is None:
                 raise ValueError("what was uploaded is no package")
+            if entry.size > PACKAGE_BYTES_MAX:
+                raise ValueError(f"it is larger than {PACKAGE_BYTES_MAX >> 20} MiB")
             self._file.unlink(missing_ok=True)
             with self._file.open("wb") as file:
                 shutil.copyfileobj(content, file)

@@ -63,7 +63,7 @@ class Images:
         self.leases: dict[str, set[tuple[str, str]]] = {}  # (kind, name) of what each protects
         self._host = host
         self._in_use = in_use
-        self._writes: dict[str, bytes] = {}
+        self._writes: dict[str, bytearray] = {}
         self.calls: dict[str, Callable[[Any, str], Any]] = {
             "introspection.v1.Introspection/Plugins": self._plugins,
             "leases.v1.Leases/Create": lambda request, _: self.leases.setdefault(request.id, set()),
@@ -116,13 +116,14 @@ class Images:
         if digest in self.blobs:
             self._writes.pop(request.ref, None)
             raise AlreadyExists(f"content {digest}: already exists")
-        self._writes[request.ref] = data = self._writes.get(request.ref, b"") + request.data
+        data = self._writes.setdefault(request.ref, bytearray())
+        data += request.data
         if request.action == _ACTION.COMMIT:
             if digest_of(data) != digest:
                 raise NotPossible(f"unexpected commit digest {digest_of(data)}, expected {digest}")
             info = api.ContentInfo(digest=digest, size=len(data), labels=request.labels)
             info.created_at.FromNanoseconds(self._host.clock.unix_ns())
-            self.blobs[digest] = (info, self._writes.pop(request.ref))
+            self.blobs[digest] = (info, bytes(self._writes.pop(request.ref)))
         return api.WriteContentResponse(offset=len(data))
 
     def _label(self, request: api.UpdateContentRequest, _lease: str) -> None:

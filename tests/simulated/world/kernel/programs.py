@@ -100,7 +100,7 @@ class _Program:
                 self._host.simulation.later(float(arguments[0]), self._continue)
                 return
             if name == "exit":
-                status, self._commands = int(arguments[0]), []
+                status, self._commands = int(arguments[0]) if arguments else status, []
             elif name == "echo":
                 status = self._print(" ".join(arguments))
             elif name in known:
