@@ -2,7 +2,7 @@
 name: gitea
 services:
   web:
-    image: gitea/gitea:1.24.7
+    image: gitea/gitea:1.27
     environment:
       GITEA__server__ROOT_URL: https://git.example.com/
       GITEA__server__DISABLE_SSH: "true"
