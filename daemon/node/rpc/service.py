@@ -20,6 +20,7 @@ import math
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import cache, cached_property
 from typing import Any
 
 import grpc
@@ -52,6 +53,14 @@ Context = Any  # grpc.aio.ServicerContext, whose type parameters nothing here de
 Receive = Callable[[], Awaitable[Any]]
 Send = Callable[[Any], Awaitable[None]]
 
+# By whether the requests and the replies are streams.
+_HANDLER_FACTORIES: dict[tuple[bool, bool], Callable[..., Any]] = {
+    (False, False): grpc.unary_unary_rpc_method_handler,
+    (False, True): grpc.unary_stream_rpc_method_handler,
+    (True, False): grpc.stream_unary_rpc_method_handler,
+    (True, True): grpc.stream_stream_rpc_method_handler,
+}
+
 
 @dataclass(frozen=True)
 class Method:
@@ -60,19 +69,20 @@ class Method:
     descriptor: MethodDescriptor
     path: str  # "/fairway.v1.Control/ListNodes"
 
-    @classmethod
-    def of(cls, descriptor: MethodDescriptor) -> Method:
-        return cls(descriptor, f"/{descriptor.containing_service.full_name}/{descriptor.name}")
+    @staticmethod
+    @cache
+    def of(descriptor: MethodDescriptor) -> Method:
+        return Method(descriptor, f"/{descriptor.containing_service.full_name}/{descriptor.name}")
 
     @property
     def rule(self) -> Rule:
         return rule_of(self.path)
 
-    @property
+    @cached_property
     def python_name(self) -> str:
         return re.sub(r"(?<!^)(?=[A-Z])", "_", self.descriptor.name).lower()
 
-    @property
+    @cached_property
     def request_class(self) -> type[Message]:
         return GetMessageClass(self.descriptor.input_type)
 
@@ -149,13 +159,7 @@ def _handler(
             logger.exception("%s failed", method.path)
             await context.abort(grpc.StatusCode.INTERNAL, f"{method.path} failed; fairwayd's log on this host says why")
 
-    factory: dict[tuple[bool, bool], Callable[..., Any]] = {
-        (False, False): grpc.unary_unary_rpc_method_handler,
-        (False, True): grpc.unary_stream_rpc_method_handler,
-        (True, False): grpc.stream_unary_rpc_method_handler,
-        (True, True): grpc.stream_stream_rpc_method_handler,
-    }
-    handler: grpc.RpcMethodHandler[Any, Any] = factory[streams_in, streams_out](
+    handler: grpc.RpcMethodHandler[Any, Any] = _HANDLER_FACTORIES[streams_in, streams_out](
         serve, request_deserializer=method.request_class.FromString, response_serializer=_serialise
     )
     return handler
