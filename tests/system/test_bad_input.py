@@ -1,4 +1,4 @@
-"""What is refused: each with words that name the cause, and the cluster stays as it was."""
+"""Refusals that need containerd or real TLS. Each names its cause and leaves the cluster as it was."""
 
 from __future__ import annotations
 
@@ -30,22 +30,6 @@ def written(cluster: Cluster, text: str) -> str:
 
 
 # ---- files ---------------------------------------------------------------------------------------
-
-
-def test_an_unknown_key_is_refused_by_name_file_and_line(cluster: Cluster) -> None:
-    path = written(cluster, "name: bad\nservices:\n  web:\n    image: static-web:1\n    imag: typo\n")
-    with cluster.unchanged():
-        words = cluster.refused("deploy", path)
-    assert "imag" in words
-    assert f"{path}:5" in words
-
-
-def test_a_key_that_fairway_lacks_is_refused_with_what_to_do(cluster: Cluster) -> None:
-    path = written(cluster, "name: bad\nservices:\n  web:\n    image: static-web:1\n    volumes_from: [db]\n")
-    with cluster.unchanged():
-        words = cluster.refused("deploy", path)
-    assert f"{path}:5" in words
-    assert "list the volumes in volumes" in words
 
 
 def damaged(content: bytes, mark: bytes) -> bytes:
@@ -85,10 +69,6 @@ def test_a_bad_image_archive_is_refused(cluster: Cluster, which: str) -> None:
         assert left.stdout == "", f"{host} keeps the archive"
 
 
-def test_an_archive_that_does_not_exist_is_named(cluster: Cluster) -> None:
-    assert "/nowhere.tar" in cluster.refused("image", "load", "/nowhere.tar")
-
-
 # ---- joining -------------------------------------------------------------------------------------
 
 
@@ -105,38 +85,16 @@ def phase(cluster: Cluster, host: str) -> str:
     return str(cluster.json("status", host=host)["host"]["phase"])
 
 
-def token(cluster: Cluster, *options: str) -> str:
-    return cluster.fairway("token", "create", "--role", "worker", "-q", *options).stdout.strip()
+def token(cluster: Cluster) -> str:
+    return cluster.fairway("token", "create", "--role", "worker", "-q").stdout.strip()
 
 
-def join(cluster: Cluster, host: str, with_token: str, name: str = "newcomer") -> str:
+def join(cluster: Cluster, host: str, with_token: str) -> str:
     """What a join that is refused says; the host must stay without a cluster."""
-    arguments = ("join", cluster.lab.address("host-1"), "--token", with_token, "--name", name)
+    arguments = ("join", cluster.lab.address("host-1"), "--token", with_token, "--name", "newcomer")
     words = cluster.refused(*arguments, "--address", cluster.lab.address(host), host=host)
     assert phase(cluster, host) == "new"
     return words
-
-
-def test_a_node_name_that_is_taken_is_refused(cluster: Cluster, newcomer: str) -> None:
-    good = token(cluster)
-    with cluster.unchanged():
-        words = join(cluster, newcomer, good, name="host-2")
-    assert "host-2" in words
-    assert "already" in words
-
-
-def test_an_expired_token_is_refused(cluster: Cluster, newcomer: str) -> None:
-    short = token(cluster, "--valid", "1s", "--name", "short")
-    cluster.wait(lambda: "expired" in cluster.fairway("token", "ls").stdout, "the token has expired")
-    with cluster.unchanged():
-        assert "expired" in join(cluster, newcomer, short)
-
-
-def test_a_revoked_token_is_refused(cluster: Cluster, newcomer: str) -> None:
-    made = cluster.json("token", "create", "--role", "worker", "--name", "revoked")
-    cluster.fairway("token", "revoke", made["token"]["meta"]["id"])
-    with cluster.unchanged():
-        assert "revoked" in join(cluster, newcomer, made["text"])
 
 
 def test_a_token_of_another_cluster_is_refused(cluster: Cluster, lonely: Cluster, newcomer: str) -> None:
@@ -144,22 +102,6 @@ def test_a_token_of_another_cluster_is_refused(cluster: Cluster, lonely: Cluster
     with cluster.unchanged():
         words = join(cluster, newcomer, foreign)
     assert "another cluster" in words or "fingerprint" in words
-
-
-@pytest.mark.parametrize("text", ["nonsense", "fw1.", ""])
-def test_what_is_no_token_is_refused(cluster: Cluster, newcomer: str, text: str) -> None:
-    assert "token" in join(cluster, newcomer, text)
-
-
-def test_a_host_of_a_cluster_cannot_join_again(cluster: Cluster) -> None:
-    with cluster.unchanged():
-        words = cluster.refused("join", cluster.lab.address("host-1"), "--token", token_text(), host="host-2")
-    assert "belongs to" in words
-
-
-def token_text() -> str:
-    """Looks like a token and is none."""
-    return "nonsense"
 
 
 def test_a_certificate_of_another_cluster_opens_nothing(cluster: Cluster, lonely: Cluster) -> None:
@@ -179,19 +121,6 @@ def test_a_certificate_of_another_cluster_opens_nothing(cluster: Cluster, lonely
 
 
 # ---- apps ----------------------------------------------------------------------------------------
-
-
-def test_a_published_port_that_is_taken_is_refused(cluster: Cluster) -> None:
-    app = SITE.format(name="{name}", image="static-web:1") + "    ports: ['8099:8000']\n"
-    cluster.deploy(app.format(name="first"))
-    try:
-        path = written(cluster, app.format(name="second"))
-        with cluster.unchanged():
-            words = cluster.refused("deploy", path)
-        assert "8099" in words
-        assert "first" in words
-    finally:
-        cluster.remove("first")
 
 
 def stays_pending(cluster: Cluster, name: str, text: str, *words: str) -> None:
@@ -218,27 +147,6 @@ def stays_pending(cluster: Cluster, name: str, text: str, *words: str) -> None:
         cluster.remove(name)
 
 
-def test_more_memory_than_any_host_has_is_said_with_amounts(cluster: Cluster) -> None:
-    text = SITE.format(name="greedy", image="static-web:1")
-    with cluster.unchanged():
-        text += "    deploy: {resources: {reservations: {memory: 100g}}}\n"
-        stays_pending(cluster, "greedy", text, "memory", "100 GiB", "4 GiB")
-
-
 def test_an_image_that_no_host_has_is_said(cluster: Cluster) -> None:
     text = SITE.format(name="unknown", image="no-such-image:9")
     stays_pending(cluster, "unknown", text, "no-such-image:9", "image load")
-
-
-def test_a_constraint_that_no_host_meets_is_said(cluster: Cluster) -> None:
-    text = SITE.format(name="picky", image="static-web:1")
-    text += "    deploy: {placement: {constraints: [node.labels.disk == ssd]}}\n"
-    stays_pending(cluster, "picky", text, "disk")
-
-
-def test_a_bind_mount_that_no_host_allows_is_refused(cluster: Cluster) -> None:
-    text = SITE.format(name="binder", image="static-web:1") + "    volumes: ['/etc:/host-etc:ro']\n"
-    said = cluster.fairway("deploy", written(cluster, text), ok=False)
-    assert said.returncode != 0
-    assert "fairway allow mount /etc --read-only --app binder --host " in said.stderr
-    assert "binder" not in cluster.fairway("ls").stdout
