@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 
+from daemon.state.claims import is_lost
 from daemon.state.services import gets_traffic
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
+from proto.rules.primary import has_primary_probe
 from tests.disorder import apps
 from tests.disorder.apps import Wanted, mark_of
 from tests.disorder.sights import Sight
@@ -83,7 +85,8 @@ def _parts(
     needed = {(name.partition("/")[0], (actual.get(name) or each).network) for name, each in wanted.items()}
     yield from _both("network", {"/".join(each) for each in needed}, {"/".join(each) for each in networks})
     for volume in stored.all(objects.Volume):
-        if volume.app.startswith(prefix) and (volume.removing or volume.app not in names):
+        orphaned = volume.app not in names and not is_lost(volume)  # what a failover has set aside outlives its app
+        if volume.app.startswith(prefix) and (volume.removing or orphaned):
             yield f"volume {volume.app}/{volume.meta.name} is there, though its app was removed with its volumes"
     for file in stored.all(objects.TaskFile):
         if file.app.startswith(prefix) and file.app not in names:
@@ -240,10 +243,13 @@ def _host(host: str, sight: Sight, stored: Stored, nodes: Mapping[str, objects.N
 
 
 def _traffic(sight: Sight, stored: Stored) -> Iterator[str]:
-    """What balancers and names lead to are the ready tasks."""
+    """Balancers and names lead to the ready tasks, or to the only primary if the service probes for one."""
     ready: dict[str, set[str]] = defaultdict(set)
     by_id = {service.meta.id: service for service in stored.all(objects.Service)}
+    claims = Counter(task.service_id for task in stored.all(objects.Task) if task.status.primary)
     for task in stored.all(objects.Task):
+        if has_primary_probe(task.spec) and not (task.status.primary and claims[task.service_id] == 1):
+            continue
         if serving(task) and task.address and gets_traffic(by_id.get(task.service_id), task):
             ready[task.service_id].add(task.address)
     ready.update((service_id, set()) for service_id in sight.spared)

@@ -13,6 +13,7 @@ import trio
 from daemon.network.sites.agent import TunnelAgent
 from daemon.node.config.sections import JoinConfig
 from proto import objects_pb2 as objects
+from tests.simulated.judge.record import Rule
 from tests.simulated.volumes import Data, compose
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -127,6 +128,7 @@ def test_a_host_that_is_out_stays_out_until_it_is_told_otherwise(single: Cluster
 
 @pytest.mark.release
 def test_a_host_with_state_but_no_identity_stays_out(single: Cluster) -> None:
+    single.judge.waive(Rule.CONVERGENCE)  # the host remains a member that is down
     give_token(single, role="voter")
     host = newcomer(single)
     wait_in(single, host)
@@ -236,3 +238,4 @@ def test_a_change_that_arrives_while_a_host_leaves_does_not_bring_its_network_ba
     assert host.kernel.applied is not None
     single.fairway("leave", "--force", host=host)
     assert host.kernel.applied is None
+    single.forget_history()

@@ -41,7 +41,8 @@ def fires(cluster: Cluster, rule: Rule, words: str = "") -> Iterator[None]:
         cluster.judge.waive(other)
     with pytest.raises(AssertionError, match=f"{rule}: .*{words}"):
         yield
-        cluster.sleep(15)
+        if rule != Rule.CONVERGENCE:  # that verdict is the last step of a test, so it must raise by itself
+            cluster.sleep(15)
     cluster.judge.waive(rule)
 
 
@@ -227,3 +228,5 @@ def test_daemon_that_crashes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) 
     with monkeypatch.context() as broken, pytest.raises(AssertionError, match="fairwayd crashed"):
         broken.setattr(task_runner, "next_step", None)
         deploy(cluster, 1)
+    cluster.wait(lambda: not cluster["host-1"].daemon_runs, "its process ends")
+    cluster.make_whole()

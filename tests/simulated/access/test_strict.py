@@ -12,6 +12,7 @@ from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account
 from tests.simulated.access.accounts import add_tenant
 from tests.simulated.access.host_networks import encrypts, host_in
+from tests.simulated.judge.record import Rule
 from tests.simulated.rotation.rotating import identity_of
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -94,6 +95,7 @@ def test_a_public_host_needs_no_choice_while_it_is_alone_in_its_site(make_cluste
         done = cluster.fairway("join", first.address, "--token", text, host=host_in(cluster, network), ok=False)
         assert done.returncode == code
         assert ("network encryption set wireguard" in done.stderr) == (code == 1)
+    cluster.judge.waive(Rule.CONVERGENCE)  # the second host never reaches the leader
 
 
 def test_another_cluster_warns_and_the_doctor_says_what_is_open(single: Cluster) -> None:

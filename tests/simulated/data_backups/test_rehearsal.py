@@ -75,6 +75,7 @@ def test_the_data_of_a_rehearsal_count_in_no_later_cluster(world: World, second:
     drill.wait_serving("db/s", 1)
     write(drill, rows="practice")
     drill.fairway("leave", "--force")
+    drill.forget_history()
     if not second:
         prod.hosts[0].cut_power()
     drill.fairway("restore", *access(drill, "drill"), "--yes", *second)

@@ -55,7 +55,8 @@ def _sight(record: Record, host: Host, store: stored.Stored, *, strict: bool) ->
     # A task may wait for ever, as for its image, and has any part of its things meanwhile.
     starting = set() if strict else {task.meta.id for task in mine if task.status.state < objects.TASK_STATE_RUNNING}
     containers = host.containerd.containers
-    attached = set(host.kernel.interfaces) | starting
+    without_network = {task.meta.id for task in mine if not task.networks}  # `network_mode: host` or `none`
+    attached = set(host.kernel.interfaces) | starting | without_network
     volumes = store.all(objects.Volume)
     kept = {volume.meta.id for volume in volumes if any(copy.node_id == node_id for copy in volume.copies)}
     known = {task.meta.id for task in mine} | {volume.meta.id for volume in volumes}

@@ -100,7 +100,7 @@ class Cluster:
         return host
 
     def forget_history(self) -> None:
-        """Before a host begins a new cluster, whose revisions start low again."""
+        """Call it when the cluster has ended. A host may then begin a new one, whose revisions start low again."""
         self.store.take_over(Store().tables(), (), 0)
 
     # ---- what is true ---------------------------------------------------------------------------------

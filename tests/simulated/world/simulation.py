@@ -34,6 +34,7 @@ STEPS_WITHOUT_TIME_MAX = 200_000  # more is a loop that never waits
 THREAD_CALL_S = (0.0001, 0.002)
 UNWIND_S_MAX = 600.0
 
+_trio_sleep_until = trio.sleep_until
 _process: contextvars.ContextVar[Process | None] = contextvars.ContextVar("process", default=None)
 
 
@@ -257,12 +258,15 @@ class Simulation:
                 self._steps_without_time = 0
             if due_s > until_s:
                 time.now_s = max(time.now_s, until_s)
+                self._raise_problems()
                 return False
             time.now_s = max(time.now_s, due_s)
         while self._outcome is None:
             while timers and timers[0][0] <= time.now_s:
                 heapq.heappop(timers)[2]()
-            self._steps.popleft()()
+            # Most timers deliver a message that wakes no task, and a step of trio costs more than they do.
+            if runner.runq or runner.entry_queue.size() or runner.deadlines.next_deadline() <= time.now_s:
+                self._steps.popleft()()
             self._steps_without_time += 1
             if self._steps_without_time > STEPS_WITHOUT_TIME_MAX:
                 self._steps_without_time = 0
@@ -271,10 +275,13 @@ class Simulation:
                 break
         if self._outcome is not None and not self.ending:
             self._outcome.unwrap()
+        self._raise_problems()
+        return True
+
+    def _raise_problems(self) -> None:
         if len(self.problems) > self._raised:
             self._raised = len(self.problems)
             raise AssertionError(f"seed {self.seed}: " + "; ".join(self.problems)) from self._cause
-        return True
 
     # ---- for processes --------------------------------------------------------------------------------
 
@@ -309,6 +316,25 @@ class Simulation:
             self.later(self._threads.uniform(*THREAD_CALL_S), lambda: trio.lowlevel.reschedule(task))
             await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.FAILED)
             return function(*arguments)
+
+    async def _sleep_until(self, deadline_s: float) -> None:
+        """Stands for `trio.sleep_until`, which costs a cancel scope and an exception for each sleep."""
+        if not self.now_s < deadline_s < math.inf:
+            await _trio_sleep_until(deadline_s)
+            return
+        sleeping = [trio.lowlevel.current_task()]
+
+        def wake() -> None:
+            if sleeping:
+                trio.lowlevel.reschedule(sleeping.pop())
+
+        def abort(_: object) -> trio.lowlevel.Abort:
+            sleeping.clear()
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        heapq.heappush(self._timers, (deadline_s, next(self._order), wake))
+        await trio.lowlevel.wait_task_rescheduled(abort)
+        await trio.lowlevel.checkpoint_if_cancelled()  # as in trio, a cancellation at the same instant wins
 
     # ---- beginning and end ----------------------------------------------------------------------------
 
@@ -366,6 +392,8 @@ def simulated(seed: int) -> Iterator[Simulation]:
         (trio_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True),
         (trio_run, "_r", simulation.random("scheduler")),
         (trio.to_thread, "run_sync", simulation._in_thread),
+        (trio, "sleep_until", simulation._sleep_until),
+        (trio._timeouts, "sleep_until", simulation._sleep_until),  # for trio.sleep
         (trio._path, "run_sync", simulation._in_thread),
         (os, "urandom", entropy),
         (random, "_urandom", entropy),
