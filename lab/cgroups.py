@@ -24,9 +24,14 @@ def hierarchies() -> list[Path]:
     return sorted(entry for entry in _ROOT.iterdir() if (entry / "cgroup.procs").exists())
 
 
+def lab_group(lab: str) -> str:
+    """Returns the control group that contains all hosts of a lab."""
+    return f"/fairway-lab-{lab}"
+
+
 def cgroup_parent(lab: str, host: str) -> str:
     """Where the containers of a host go: fairwayd's [containerd] cgroup_parent."""
-    return f"/fairway-lab-{lab}/{host}"
+    return f"{lab_group(lab)}/{host}"
 
 
 def join(parent: str, pid: int) -> None:
@@ -45,9 +50,18 @@ def weigh(lab: str, processes: int) -> None:
     for root in hierarchies():
         if root == _ROOT or root.name == "cpu":
             name, default = ("cpu.weight", 100) if root == _ROOT else ("cpu.shares", 1024)
-            (folder := root / f"fairway-lab-{lab}").mkdir(exist_ok=True)
+            (folder := root / lab_group(lab).lstrip("/")).mkdir(exist_ok=True)
             if (folder / name).exists():  # only with the cpu controller
                 (folder / name).write_text(str(processes * default))
+
+
+def cpu_seconds(group: str) -> float:
+    """Returns the CPU time of all processes that have run in or below `group`, or 0 if it does not exist."""
+    with contextlib.suppress(OSError):
+        return int(Path(f"{_ROOT}/cpuacct{group}/cpuacct.usage").read_text()) / 1e9
+    with contextlib.suppress(OSError):
+        return int(Path(f"{_ROOT}{group}/cpu.stat").read_text().split()[1]) / 1e6  # usage_usec comes first
+    return 0.0
 
 
 def remove(parent: str, timeout_seconds: float = 10.0) -> list[str]:

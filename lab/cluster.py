@@ -360,7 +360,7 @@ class Lab(LabNetwork):
                 kill_and_wait(process)
             for host in record.hosts:
                 disk.unmount(self._paths.disk(host))
-            left = cgroups.remove(f"/fairway-lab-{record.name}")
+            left = cgroups.remove(cgroups.lab_group(record.name))
             shutil.rmtree(self._paths.state, ignore_errors=True)
             shutil.rmtree(self._paths.run, ignore_errors=True)
             (RUN_ROOT / f"{record.name}.lock").unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""pytest's hooks for all tests: tiers (tiers.py), processes (scheduling.py) and cleaning up (cleanup.py)."""
+"""pytest's hooks for all tests: marks (tiers.py), processes (scheduling.py) and cleaning up (cleanup.py)."""
 
 from __future__ import annotations
 
@@ -9,15 +9,14 @@ import multiprocessing.util
 import os
 import signal
 from collections.abc import Generator
-from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from raft.interpreter import YOUNG_OBJECTS_MAX
-from tests import cleanup, quarters, scheduling, tiers
+from tests import cleanup, scheduling, tiers
 
-pytest_plugins = ["tests.time_limit", "tests.trio_threads"]
+pytest_plugins = ["tests.cpu_time", "tests.selection", "tests.time_limit", "tests.trio_threads"]
 
 # The same examples each time, however slow the machine is; `--hypothesis-profile=default` looks at others.
 settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -27,14 +26,8 @@ os.environ["FAIRWAY_BUILDER"] = "buildah"  # a test never asks a Docker of this 
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of a thousand processes compiles what it imports
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--quarter", type=int, choices=quarters.QUARTERS, help="with `./run test release`: only this part")
-
-
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    if config.getoption("quarter") and not tiers.RELEASE_ONLY:
-        raise pytest.UsageError("only the release tier has quarters: ./run test release --quarter N")
     tiers.enforce_marks()
     if not _is_worker(config):
         multiprocessing.util.get_temp_dir()  # outside the run's folder, since it removes its own even later
@@ -60,10 +53,6 @@ def pytest_sessionstart(session: pytest.Session) -> None:
             signal.signal(number, interrupt)
 
 
-def pytest_report_header() -> str:
-    return f"tier: {tiers.TIER}"
-
-
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     alone = tiers.named_files(config) or config.option.capture == "no" or "FAIRWAY_TEST_LAB" in os.environ
     return 0 if alone else scheduling.process_count()
@@ -86,24 +75,10 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-def pytest_ignore_collect(collection_path: Path) -> bool | None:
-    """pytest does not ask this for files that are named on the command line."""
-    return (collection_path.match("test_*.py") and tiers.module_excluded(collection_path)) or None
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
-    """Selects before -k and -m do, so that they do not change the quarter of a test."""
-    named = tiers.named_files(config)
-    selected = [item for item in items if tiers.selected(item, named)]
-    if quarter := config.getoption("quarter"):
-        selected = quarters.of_quarter(selected, quarter)
-    kept = set(selected)
-    config.hook.pytest_deselected(items=[item for item in items if item not in kept])
-    items[:] = selected
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if _is_worker(config):
         scheduling.put_in_order(items)
-    return (yield)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -21,7 +21,7 @@ SHARED_LABS = ("edge", "cluster")  # fixtures that stay up until their process l
 def process_count() -> int:
     """Beside labs, one core is left to them: their daemons take a silence of 3 s for a failure."""
     cores = len(os.sched_getaffinity(0))
-    return min(cores + 1 if tiers.TIER == "quick" else LABS_MAX + max(cores - 1, 1), PROCESSES_MAX)
+    return min(LABS_MAX + max(cores - 1, 1), PROCESSES_MAX)
 
 
 def put_in_order(items: list[pytest.Item]) -> None:
@@ -42,7 +42,7 @@ def put_in_order(items: list[pytest.Item]) -> None:
 def _has_lab_tests(module: Path) -> bool:
     """By its text: the process that schedules collects nothing, so it sees no marks."""
     marked = re.search(r"^(@|pytestmark = .*|.*marks=)pytest\.mark\.lab\b", module.read_text(), re.MULTILINE)
-    return "lab" not in tiers.EXCLUDED_MARKS and marked is not None
+    return tiers.PRIVILEGED and marked is not None
 
 
 class Scheduler(LoadFileScheduling):

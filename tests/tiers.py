@@ -1,10 +1,9 @@
-"""The tiers of tests: which tests each runs, and how long. CONTRIBUTING.md says where a new test belongs."""
+"""The tier of this run, and the marks that tests must have. CONTRIBUTING.md says where a new test belongs."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import re
 import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -16,9 +15,11 @@ from lab.cluster import Lab
 
 T = TypeVar("T")
 
-TIER = os.environ.get("FAIRWAY_TEST_TIER", "default")  # set by ./run
-EXCLUDED_MARKS = {"quick": {"root", "lab", "release"}, "default": {"release"}, "release": set(), "all": set()}[TIER]
-RELEASE_ONLY = TIER == "release"
+# ./run sets both variables. The tier `feature` has the tests of `all`, with the short counts of `scaled`.
+TIER = os.environ.get("FAIRWAY_TEST_TIER", "full")
+assert TIER in ("default", "rest", "full", "feature", "release", "all"), f"there is no tier {TIER}"
+PRIVILEGED = os.geteuid() == 0 and not os.environ.get("FAIRWAY_TEST_UNPRIVILEGED")
+ROOT_MARKS = frozenset(["root", "lab"])
 ROOT_PROGRAMS = frozenset(["containerd", "losetup", "mount", "nsenter", "unshare"])
 
 _running: list[pytest.Item] = []
@@ -39,21 +40,8 @@ def stated_s(item: pytest.Item) -> float:
 
 
 def named_files(config: pytest.Config) -> set[Path]:
-    paths = ((config.invocation_params.dir / each.partition("::")[0]).resolve() for each in config.args)
+    paths = ((config.invocation_params.dir / argument.partition("::")[0]).resolve() for argument in config.args)
     return {path for path in paths if path.is_file()}
-
-
-def selected(item: pytest.Item, named: set[Path]) -> bool:
-    """Naming a file runs all of it, except in the release tier and in the quick tier, which has no privileges."""
-    if RELEASE_ONLY:
-        return "release" in marks(item)
-    return (item.path in named and TIER != "quick") or not marks(item) & EXCLUDED_MARKS
-
-
-def module_excluded(path: Path) -> bool:
-    """Reads the module's `pytestmark` as text, which saves importing it."""
-    line = re.search(r"^pytestmark = .*", path.read_text(), re.MULTILINE)
-    return line is not None and not EXCLUDED_MARKS.isdisjoint(re.findall(r"pytest\.mark\.(\w+)", line[0]))
 
 
 def require(mark: str, action: str) -> None:
@@ -73,7 +61,7 @@ def running(item: pytest.Item) -> Iterator[None]:
 
 
 def enforce_marks() -> None:
-    """Without this, a test that lacks its mark would pass for root and break the quick tier for everyone else."""
+    """Without this, a test that lacks its mark would pass for root and fail for everyone else."""
     start_process, open_lab = subprocess.Popen.__init__, Lab.__init__
 
     def checked_process(self: subprocess.Popen[Any], args: Sequence[Any] | str, *more: Any, **options: Any) -> None:

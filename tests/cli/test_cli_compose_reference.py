@@ -37,6 +37,7 @@ def test_a_mistake_ends_with_a_message(tmp_path: Path) -> None:
         read_by_fairway(project, project.write(tmp_path))  # raises nothing
 
 
+@pytest.mark.root
 def test_what_is_recorded_is_what_docker_compose_says(docker_compose: Path, tmp_path: Path) -> None:
     for path in sorted(CASES.glob("*.txt")):
         project, expected, refused = of_case(path)
@@ -44,6 +45,7 @@ def test_what_is_recorded_is_what_docker_compose_says(docker_compose: Path, tmp_
         assert (said.data, bool(said.refused)) == (json.loads(expected) if expected else None, bool(refused)), path.name
 
 
+@pytest.mark.root
 def test_generated_files_are_read_alike(docker_compose: Path, tmp_path: Path) -> None:
     projects = [generating.project(seed) for seed in range(SEED, SEED + GENERATED)]
     folders = [project.write(tmp_path) for project in projects]

@@ -8,9 +8,7 @@ import subprocess
 from pathlib import Path
 
 RELEASE = "2.40"
-MISSING = (
-    f"there is no docker-compose {RELEASE} here. './run test' gets it from Debian testing; $DOCKER_COMPOSE may name one"
-)
+MISSING = f"there is no docker-compose {RELEASE} here. './run test compose' downloads it; $DOCKER_COMPOSE may name one"
 _CACHE = Path(__file__).parents[2] / ".cache/docker-compose"
 
 

@@ -27,7 +27,7 @@ EVERYTHING = {"folder", "lab", "processes", "groups", "mounts", "loop devices"}
 
 def start_pytest(temporary: Path, test: str, *options: str, **environment: str) -> subprocess.Popen[bytes]:
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    inherited["FAIRWAY_TEST_TIER"] = "default"  # the release tier would deselect the test
+    inherited["FAIRWAY_TEST_TIER"] = "full"  # other tiers would deselect the test
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *options, f"{UNTIDY}::{test}"]
     return subprocess.Popen(
         ["env", "--default-signal", *command],  # a pipeline may ignore SIGINT and SIGHUP

@@ -12,7 +12,7 @@ import pytest
 PIPELINE = Path(__file__).parents[2] / ".ci/run"
 RUN = """#!/bin/sh
 echo "$*" >>calls
-[ "$2" = release ] && name=release || name=$1
+case $2 in rest | release) name=$2 ;; *) name=$1 ;; esac
 [ "$name" = "$FAILING" ] && result=failed || result=passed
 echo "==== $name $result in 1.00s ===="
 [ $result = passed ]
@@ -20,26 +20,28 @@ echo "==== $name $result in 1.00s ===="
 
 
 @pytest.mark.parametrize(
-    ("commit", "quarter", "failing", "last"),
+    ("commits", "quarter", "failing", "last"),
     [
-        ("f0", 1, "", "test passed"),
-        ("05", 2, "check", "test passed"),
-        ("0a", 3, "test", "test failed"),
-        ("0f", 4, "release", "release failed"),
+        (40, 1, "", "test passed"),
+        (41, 2, "check", "test passed"),
+        (42, 3, "test", "test failed"),
+        (43, 4, "release", "release failed"),
+        (44, 1, "rest", "rest failed"),
     ],
 )
 def test_the_commit_selects_the_quarter_and_every_failure_counts(
-    tmp_path: Path, commit: str, quarter: int, failing: str, last: str
+    tmp_path: Path, commits: int, quarter: int, failing: str, last: str
 ) -> None:
     (tmp_path / ".ci").mkdir()
     shutil.copy(PIPELINE, tmp_path / ".ci")
-    for name, text in {"run": RUN, "git": f"#!/bin/sh\necho {commit}\n"}.items():
+    for name, text in {"run": RUN, "git": f"#!/bin/sh\necho {commits}\n"}.items():
         (tmp_path / name).write_text(text)
         (tmp_path / name).chmod(0o755)
     environment = os.environ | {"FAILING": failing, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
     done = subprocess.run([tmp_path / ".ci/run"], env=environment, capture_output=True, text=True, check=False)
-    assert (tmp_path / "calls").read_text().splitlines()[-2:] == [
-        "test --durations 30",
-        f"test release --quarter {quarter} --durations 30",
+    assert (tmp_path / "calls").read_text().splitlines()[-3:] == [
+        "test --costliest 20",
+        "test rest --costliest 20",
+        f"test release --quarter {quarter} --costliest 20",
     ]
     assert (done.returncode, done.stdout.splitlines()[-1]) == (bool(failing), f"==== {last} in 1.00s ====")

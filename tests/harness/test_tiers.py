@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from lab.cluster import Lab
-from tests import quarters, scheduling, tiers
+from tests import quarters, scheduling, selection, tiers
 
 TESTS = Path(__file__).parents[1]
 
@@ -38,13 +38,14 @@ def test_the_root_mark_does_not_allow_a_lab() -> None:
 def test_only_modules_excluded_as_a_whole_are_not_imported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, excluded: bool
 ) -> None:
-    monkeypatch.setattr(tiers, "EXCLUDED_MARKS", {"release"})
+    monkeypatch.setattr(tiers, "TIER", "full")
+    monkeypatch.setattr(tiers, "PRIVILEGED", True)
     (tmp_path / "module.py").write_text(f"import pytest\n\n{text}\n")
-    assert tiers.module_excluded(tmp_path / "module.py") == excluded
+    assert selection.may_have_selected_tests(tmp_path / "module.py") != excluded
 
 
 def test_only_two_processes_get_labs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tiers, "EXCLUDED_MARKS", set())
+    monkeypatch.setattr(tiers, "PRIVILEGED", True)
     modules = {"plain": "", **{f"lab{number}": "pytestmark = pytest.mark.lab" for number in range(5)}}
     for name, text in modules.items():
         (tmp_path / name).write_text(text)
