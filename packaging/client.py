@@ -59,13 +59,13 @@ def _settings() -> configparser.ConfigParser:
         "description": "The command line of Fairway, a container orchestrator",
         "classifiers": whole["metadata"]["classifiers"].replace("POSIX :: Linux", "OS Independent"),
     }
-    by_system = [f'{re2}; sys_platform != "linux"', 'tzdata; sys_platform != "darwin"']
+    by_system = [f'{re2} and sys_platform != "linux"', 'tzdata; sys_platform != "darwin"']
     own["options"] = {
         "python_requires": whole["options"]["python_requires"],
         "packages": PACKAGE,
         "install_requires": "\n".join(["", *(line for line in required if _name(line) in LIBRARIES), *by_system]),
     }
-    own["options.extras_require"] = {"re2": re2}
+    own["options.extras_require"] = {"re2": re2.partition(";")[0]}
     own["options.package_data"] = {PACKAGE: "**"}
     own["options.entry_points"] = {"console_scripts": f"\nfairway = {PACKAGE}.launch:fairway"}
     return own

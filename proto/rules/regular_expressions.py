@@ -1,6 +1,7 @@
 """Compiles users' regular expressions with RE2, which matches in linear time.
 
-RE2 has no build for musl. A client there checks and tries patterns with Python's module, and the cluster checks again.
+RE2 has no build for musl or for macOS before 15. A client there checks and tries patterns with Python's module, and the
+cluster checks again.
 """
 
 from __future__ import annotations

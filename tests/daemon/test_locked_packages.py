@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-import configparser
 import re
 from importlib import metadata
 from pathlib import Path
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
+from packaging.version import Version
+
+from tests.packaging.requirements import macos, required_on
 
 ROOT = Path(__file__).parents[2]
 
@@ -25,16 +28,9 @@ def locked(name: str) -> dict[str, list[str]]:
 
 
 def test_the_lock_has_what_setup_cfg_asks_for() -> None:
-    settings = configparser.ConfigParser()
-    settings.read(ROOT / "setup.cfg")
     versions = locked("requirements.lock")
-    lines = [line.strip() for line in settings["options"]["install_requires"].splitlines()]
-    for line in lines:
-        if line and not line.startswith("#"):
-            wanted = Requirement(line)
-            if wanted.marker is not None and not wanted.marker.evaluate({"sys_platform": "linux"}):
-                continue
-            assert all(wanted.specifier.contains(each) for each in versions[canonicalize_name(wanted.name)]), line
+    for name, wanted in required_on(sys_platform="linux").items():
+        assert all(wanted.specifier.contains(version) for version in versions[name]), wanted
     assert "setuptools" in locked("build.lock")
 
 
@@ -43,3 +39,18 @@ def test_the_lock_has_what_the_web_server_needs() -> None:
     needed = map(Requirement, metadata.requires("hypercorn") or ())
     names = {canonicalize_name(each.name) for each in needed if each.marker is None}
     assert "wsproto" in names and names <= locked("requirements.lock").keys()
+
+
+@pytest.mark.parametrize(
+    ("library", "label"), [("grpcio", "GRPC_GENERATED_VERSION = '"), ("protobuf", "Protobuf Python Version: ")]
+)
+def test_the_oldest_allowed_library_loads_the_stubs(library: str, label: str) -> None:
+    stubs = "".join(path.read_text() for path in ROOT.glob("proto/**/*_pb2*.py"))
+    needed = max(map(Version, re.findall(rf"{label}([\d.]+)", stubs)))
+    (oldest,) = (bound.version for bound in required_on()[library].specifier if bound.operator == ">=")
+    assert Version(oldest) >= needed
+
+
+def test_re2_is_required_only_where_it_has_wheels() -> None:
+    assert [version for version in range(11, 16) if "google-re2" in required_on(**macos(version, "arm64"))] == [15]
+    assert "google-re2" in required_on(sys_platform="linux", platform_release="6.1.0-13-amd64")

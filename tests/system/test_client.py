@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.packaging.requirements import macos, required_on
 from tests.system.cluster import ROOT, Cluster
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
@@ -42,6 +43,15 @@ def test_it_resolves_without_a_compiler(wheel: str, system: str, tmp_path: Path)
     options = ["--only-binary=:all:", f"--platform={system}", "--python-version=3.12", "-d", tmp_path]
     output_of(sys.executable, "-m", "pip", "download", *options, wanted)
     assert any(tmp_path.glob("grpcio-*"))
+
+
+@pytest.mark.parametrize(("version", "machine"), [(14, "arm64"), (14, "x86_64"), (15, "arm64")])
+def test_pip_chooses_only_wheels_on_a_mac(version: int, machine: str, tmp_path: Path) -> None:
+    """Without --only-binary, as pipx runs it, pip prefers the newest source archive to an older wheel."""
+    options = ["--no-deps", f"--platform=macosx_{version}_0_{machine}", "--python-version=3.13", "-d", tmp_path]
+    required = required_on(**macos(version, machine))
+    output_of(sys.executable, "-m", "pip", "download", *options, *map(str, required.values()))
+    assert [path.suffix for path in tmp_path.iterdir()] == [".whl"] * len(required)
 
 
 def test_installed_alone_it_is_small_and_deploys(wheel: str, cluster: Cluster, tmp_path: Path) -> None:
