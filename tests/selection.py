@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Generator, Sequence
 from pathlib import Path
@@ -11,9 +12,53 @@ import pytest
 from tests import quarters, tiers
 from tests.features import FEATURES, TESTS, features_of
 
-SIMULATED = TESTS / "simulated"
-# The default tier runs these whole, also on real parts. They may use only the `default_test_programs` of ./run.
-DEFAULT_ON_REAL_PARTS = ("simulated/contracts", "system/test_smoke.py")
+# The default tier runs these whole, also on real parts. They may use only the programs that ./run installs for it.
+DEFAULT_WHOLE = (
+    "system/test_smoke.py",
+    "simulated/contracts",
+    # The ordinary cases on the kernel, Envoy, containerd and file systems.
+    "net/conntrack/test_balancing.py",
+    "net/firewall/test_own_ports.py",
+    "net/netlink/test_hosts_together.py",
+    "net/tasks",
+    "net/test_one_host.py",
+    "net/test_policy_on_hosts.py",
+    "proxy/test_basic_auth.py",
+    "proxy/test_forward_auth.py",
+    "proxy/test_forwarded.py",
+    "proxy/test_lone.py",
+    "proxy/test_paths.py",
+    "proxy/test_patterns.py",
+    "proxy/test_route_keys.py",
+    "proxy/test_tcp_routes.py",
+    "runtime/exec",
+    "runtime/inside",
+    "runtime/oci/test_settings.py",
+    "runtime/test_container_limits.py",
+    "runtime/test_container_run.py",
+    "storage",
+    # Accounts and backups have few tests outside the simulation.
+    "simulated/access/test_accounts.py",
+    "simulated/access/test_daily_use.py",
+    "simulated/access/test_rights.py",
+    "simulated/audit/test_audit.py",
+    "simulated/data_backups/test_retention.py",
+    "simulated/data_backups/test_runs.py",
+)
+# It leaves these out, because they are long runs or need further programs.
+NOT_DEFAULT = (
+    "raft/test_port_fuzz.py",
+    "raft/test_simulation.py",
+    "simulated/data_backups/test_model.py",
+    "simulated/data_backups/test_primary.py",
+    "simulated/releases/test_model.py",
+    "simulated/repair/test_every_file.py",
+    "simulated/test_alert_delivery.py",
+    "simulated/test_cut_off.py",
+    "simulated/test_service_alerts.py",
+    "storage/test_csi.py",
+    "storage/test_tracking.py",
+)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -59,7 +104,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if not tiers.PRIVILEGED:
         terminalreporter.write_line(
-            "Left out, because they need root: labs, and the tests on containerd, the kernel and file systems."
+            "Left out, because they need root: labs, and the tests on containerd, the kernel, Envoy and file systems."
         )
     if tiers.TIER == "default":
         terminalreporter.write_line(
@@ -88,7 +133,7 @@ def may_have_selected_tests(module: Path) -> bool:
     marks = set(re.findall(r"pytest\.mark\.(\w+)", line[0] if line else ""))
     if "release" in marks and tiers.TIER in ("default", "rest", "full"):
         return False
-    if tiers.TIER == "default" and marks & tiers.ROOT_MARKS and not _default_runs_whole(module):
+    if tiers.TIER == "default" and not _may_be_default(module, marks):
         return False
     return _can_run(marks)
 
@@ -97,21 +142,25 @@ def _default_tier(items: Sequence[pytest.Item]) -> set[pytest.Item]:
     """Of a simulated module it takes the first test, which should be the ordinary case."""
     chosen = set()
     scenarios: dict[Path, pytest.Item] = {}
-    whole = set(filter(_default_runs_whole, {item.path for item in items}))
     for item in items:
-        if item.path in whole:
-            chosen.add(item)
-        elif tiers.marks(item) & tiers.ROOT_MARKS:
+        if not _may_be_default(item.path, tiers.marks(item)):
             continue
-        elif item.path.is_relative_to(SIMULATED):
+        if _is_in(item.path, ("simulated",)) and not _is_in(item.path, DEFAULT_WHOLE):
             scenarios.setdefault(item.path, item)
         else:
             chosen.add(item)
     return chosen.union(scenarios.values())
 
 
-def _default_runs_whole(module: Path) -> bool:
-    return any(module.is_relative_to(TESTS / path) for path in DEFAULT_ON_REAL_PARTS)
+def _may_be_default(module: Path, marks: set[str]) -> bool:
+    if _is_in(module, NOT_DEFAULT):
+        return False
+    return marks.isdisjoint(tiers.ROOT_MARKS) or _is_in(module, DEFAULT_WHOLE)
+
+
+@functools.cache
+def _is_in(module: Path, paths: tuple[str, ...]) -> bool:
+    return any(module.is_relative_to(TESTS / path) for path in paths)
 
 
 def _can_run(marks: set[str]) -> bool:

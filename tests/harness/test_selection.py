@@ -19,6 +19,7 @@ SUITE = {  # name: module, and marks
     "long-scenario": "simulated/test_a.py release",
     "scenario": "simulated/test_a.py",
     "variant": "simulated/test_a.py",
+    "random": "raft/test_simulation.py",
     "fake": "simulated/contracts/test_a.py",
     "real": "simulated/contracts/test_a.py root",
     "smoke": "system/test_smoke.py lab",
@@ -45,9 +46,9 @@ def _as_root(monkeypatch: pytest.MonkeyPatch) -> None:
     ("tier", "names"),
     [
         ("default", "plain scenario fake real smoke"),
-        ("rest", "kernel variant lab"),
+        ("rest", "kernel variant random lab"),
         ("release", "long-scenario long-lab"),
-        ("full", "plain scenario fake real smoke kernel variant lab"),
+        ("full", "plain scenario fake real smoke kernel variant random lab"),
         ("feature", " ".join(SUITE)),
         ("all", " ".join(SUITE)),
     ],
@@ -71,6 +72,10 @@ def test_a_named_file_runs_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     assert selected(TESTS / "system/test_b.py") - selected() == {"long-lab"}
 
 
+def test_the_listed_paths_exist() -> None:
+    assert [path for path in selection.DEFAULT_WHOLE + selection.NOT_DEFAULT if not (TESTS / path).exists()] == []
+
+
 def test_every_module_belongs_to_a_feature() -> None:
     assert [module for module in MODULES if not features_of(module)] == [], "add a term to tests/features.py"
 
@@ -82,7 +87,7 @@ def test_every_term_finds_a_module() -> None:
 
 def test_every_feature_has_a_simulated_scenario_in_the_default_tier(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tiers, "TIER", "default")
-    modules = filter(selection.may_have_selected_tests, selection.SIMULATED.rglob("test_*.py"))
+    modules = filter(selection.may_have_selected_tests, (TESTS / "simulated").rglob("test_*.py"))
     assert {feature for module in modules for feature in features_of(module)} == FEATURES.keys()
 
 
@@ -95,6 +100,7 @@ def test_every_feature_has_a_simulated_scenario_in_the_default_tier(monkeypatch:
         (0, "volumes routes -x", "feature true --feature=volumes --feature=routes -x"),
         (0, "all volumes", "all true --feature=volumes"),
         (0, "-s tests/simulated", "full true -s tests/simulated"),
+        (0, "--ignore tests/raft", "default true --ignore tests/raft"),
         (1000, "rest", "rest true"),
         (0, "volume", "there is no tier or feature 'volume'; './run test features' lists the features"),
     ],

@@ -103,6 +103,7 @@ def test_a_fresh_volume_gets_the_images_content(tmp_path: Path) -> None:
     (root / "real").chmod(0o750)
     (root / "real" / "sub" / "file").write_text("text")
     os.chown(root / "real" / "sub" / "file", 5, 6)
+    os.chown(root / "real", 7, 8)
     (root / "real" / "link").symlink_to("/etc/passwd")
     (root / "data").symlink_to("/real")
     volume.mkdir()
@@ -111,6 +112,7 @@ def test_a_fresh_volume_gets_the_images_content(tmp_path: Path) -> None:
     assert (info.st_uid, info.st_gid) == (5, 6)
     assert (volume / "link").is_symlink()
     assert volume.stat().st_mode & 0o777 == 0o750
+    assert (volume.stat().st_uid, volume.stat().st_gid) == (7, 8)
     assert not populate(volume, root, "/data")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["root", "volume"]
 

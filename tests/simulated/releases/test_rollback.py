@@ -38,6 +38,18 @@ def migrations_run(cluster: Cluster) -> list[str]:
     return seen
 
 
+def test_a_rollback_brings_back_the_whole_service(cluster: Cluster) -> None:
+    cluster.deploy(shop(1, ports=["8080:8000"], labels={"tier": "front"}, deploy={"labels": {"team": "red"}}))
+    before = cluster.service("shop/web")
+    assert before.meta.labels["team"] == "red"
+    cluster.deploy(shop(2))
+    cluster.fairway("rollback", "shop")
+    after = cluster.service("shop/web")
+    assert running(cluster) == ["1", "1"]
+    assert cluster.opened(after).spec == cluster.opened(before).spec
+    assert after.meta.labels == before.meta.labels
+
+
 def test_a_failed_deploy_names_what_runs_and_one_command_takes_it_all_back(cluster: Cluster) -> None:
     alone = {"deploy": {"update_config": {"failure_action": "rollback"}}}
     cluster.deploy(shop(1, **alone))
