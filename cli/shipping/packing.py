@@ -225,7 +225,8 @@ def _packed(
                     target = os.readlink(there).replace(os.sep.encode(), b"/")  # noqa: PTH115 - bytes
                     writing.add(path, ShippedEntry.KIND_LINK, 0o777, uid, gid, target)
                 else:
-                    writing.add_file(path, mode, uid, gid, there, name)
+                    bytes_max = max(MOUNT_BYTES_MAX, each.info.st_size)  # it may have grown since its size was checked
+                    writing.add_file(path, mode, uid, gid, there, name, bytes_max)
             except FileNotFoundError:
                 raise CannotPack(f"{name} disappeared while it was packed; try again") from None
             except OSError as error:
@@ -290,7 +291,7 @@ class _Writing:
                 self._file.write(piece)
             self._file.write(bytes(-size_bytes % tarfile.BLOCKSIZE))
 
-    def add_file(self, path: bytes, mode: int, uid: int, gid: int, there: bytes, shown: str) -> None:
+    def add_file(self, path: bytes, mode: int, uid: int, gid: int, there: bytes, shown: str, bytes_max: int) -> None:
         """A file as it is at one moment: one that changes while it is read is read again."""
         for _ in range(READ_TRIES_MAX):
             with tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES_MAX) as copy:
@@ -298,7 +299,7 @@ class _Writing:
                 with os.fdopen(opened, "rb") as file:
                     before = os.fstat(opened)
                     hashed, size_bytes = hashlib.sha256(), 0
-                    while (data := file.read(CHUNK_BYTES)) and size_bytes <= before.st_size:
+                    while (data := file.read(CHUNK_BYTES)) and size_bytes <= bytes_max:
                         hashed.update(data)
                         copy.write(data)
                         size_bytes += len(data)
