@@ -15,4 +15,5 @@ RELEASES_LEVEL = 10  # releases of apps, previews, sealed variables, secrets as 
 PRIMARY_LEVEL = 11  # primary probes
 TRACKING_LEVEL = 12  # copies of ext4 images
 SLOT_RUNS_LEVEL = 12  # one-off tasks on the volumes of a chosen slot
-FEATURE_LEVEL = 12
+TRASH_LEVEL = 13  # the trash, anonymous volumes in the store, the age of data
+FEATURE_LEVEL = 13
