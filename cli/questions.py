@@ -25,11 +25,13 @@ def agrees(question: str) -> bool:
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
-def confirm_deleting(operation: str, volumes: Sequence[Volume]) -> None:
+def confirm_deleting(operation: str, volumes: Sequence[Volume], to_trash: bool = False) -> None:
     """Raises CommandFailed unless the person agrees, or there are no volumes."""
     if not volumes:
         return
     names = sorted(harmless("/".join(filter(None, (each.app, each.meta.name)))) for each in volumes)
     heading = f"This deletes {words.plural(len(names), 'volume')} with all data:"
-    if not agrees("\n  ".join([heading, *names]) + "\nDelete?"):
+    if to_trash:
+        heading = f"This moves {words.plural(len(names), 'volume')} with all data to the trash:"
+    if not agrees("\n  ".join([heading, *names]) + ("\nRemove?" if to_trash else "\nDelete?")):
         raise CommandFailed(operation, "nothing was removed")

@@ -4,7 +4,7 @@
 #
 #   install.sh [SOURCE]              SOURCE: a source folder or a wheel; default: the folder that has this script
 #   install.sh --uninstall           removes it again; what the cluster keeps on this host stays
-#   install.sh --uninstall --purge   removes configuration, state and logs too
+#   install.sh --uninstall --purge   removes configuration, state and logs too; volumes stay
 #
 # Once installed, this script is /opt/fairway/install.sh.
 set -euo pipefail
@@ -130,6 +130,20 @@ install_completions() {
     done
 }
 
+# As in debian/postrm, which cannot read a file of the package.
+remove_but_volumes() {
+    local entry
+    if [ -z "$(find -H "$1" -maxdepth 5 -name volume.json -print -quit 2>/dev/null)" ]; then
+        rm -rf --one-file-system "$1"
+    elif [ -n "$(find -H "$1" -mindepth 2 -maxdepth 2 -name volume.json -print -quit)" ]; then
+        say "The data of volumes are kept in $1. Delete that folder if you no longer need them."
+    else
+        for entry in "$1"/* "$1"/.[!.]*; do
+            remove_but_volumes "$entry"
+        done
+    fi
+}
+
 uninstall_fairway() {
     local purge=${1:-} daemon=$versions/current/bin/fairwayd
     [ -x "$daemon" ] || daemon=$prefix/bin/fairwayd
@@ -150,10 +164,11 @@ uninstall_fairway() {
     ! has_systemd || systemctl daemon-reload
     rm -rf "$prefix" "$versions" "$docs" /run/fairway /run/fairwayd.started
     if [ "$purge" = --purge ]; then
-        rm -rf /etc/fairway /var/lib/fairway /var/log/fairway
+        rm -rf /etc/fairway /var/log/fairway
+        remove_but_volumes /var/lib/fairway
         say "Fairway is gone, with configuration, state and logs"
     else
-        say "Fairway is gone; kept: /etc/fairway, /var/lib/fairway, /var/log/fairway (--purge removes them)"
+        say "Fairway is gone; kept: /etc/fairway, /var/lib/fairway, /var/log/fairway (--purge removes all but volumes)"
         say "The cluster takes this host for one that is down: fairway host rm --force NAME on another removes it there"
     fi
 }

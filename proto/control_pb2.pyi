@@ -169,6 +169,18 @@ from proto.standalone_pb2 import CreatePartRequest as CreatePartRequest
 from proto.standalone_pb2 import RemovePartReply as RemovePartReply
 from proto.standalone_pb2 import RemovePartRequest as RemovePartRequest
 from proto.standalone_pb2 import StandalonePart as StandalonePart
+from proto.trash_pb2 import ListTrashReply as ListTrashReply
+from proto.trash_pb2 import ListTrashRequest as ListTrashRequest
+from proto.trash_pb2 import RemoveTrashReply as RemoveTrashReply
+from proto.trash_pb2 import RemoveTrashRequest as RemoveTrashRequest
+from proto.trash_pb2 import RenameVolumeRequest as RenameVolumeRequest
+from proto.trash_pb2 import RestoreTrashRequest as RestoreTrashRequest
+from proto.trash_pb2 import RestoredVolumes as RestoredVolumes
+from proto.trash_pb2 import SECRET_CHOICE_KEEP as SECRET_CHOICE_KEEP
+from proto.trash_pb2 import SECRET_CHOICE_RESTORE as SECRET_CHOICE_RESTORE
+from proto.trash_pb2 import SECRET_CHOICE_UNSPECIFIED as SECRET_CHOICE_UNSPECIFIED
+from proto.trash_pb2 import SecretChoice as SecretChoice
+from proto.trash_pb2 import TrashEntry as TrashEntry
 from proto.volume_data_pb2 import ImportVolumeReply as ImportVolumeReply
 from proto.volume_data_pb2 import ImportVolumeRequest as ImportVolumeRequest
 from proto.volume_data_pb2 import VolumeTarget as VolumeTarget
@@ -931,12 +943,15 @@ class DeployAppRequest(_message.Message):
     IMAGE_DIGESTS_FIELD_NUMBER: _builtins.int
     FROM_RELEASE_FIELD_NUMBER: _builtins.int
     LIFETIME_MS_FIELD_NUMBER: _builtins.int
+    RENEW_ANONYMOUS_VOLUMES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """makes a retry harmless"""
     take_over: _builtins.bool
     """also where the app comes from another project"""
     lifetime_ms: _builtins.int
     """makes a new app a preview; 0: a preview keeps the lifetime that it has"""
+    renew_anonymous_volumes: _builtins.bool
+    """needs feature level 13"""
     @_builtins.property
     def app(self) -> Global___AppSpec: ...
     @_builtins.property
@@ -973,10 +988,11 @@ class DeployAppRequest(_message.Message):
         image_digests: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         from_release: _releases_pb2.ReleaseName | None = ...,
         lifetime_ms: _builtins.int = ...,
+        renew_anonymous_volumes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "commit", b"commit", "from_release", b"from_release", "origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "commit", b"commit", "from_release", b"from_release", "image_digests", b"image_digests", "images_to_build", b"images_to_build", "lifetime_ms", b"lifetime_ms", "origin", b"origin", "request_id", b"request_id", "take_over", b"take_over"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "commit", b"commit", "from_release", b"from_release", "image_digests", b"image_digests", "images_to_build", b"images_to_build", "lifetime_ms", b"lifetime_ms", "origin", b"origin", "renew_anonymous_volumes", b"renew_anonymous_volumes", "request_id", b"request_id", "take_over", b"take_over"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1247,6 +1263,8 @@ class RemoveAppReply(_message.Message):
 
     SERVICES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    TRASH_ID_FIELD_NUMBER: _builtins.int
+    trash_id: _builtins.str
     @_builtins.property
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -1256,10 +1274,11 @@ class RemoveAppReply(_message.Message):
         *,
         services: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        trash_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["services", b"services", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["services", b"services", "trash_id", b"trash_id", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1470,12 +1489,16 @@ Global___RemoveServiceRequest: _TypeAlias = RemoveServiceRequest  # noqa: Y015
 class RemoveServiceReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    TRASH_ID_FIELD_NUMBER: _builtins.int
+    trash_id: _builtins.str
     def __init__(
         self,
+        *,
+        trash_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["trash_id", b"trash_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -41,6 +41,7 @@ from proto import standalone_pb2 as proto_dot_standalone__pb2
 from proto import storage_pb2 as proto_dot_storage__pb2
 from proto import summaries_pb2 as proto_dot_summaries__pb2
 from proto import tenants_api_pb2 as proto_dot_tenants__api__pb2
+from proto import trash_pb2 as proto_dot_trash__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
 from proto import web_page_pb2 as proto_dot_web__page__pb2
 from proto import webhooks_pb2 as proto_dot_webhooks__pb2
@@ -969,6 +970,26 @@ class ControlStub:
                 request_serializer=proto_dot_storage__pb2.ExplainVolumeRequest.SerializeToString,
                 response_deserializer=proto_dot_storage__pb2.ExplainVolumeReply.FromString,
                 _registered_method=True)
+        self.RenameVolume = channel.unary_unary(
+                '/fairway.v1.Control/RenameVolume',
+                request_serializer=proto_dot_trash__pb2.RenameVolumeRequest.SerializeToString,
+                response_deserializer=proto_dot_trash__pb2.RestoredVolumes.FromString,
+                _registered_method=True)
+        self.ListTrash = channel.unary_unary(
+                '/fairway.v1.Control/ListTrash',
+                request_serializer=proto_dot_trash__pb2.ListTrashRequest.SerializeToString,
+                response_deserializer=proto_dot_trash__pb2.ListTrashReply.FromString,
+                _registered_method=True)
+        self.RestoreTrash = channel.unary_unary(
+                '/fairway.v1.Control/RestoreTrash',
+                request_serializer=proto_dot_trash__pb2.RestoreTrashRequest.SerializeToString,
+                response_deserializer=proto_dot_trash__pb2.RestoredVolumes.FromString,
+                _registered_method=True)
+        self.RemoveTrash = channel.unary_unary(
+                '/fairway.v1.Control/RemoveTrash',
+                request_serializer=proto_dot_trash__pb2.RemoveTrashRequest.SerializeToString,
+                response_deserializer=proto_dot_trash__pb2.RemoveTrashReply.FromString,
+                _registered_method=True)
         self.LoadImage = channel.stream_unary(
                 '/fairway.v1.Control/LoadImage',
                 request_serializer=proto_dot_control__pb2.LoadImageRequest.SerializeToString,
@@ -1785,6 +1806,32 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ExplainVolume(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RenameVolume(self, request, context):
+        """Gives a volume, or all volumes and generated secrets of an app that is down, another name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListTrash(self, request, context):
+        """Data that were removed or replaced. A restore restarts the tasks of its volume, whose data go to the trash.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreTrash(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveTrash(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2641,6 +2688,26 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ExplainVolume,
                     request_deserializer=proto_dot_storage__pb2.ExplainVolumeRequest.FromString,
                     response_serializer=proto_dot_storage__pb2.ExplainVolumeReply.SerializeToString,
+            ),
+            'RenameVolume': grpc.unary_unary_rpc_method_handler(
+                    servicer.RenameVolume,
+                    request_deserializer=proto_dot_trash__pb2.RenameVolumeRequest.FromString,
+                    response_serializer=proto_dot_trash__pb2.RestoredVolumes.SerializeToString,
+            ),
+            'ListTrash': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTrash,
+                    request_deserializer=proto_dot_trash__pb2.ListTrashRequest.FromString,
+                    response_serializer=proto_dot_trash__pb2.ListTrashReply.SerializeToString,
+            ),
+            'RestoreTrash': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreTrash,
+                    request_deserializer=proto_dot_trash__pb2.RestoreTrashRequest.FromString,
+                    response_serializer=proto_dot_trash__pb2.RestoredVolumes.SerializeToString,
+            ),
+            'RemoveTrash': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveTrash,
+                    request_deserializer=proto_dot_trash__pb2.RemoveTrashRequest.FromString,
+                    response_serializer=proto_dot_trash__pb2.RemoveTrashReply.SerializeToString,
             ),
             'LoadImage': grpc.stream_unary_rpc_method_handler(
                     servicer.LoadImage,
@@ -4676,6 +4743,114 @@ class Control:
             '/fairway.v1.Control/ExplainVolume',
             proto_dot_storage__pb2.ExplainVolumeRequest.SerializeToString,
             proto_dot_storage__pb2.ExplainVolumeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RenameVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RenameVolume',
+            proto_dot_trash__pb2.RenameVolumeRequest.SerializeToString,
+            proto_dot_trash__pb2.RestoredVolumes.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListTrash(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/ListTrash',
+            proto_dot_trash__pb2.ListTrashRequest.SerializeToString,
+            proto_dot_trash__pb2.ListTrashReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestoreTrash(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RestoreTrash',
+            proto_dot_trash__pb2.RestoreTrashRequest.SerializeToString,
+            proto_dot_trash__pb2.RestoredVolumes.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveTrash(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/RemoveTrash',
+            proto_dot_trash__pb2.RemoveTrashRequest.SerializeToString,
+            proto_dot_trash__pb2.RemoveTrashReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -46,6 +46,7 @@ from proto import standalone_pb2 as _standalone_pb2
 from proto import storage_pb2 as _storage_pb2
 from proto import summaries_pb2 as _summaries_pb2
 from proto import tenants_api_pb2 as _tenants_api_pb2
+from proto import trash_pb2 as _trash_pb2
 from proto import volume_data_pb2 as _volume_data_pb2
 from proto import web_page_pb2 as _web_page_pb2
 from proto import webhooks_pb2 as _webhooks_pb2
@@ -200,6 +201,18 @@ from proto.standalone_pb2 import CreatePartRequest as CreatePartRequest
 from proto.standalone_pb2 import RemovePartReply as RemovePartReply
 from proto.standalone_pb2 import RemovePartRequest as RemovePartRequest
 from proto.standalone_pb2 import StandalonePart as StandalonePart
+from proto.trash_pb2 import ListTrashReply as ListTrashReply
+from proto.trash_pb2 import ListTrashRequest as ListTrashRequest
+from proto.trash_pb2 import RemoveTrashReply as RemoveTrashReply
+from proto.trash_pb2 import RemoveTrashRequest as RemoveTrashRequest
+from proto.trash_pb2 import RenameVolumeRequest as RenameVolumeRequest
+from proto.trash_pb2 import RestoreTrashRequest as RestoreTrashRequest
+from proto.trash_pb2 import RestoredVolumes as RestoredVolumes
+from proto.trash_pb2 import SECRET_CHOICE_KEEP as SECRET_CHOICE_KEEP
+from proto.trash_pb2 import SECRET_CHOICE_RESTORE as SECRET_CHOICE_RESTORE
+from proto.trash_pb2 import SECRET_CHOICE_UNSPECIFIED as SECRET_CHOICE_UNSPECIFIED
+from proto.trash_pb2 import SecretChoice as SecretChoice
+from proto.trash_pb2 import TrashEntry as TrashEntry
 from proto.volume_data_pb2 import ImportVolumeReply as ImportVolumeReply
 from proto.volume_data_pb2 import ImportVolumeRequest as ImportVolumeRequest
 from proto.volume_data_pb2 import VolumeTarget as VolumeTarget
@@ -470,6 +483,12 @@ class ControlStub:
     ChangeVolume: _grpc.UnaryUnaryMultiCallable[_storage_pb2.ChangeVolumeRequest, _storage_pb2.ChangeVolumeReply]
     """Returns when the change is stored. The volume shows when its host has made it, or its `failure` why not."""
     ExplainVolume: _grpc.UnaryUnaryMultiCallable[_storage_pb2.ExplainVolumeRequest, _storage_pb2.ExplainVolumeReply]
+    RenameVolume: _grpc.UnaryUnaryMultiCallable[_trash_pb2.RenameVolumeRequest, _trash_pb2.RestoredVolumes]
+    """Gives a volume, or all volumes and generated secrets of an app that is down, another name."""
+    ListTrash: _grpc.UnaryUnaryMultiCallable[_trash_pb2.ListTrashRequest, _trash_pb2.ListTrashReply]
+    """Data that were removed or replaced. A restore restarts the tasks of its volume, whose data go to the trash."""
+    RestoreTrash: _grpc.UnaryUnaryMultiCallable[_trash_pb2.RestoreTrashRequest, _trash_pb2.RestoredVolumes]
+    RemoveTrash: _grpc.UnaryUnaryMultiCallable[_trash_pb2.RemoveTrashRequest, _trash_pb2.RemoveTrashReply]
     LoadImage: _grpc.StreamUnaryMultiCallable[_control_pb2.LoadImageRequest, _control_pb2.LoadImageReply]
     ListImages: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesReply]
     RemoveImage: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveImageRequest, _control_pb2.RemoveImageReply]
@@ -670,6 +689,12 @@ class ControlAsyncStub(ControlStub):
     ChangeVolume: _aio.UnaryUnaryMultiCallable[_storage_pb2.ChangeVolumeRequest, _storage_pb2.ChangeVolumeReply]  # type: ignore[assignment]
     """Returns when the change is stored. The volume shows when its host has made it, or its `failure` why not."""
     ExplainVolume: _aio.UnaryUnaryMultiCallable[_storage_pb2.ExplainVolumeRequest, _storage_pb2.ExplainVolumeReply]  # type: ignore[assignment]
+    RenameVolume: _aio.UnaryUnaryMultiCallable[_trash_pb2.RenameVolumeRequest, _trash_pb2.RestoredVolumes]  # type: ignore[assignment]
+    """Gives a volume, or all volumes and generated secrets of an app that is down, another name."""
+    ListTrash: _aio.UnaryUnaryMultiCallable[_trash_pb2.ListTrashRequest, _trash_pb2.ListTrashReply]  # type: ignore[assignment]
+    """Data that were removed or replaced. A restore restarts the tasks of its volume, whose data go to the trash."""
+    RestoreTrash: _aio.UnaryUnaryMultiCallable[_trash_pb2.RestoreTrashRequest, _trash_pb2.RestoredVolumes]  # type: ignore[assignment]
+    RemoveTrash: _aio.UnaryUnaryMultiCallable[_trash_pb2.RemoveTrashRequest, _trash_pb2.RemoveTrashReply]  # type: ignore[assignment]
     LoadImage: _aio.StreamUnaryMultiCallable[_control_pb2.LoadImageRequest, _control_pb2.LoadImageReply]  # type: ignore[assignment]
     ListImages: _aio.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesReply]  # type: ignore[assignment]
     RemoveImage: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveImageRequest, _control_pb2.RemoveImageReply]  # type: ignore[assignment]
@@ -1221,6 +1246,36 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _storage_pb2.ExplainVolumeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_storage_pb2.ExplainVolumeReply, _abc.Awaitable[_storage_pb2.ExplainVolumeReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RenameVolume(
+        self,
+        request: _trash_pb2.RenameVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_trash_pb2.RestoredVolumes, _abc.Awaitable[_trash_pb2.RestoredVolumes]]:
+        """Gives a volume, or all volumes and generated secrets of an app that is down, another name."""
+
+    @_abc_1.abstractmethod
+    def ListTrash(
+        self,
+        request: _trash_pb2.ListTrashRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_trash_pb2.ListTrashReply, _abc.Awaitable[_trash_pb2.ListTrashReply]]:
+        """Data that were removed or replaced. A restore restarts the tasks of its volume, whose data go to the trash."""
+
+    @_abc_1.abstractmethod
+    def RestoreTrash(
+        self,
+        request: _trash_pb2.RestoreTrashRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_trash_pb2.RestoredVolumes, _abc.Awaitable[_trash_pb2.RestoredVolumes]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveTrash(
+        self,
+        request: _trash_pb2.RemoveTrashRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_trash_pb2.RemoveTrashReply, _abc.Awaitable[_trash_pb2.RemoveTrashReply]]: ...
 
     @_abc_1.abstractmethod
     def LoadImage(

@@ -504,6 +504,7 @@ Global___BackupRun: _TypeAlias = BackupRun  # noqa: Y015
 class BackupResult(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    TRASH_ID_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     POSTPONED_FIELD_NUMBER: _builtins.int
     SNAPSHOT_FIELD_NUMBER: _builtins.int
@@ -513,6 +514,8 @@ class BackupResult(_message.Message):
     WARNINGS_FIELD_NUMBER: _builtins.int
     FINISHED_UNIX_MS_FIELD_NUMBER: _builtins.int
     UNCHECKED_FIELD_NUMBER: _builtins.int
+    trash_id: _builtins.str
+    """of the data that a restore has replaced"""
     error: _builtins.str
     """empty: success"""
     postponed: _builtins.bool
@@ -533,6 +536,7 @@ class BackupResult(_message.Message):
     def __init__(
         self,
         *,
+        trash_id: _builtins.str = ...,
         error: _builtins.str = ...,
         postponed: _builtins.bool = ...,
         snapshot: Global___BackupSnapshot | None = ...,
@@ -545,7 +549,7 @@ class BackupResult(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["snapshot", b"snapshot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_bytes", b"added_bytes", "bytes", b"bytes", "error", b"error", "files", b"files", "finished_unix_ms", b"finished_unix_ms", "postponed", b"postponed", "snapshot", b"snapshot", "unchecked", b"unchecked", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_bytes", b"added_bytes", "bytes", b"bytes", "error", b"error", "files", b"files", "finished_unix_ms", b"finished_unix_ms", "postponed", b"postponed", "snapshot", b"snapshot", "trash_id", b"trash_id", "unchecked", b"unchecked", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

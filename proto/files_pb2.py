@@ -37,7 +37,7 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11proto/files.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\xcc\x01\n\tFileMount\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0e\n\x06target\x18\x03 \x01(\t\x12\x0b\n\x03uid\x18\x04 \x01(\r\x12\x0b\n\x03gid\x18\x05 \x01(\r\x12\x0c\n\x04mode\x18\x06 \x01(\r\x12\x0f\n\x07\x66ile_id\x18\x07 \x01(\t\x12\x0f\n\x07version\x18\x08 \x01(\x04\x12\x11\n\x08variable\x18\xd8\x04 \x01(\t\x12\x0f\n\x06prefix\x18\xd9\x04 \x01(\t\x12\x0f\n\x06suffix\x18\xda\x04 \x01(\t\"\xe1\x01\n\x08TaskFile\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\"\n\x04kind\x18\x02 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0f\n\x07version\x18\x03 \x01(\x04\x12\x0b\n\x03\x61pp\x18\x04 \x01(\t\x12\x0f\n\x07\x63ontent\x18\x05 \x01(\x0c\x12\x0e\n\x06sealed\x18\x06 \x01(\x0c\x12\x13\n\x0b\x66ingerprint\x18\x07 \x01(\x0c\x12\x12\n\nsize_bytes\x18\x08 \x01(\r\x12\x12\n\tgenerated\x18\xd8\x04 \x01(\x08\x12\x15\n\x0coutlives_app\x18\xd9\x04 \x01(\x08\"\xbf\x01\n\x07\x41ppFile\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07\x63ontent\x18\x03 \x01(\x0c\x12/\n\x06labels\x18\x04 \x03(\x0b\x32\x1f.fairway.v1.AppFile.LabelsEntry\x12\x11\n\x08generate\x18\xd8\x04 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xec\x01\n\x11\x43reateFileRequest\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07\x63ontent\x18\x03 \x01(\x0c\x12\x39\n\x06labels\x18\x04 \x03(\x0b\x32).fairway.v1.CreateFileRequest.LabelsEntry\x12\x13\n\x0bnew_version\x18\x05 \x01(\x08\x12\x15\n\rkeep_services\x18\x06 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"Y\n\x0f\x43reateFileReply\x12\"\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x14.fairway.v1.TaskFile\x12\x10\n\x08services\x18\x02 \x03(\t\x12\x10\n\x08warnings\x18\x46 \x03(\t\"D\n\x10ListFilesRequest\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0c\n\x04name\x18\x02 \x01(\t\"@\n\x08\x46ileView\x12\"\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x14.fairway.v1.TaskFile\x12\x10\n\x08services\x18\x02 \x03(\t\"5\n\x0eListFilesReply\x12#\n\x05\x66iles\x18\x01 \x03(\x0b\x32\x14.fairway.v1.FileView\"E\n\x11RemoveFileRequest\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0c\n\x04name\x18\x02 \x01(\t\"5\n\x0fRemoveFileReply\x12\"\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x14.fairway.v1.TaskFile*Q\n\x08\x46ileKind\x12\x19\n\x15\x46ILE_KIND_UNSPECIFIED\x10\x00\x12\x14\n\x10\x46ILE_KIND_SECRET\x10\x01\x12\x14\n\x10\x46ILE_KIND_CONFIG\x10\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11proto/files.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\xcc\x01\n\tFileMount\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0e\n\x06target\x18\x03 \x01(\t\x12\x0b\n\x03uid\x18\x04 \x01(\r\x12\x0b\n\x03gid\x18\x05 \x01(\r\x12\x0c\n\x04mode\x18\x06 \x01(\r\x12\x0f\n\x07\x66ile_id\x18\x07 \x01(\t\x12\x0f\n\x07version\x18\x08 \x01(\x04\x12\x11\n\x08variable\x18\xd8\x04 \x01(\t\x12\x0f\n\x06prefix\x18\xd9\x04 \x01(\t\x12\x0f\n\x06suffix\x18\xda\x04 \x01(\t\"\xf4\x01\n\x08TaskFile\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\"\n\x04kind\x18\x02 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0f\n\x07version\x18\x03 \x01(\x04\x12\x0b\n\x03\x61pp\x18\x04 \x01(\t\x12\x0f\n\x07\x63ontent\x18\x05 \x01(\x0c\x12\x0e\n\x06sealed\x18\x06 \x01(\x0c\x12\x13\n\x0b\x66ingerprint\x18\x07 \x01(\x0c\x12\x12\n\nsize_bytes\x18\x08 \x01(\r\x12\x12\n\tgenerated\x18\xd8\x04 \x01(\x08\x12\x15\n\x0coutlives_app\x18\xd9\x04 \x01(\x08\x12\x11\n\x08in_trash\x18\xa0\x06 \x01(\x08\"\xbf\x01\n\x07\x41ppFile\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07\x63ontent\x18\x03 \x01(\x0c\x12/\n\x06labels\x18\x04 \x03(\x0b\x32\x1f.fairway.v1.AppFile.LabelsEntry\x12\x11\n\x08generate\x18\xd8\x04 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xec\x01\n\x11\x43reateFileRequest\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07\x63ontent\x18\x03 \x01(\x0c\x12\x39\n\x06labels\x18\x04 \x03(\x0b\x32).fairway.v1.CreateFileRequest.LabelsEntry\x12\x13\n\x0bnew_version\x18\x05 \x01(\x08\x12\x15\n\rkeep_services\x18\x06 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"Y\n\x0f\x43reateFileReply\x12\"\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x14.fairway.v1.TaskFile\x12\x10\n\x08services\x18\x02 \x03(\t\x12\x10\n\x08warnings\x18\x46 \x03(\t\"D\n\x10ListFilesRequest\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0c\n\x04name\x18\x02 \x01(\t\"@\n\x08\x46ileView\x12\"\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x14.fairway.v1.TaskFile\x12\x10\n\x08services\x18\x02 \x03(\t\"5\n\x0eListFilesReply\x12#\n\x05\x66iles\x18\x01 \x03(\x0b\x32\x14.fairway.v1.FileView\"E\n\x11RemoveFileRequest\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.fairway.v1.FileKind\x12\x0c\n\x04name\x18\x02 \x01(\t\"5\n\x0fRemoveFileReply\x12\"\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x14.fairway.v1.TaskFile*Q\n\x08\x46ileKind\x12\x19\n\x15\x46ILE_KIND_UNSPECIFIED\x10\x00\x12\x14\n\x10\x46ILE_KIND_SECRET\x10\x01\x12\x14\n\x10\x46ILE_KIND_CONFIG\x10\x02\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -48,30 +48,30 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_APPFILE_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_CREATEFILEREQUEST_LABELSENTRY']._loaded_options = None
   _globals['_CREATEFILEREQUEST_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_FILEKIND']._serialized_start=1328
-  _globals['_FILEKIND']._serialized_end=1409
+  _globals['_FILEKIND']._serialized_start=1347
+  _globals['_FILEKIND']._serialized_end=1428
   _globals['_FILEMOUNT']._serialized_start=53
   _globals['_FILEMOUNT']._serialized_end=257
   _globals['_TASKFILE']._serialized_start=260
-  _globals['_TASKFILE']._serialized_end=485
-  _globals['_APPFILE']._serialized_start=488
-  _globals['_APPFILE']._serialized_end=679
-  _globals['_APPFILE_LABELSENTRY']._serialized_start=634
-  _globals['_APPFILE_LABELSENTRY']._serialized_end=679
-  _globals['_CREATEFILEREQUEST']._serialized_start=682
-  _globals['_CREATEFILEREQUEST']._serialized_end=918
-  _globals['_CREATEFILEREQUEST_LABELSENTRY']._serialized_start=634
-  _globals['_CREATEFILEREQUEST_LABELSENTRY']._serialized_end=679
-  _globals['_CREATEFILEREPLY']._serialized_start=920
-  _globals['_CREATEFILEREPLY']._serialized_end=1009
-  _globals['_LISTFILESREQUEST']._serialized_start=1011
-  _globals['_LISTFILESREQUEST']._serialized_end=1079
-  _globals['_FILEVIEW']._serialized_start=1081
-  _globals['_FILEVIEW']._serialized_end=1145
-  _globals['_LISTFILESREPLY']._serialized_start=1147
-  _globals['_LISTFILESREPLY']._serialized_end=1200
-  _globals['_REMOVEFILEREQUEST']._serialized_start=1202
-  _globals['_REMOVEFILEREQUEST']._serialized_end=1271
-  _globals['_REMOVEFILEREPLY']._serialized_start=1273
-  _globals['_REMOVEFILEREPLY']._serialized_end=1326
+  _globals['_TASKFILE']._serialized_end=504
+  _globals['_APPFILE']._serialized_start=507
+  _globals['_APPFILE']._serialized_end=698
+  _globals['_APPFILE_LABELSENTRY']._serialized_start=653
+  _globals['_APPFILE_LABELSENTRY']._serialized_end=698
+  _globals['_CREATEFILEREQUEST']._serialized_start=701
+  _globals['_CREATEFILEREQUEST']._serialized_end=937
+  _globals['_CREATEFILEREQUEST_LABELSENTRY']._serialized_start=653
+  _globals['_CREATEFILEREQUEST_LABELSENTRY']._serialized_end=698
+  _globals['_CREATEFILEREPLY']._serialized_start=939
+  _globals['_CREATEFILEREPLY']._serialized_end=1028
+  _globals['_LISTFILESREQUEST']._serialized_start=1030
+  _globals['_LISTFILESREQUEST']._serialized_end=1098
+  _globals['_FILEVIEW']._serialized_start=1100
+  _globals['_FILEVIEW']._serialized_end=1164
+  _globals['_LISTFILESREPLY']._serialized_start=1166
+  _globals['_LISTFILESREPLY']._serialized_end=1219
+  _globals['_REMOVEFILEREQUEST']._serialized_start=1221
+  _globals['_REMOVEFILEREQUEST']._serialized_end=1290
+  _globals['_REMOVEFILEREPLY']._serialized_start=1292
+  _globals['_REMOVEFILEREPLY']._serialized_end=1345
 # @@protoc_insertion_point(module_scope)

@@ -112,6 +112,7 @@ class TaskFile(_message.Message):
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     GENERATED_FIELD_NUMBER: _builtins.int
     OUTLIVES_APP_FIELD_NUMBER: _builtins.int
+    IN_TRASH_FIELD_NUMBER: _builtins.int
     kind: Global___FileKind.ValueType
     version: _builtins.int
     """from 1"""
@@ -129,6 +130,8 @@ class TaskFile(_message.Message):
     """no file has its value, so it stays as long as its app has volumes"""
     outlives_app: _builtins.bool
     """generated for an app with data outside its volumes; only an operator removes it"""
+    in_trash: _builtins.bool
+    """only data in the trash keep it, and its name is free; needs feature level 13"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: with `kind` and `version` unique within the tenant"""
@@ -146,10 +149,11 @@ class TaskFile(_message.Message):
         size_bytes: _builtins.int = ...,
         generated: _builtins.bool = ...,
         outlives_app: _builtins.bool = ...,
+        in_trash: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "content", b"content", "fingerprint", b"fingerprint", "generated", b"generated", "kind", b"kind", "meta", b"meta", "outlives_app", b"outlives_app", "sealed", b"sealed", "size_bytes", b"size_bytes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "content", b"content", "fingerprint", b"fingerprint", "generated", b"generated", "in_trash", b"in_trash", "kind", b"kind", "meta", b"meta", "outlives_app", b"outlives_app", "sealed", b"sealed", "size_bytes", b"size_bytes", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

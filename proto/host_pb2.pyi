@@ -141,6 +141,8 @@ class HostReport(_message.Message):
     STARTED_UNIX_MS_FIELD_NUMBER: _builtins.int
     SYMPTOMS_FIELD_NUMBER: _builtins.int
     WRITTEN_FIELD_NUMBER: _builtins.int
+    TRASH_FIELD_NUMBER: _builtins.int
+    DISK_AGE_FIELD_NUMBER: _builtins.int
     FAULTS_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """counts up within a session, from 1"""
@@ -221,6 +223,12 @@ class HostReport(_message.Message):
         """once it is measured: in the first report, and when it changed"""
 
     @_builtins.property
+    def trash(self) -> _storage_pb2.TrashReport: ...
+    @_builtins.property
+    def disk_age(self) -> _storage_pb2.DiskAge:
+        """of a host with volumes: in the first report, and when it changed"""
+
+    @_builtins.property
     def faults(self) -> _faults_pb2.ReportedFaults:
         """in the first report, and when they changed"""
 
@@ -253,11 +261,13 @@ class HostReport(_message.Message):
         started_unix_ms: _builtins.int = ...,
         symptoms: _alerts_pb2.Symptoms | None = ...,
         written: _disk_pb2.WrittenBytes | None = ...,
+        trash: _storage_pb2.TrashReport | None = ...,
+        disk_age: _storage_pb2.DiskAge | None = ...,
         faults: _faults_pb2.ReportedFaults | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "encryption", b"encryption", "faults", b"faults", "life", b"life", "symptoms", b"symptoms", "written", b"written"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "disk_age", b"disk_age", "encryption", b"encryption", "faults", b"faults", "life", b"life", "symptoms", b"symptoms", "trash", b"trash", "written", b"written"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "digests", b"digests", "encryption", b"encryption", "fairway_version", b"fairway_version", "faults", b"faults", "feature_level", b"feature_level", "finds", b"finds", "heartbeat_ms", b"heartbeat_ms", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "machine_id", b"machine_id", "network_revision", b"network_revision", "sequence", b"sequence", "site_key", b"site_key", "started_unix_ms", b"started_unix_ms", "symptoms", b"symptoms", "tasks", b"tasks", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "digests", b"digests", "disk_age", b"disk_age", "encryption", b"encryption", "fairway_version", b"fairway_version", "faults", b"faults", "feature_level", b"feature_level", "finds", b"finds", "heartbeat_ms", b"heartbeat_ms", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "machine_id", b"machine_id", "network_revision", b"network_revision", "sequence", b"sequence", "site_key", b"site_key", "started_unix_ms", b"started_unix_ms", "symptoms", b"symptoms", "tasks", b"tasks", "trash", b"trash", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

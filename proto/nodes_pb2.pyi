@@ -725,6 +725,8 @@ class Node(_message.Message):
     REFUSED_ADDRESS_FIELD_NUMBER: _builtins.int
     REFUSED_ADDRESS_REASON_FIELD_NUMBER: _builtins.int
     COPIES_FIELD_NUMBER: _builtins.int
+    DISK_AGE_FIELD_NUMBER: _builtins.int
+    DISK_SETBACK_FIELD_NUMBER: _builtins.int
     role: Global___NodeRole.ValueType
     availability: Global___Availability.ValueType
     address: _builtins.str
@@ -799,6 +801,12 @@ class Node(_message.Message):
     def copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeCopy]:
         """other machines that came with its key"""
 
+    @_builtins.property
+    def disk_age(self) -> _storage_pb2.DiskAge: ...
+    @_builtins.property
+    def disk_setback(self) -> _storage_pb2.DiskSetback:
+        """the last time that its disk came back in an earlier state"""
+
     def __init__(
         self,
         *,
@@ -834,10 +842,12 @@ class Node(_message.Message):
         refused_address: _builtins.str = ...,
         refused_address_reason: _builtins.str = ...,
         copies: _abc.Iterable[Global___NodeCopy] | None = ...,
+        disk_age: _storage_pb2.DiskAge | None = ...,
+        disk_setback: _storage_pb2.DiskSetback | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "disk_age", b"disk_age", "disk_setback", b"disk_setback", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "copies", b"copies", "cordons", b"cordons", "description", b"description", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "refused_address", b"refused_address", "refused_address_reason", b"refused_address_reason", "remove_after_ms", b"remove_after_ms", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "copies", b"copies", "cordons", b"cordons", "description", b"description", "disk_age", b"disk_age", "disk_setback", b"disk_setback", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "refused_address", b"refused_address", "refused_address_reason", b"refused_address_reason", "remove_after_ms", b"remove_after_ms", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1778,6 +1778,7 @@ class Service(_message.Message):
     DEPLOYED_FIELD_NUMBER: _builtins.int
     ACTOR_FIELD_NUMBER: _builtins.int
     SKIPPED_FIELD_NUMBER: _builtins.int
+    RENEWED_GENERATION_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     """App's name"""
     generation: _builtins.int
@@ -1800,6 +1801,8 @@ class Service(_message.Message):
     """who made this version, where no rollout brought it"""
     skipped: _builtins.bool
     """a rollback of its app brought this version without running it; needs feature level 10"""
+    renewed_generation: _builtins.int
+    """its tasks begin with new anonymous volumes; needs feature level 13"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: the service's key in the file"""
@@ -1845,10 +1848,11 @@ class Service(_message.Message):
         deployed: _builtins.int = ...,
         actor: _builtins.str = ...,
         skipped: _builtins.bool = ...,
+        renewed_generation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "meta", b"meta", "rollout", b"rollout", "spec", b"spec", "traffic", b"traffic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removing", b"removing", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removing", b"removing", "renewed_generation", b"renewed_generation", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2002,6 +2006,11 @@ class Volume(_message.Message):
     OUT_OF_INODES_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     BACKUP_STATUS_FIELD_NUMBER: _builtins.int
+    TRASH_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
+    REFILL_FIELD_NUMBER: _builtins.int
+    ANONYMOUS_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     node_id: _builtins.str
     """host that holds it; empty until a task needs it"""
@@ -2024,7 +2033,7 @@ class Volume(_message.Message):
     problem: _builtins.str
     """why its host cannot use it"""
     kept_until_unix_ms: _builtins.int
-    """of what a failover has set aside"""
+    """of one in the trash"""
     grow_problem: _builtins.str
     """why it is smaller than asked; tried again when a task stops"""
     fresh: _builtins.bool
@@ -2091,6 +2100,24 @@ class Volume(_message.Message):
 
     @_builtins.property
     def backup_status(self) -> _data_backups_pb2.BackupStatus: ...
+    @_builtins.property
+    def trash(self) -> _storage_pb2.Trashed:
+        """800 and above need feature level 13.
+        with `kept_until_unix_ms` it is in the trash; before, `removing` puts it there
+        """
+
+    @_builtins.property
+    def settings(self) -> Global___VolumeSettings:
+        """in the trash: what it gets back when it is restored"""
+
+    @_builtins.property
+    def replaced(self) -> _storage_pb2.Replaced: ...
+    @_builtins.property
+    def refill(self) -> _storage_pb2.VolumeRefill:
+        """under way"""
+
+    @_builtins.property
+    def anonymous(self) -> _storage_pb2.Anonymous: ...
     def __init__(
         self,
         *,
@@ -2127,14 +2154,53 @@ class Volume(_message.Message):
         out_of_inodes: _builtins.bool = ...,
         backup: _backup_policy_pb2.BackupPolicy | None = ...,
         backup_status: _data_backups_pb2.BackupStatus | None = ...,
+        trash: _storage_pb2.Trashed | None = ...,
+        settings: Global___VolumeSettings | None = ...,
+        replaced: _storage_pb2.Replaced | None = ...,
+        refill: _storage_pb2.VolumeRefill | None = ...,
+        anonymous: _storage_pb2.Anonymous | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "csi", b"csi", "failover", b"failover", "failure", b"failure", "meta", b"meta", "move", b"move", "restore", b"restore", "search", b"search", "source", b"source", "storage", b"storage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["anonymous", b"anonymous", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "csi", b"csi", "failover", b"failover", "failure", b"failure", "meta", b"meta", "move", b"move", "refill", b"refill", "replaced", b"replaced", "restore", b"restore", "search", b"search", "settings", b"settings", "source", b"source", "storage", b"storage", "trash", b"trash"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "fresh", b"fresh", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "out_of_inodes", b"out_of_inodes", "pool", b"pool", "problem", b"problem", "problems", b"problems", "removing", b"removing", "restore", b"restore", "search", b"search", "seeded", b"seeded", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "unchanged", b"unchanged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["anonymous", b"anonymous", "app", b"app", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "fresh", b"fresh", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "out_of_inodes", b"out_of_inodes", "pool", b"pool", "problem", b"problem", "problems", b"problems", "refill", b"refill", "removing", b"removing", "replaced", b"replaced", "restore", b"restore", "search", b"search", "seeded", b"seeded", "settings", b"settings", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "trash", b"trash", "unchanged", b"unchanged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Volume: _TypeAlias = Volume  # noqa: Y015
+
+@_typing.final
+class VolumeSettings(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SHARED_NAME_FIELD_NUMBER: _builtins.int
+    STORAGE_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    BACKUP_STATUS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    shared_name: _builtins.str
+    @_builtins.property
+    def storage(self) -> _storage_pb2.Storage: ...
+    @_builtins.property
+    def backup(self) -> _backup_policy_pb2.BackupPolicy: ...
+    @_builtins.property
+    def backup_status(self) -> _data_backups_pb2.BackupStatus: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        shared_name: _builtins.str = ...,
+        storage: _storage_pb2.Storage | None = ...,
+        backup: _backup_policy_pb2.BackupPolicy | None = ...,
+        backup_status: _data_backups_pb2.BackupStatus | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "backup_status", b"backup_status", "storage", b"storage"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "backup_status", b"backup_status", "name", b"name", "shared_name", b"shared_name", "storage", b"storage"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VolumeSettings: _TypeAlias = VolumeSettings  # noqa: Y015
 
 @_typing.final
 class Task(_message.Message):
@@ -2404,6 +2470,7 @@ class TaskStatus(_message.Message):
     DISK_STOP_FIELD_NUMBER: _builtins.int
     PRIMARY_FIELD_NUMBER: _builtins.int
     HAND_OVER_PROBLEM_FIELD_NUMBER: _builtins.int
+    FILLED_TARGETS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     ready: _builtins.bool
     """may get traffic"""
@@ -2437,6 +2504,10 @@ class TaskStatus(_message.Message):
     def disk_stop(self) -> _disk_pb2.DiskStop:
         """its host stopped it for what it wrote; `message` says the same"""
 
+    @_builtins.property
+    def filled_targets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """mount points of its volumes that began with files of an image"""
+
     def __init__(
         self,
         *,
@@ -2459,10 +2530,11 @@ class TaskStatus(_message.Message):
         disk_stop: _disk_pb2.DiskStop | None = ...,
         primary: _builtins.bool = ...,
         hand_over_problem: _builtins.str = ...,
+        filled_targets: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk_stop", b"disk_stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2755,6 +2827,8 @@ class Image(_message.Message):
     APP_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
     BUILD_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
+    VOLUMES_KNOWN_FIELD_NUMBER: _builtins.int
     manifest_digest: _builtins.str
     config_digest: _builtins.str
     architecture: _builtins.str
@@ -2771,6 +2845,7 @@ class Image(_message.Message):
     """With meta.tenant, who may use it. Both empty: all tenants that are not isolated. Only this empty: the tenant's apps."""
     origin: _builtins.str
     """the repository that it was pulled from, or "local"; empty for shared images"""
+    volumes_known: _builtins.bool
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: normalised reference, docker.io/library/redis:7"""
@@ -2782,6 +2857,10 @@ class Image(_message.Message):
     @_builtins.property
     def build(self) -> _registries_pb2.ImageBuild:
         """absent: it was pulled or loaded, or built before feature level 10"""
+
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the paths that it declares as volumes"""
 
     def __init__(
         self,
@@ -2799,10 +2878,12 @@ class Image(_message.Message):
         app: _builtins.str = ...,
         origin: _builtins.str = ...,
         build: _registries_pb2.ImageBuild | None = ...,
+        volumes: _abc.Iterable[_builtins.str] | None = ...,
+        volumes_known: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "architecture", b"architecture", "build", b"build", "config_digest", b"config_digest", "index_digest", b"index_digest", "manifest_digest", b"manifest_digest", "meta", b"meta", "node_ids", b"node_ids", "operating_system", b"operating_system", "origin", b"origin", "pulled_unix_ms", b"pulled_unix_ms", "size_bytes", b"size_bytes", "unused_since_unix_ms", b"unused_since_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "architecture", b"architecture", "build", b"build", "config_digest", b"config_digest", "index_digest", b"index_digest", "manifest_digest", b"manifest_digest", "meta", b"meta", "node_ids", b"node_ids", "operating_system", b"operating_system", "origin", b"origin", "pulled_unix_ms", b"pulled_unix_ms", "size_bytes", b"size_bytes", "unused_since_unix_ms", b"unused_since_unix_ms", "volumes", b"volumes", "volumes_known", b"volumes_known"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -463,6 +463,7 @@ class VolumeCopy(_message.Message):
     DISCARD_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     SHRUNK_FIELD_NUMBER: _builtins.int
+    AHEAD_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     node_id: _builtins.str
     pool: _builtins.str
@@ -476,6 +477,8 @@ class VolumeCopy(_message.Message):
     """why the last transfer failed"""
     shrunk: _builtins.bool
     """its host has had less than it was sent, and may find the rest again"""
+    ahead: _builtins.bool
+    """it has data that the volume never sent, so it is set aside and not deleted"""
     def __init__(
         self,
         *,
@@ -487,10 +490,11 @@ class VolumeCopy(_message.Message):
         discard: _builtins.bool = ...,
         problem: _builtins.str = ...,
         shrunk: _builtins.bool = ...,
+        ahead: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["current", b"current", "discard", b"discard", "id", b"id", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "shrunk", b"shrunk", "taken_unix_ms", b"taken_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "current", b"current", "discard", b"discard", "id", b"id", "node_id", b"node_id", "pool", b"pool", "problem", b"problem", "shrunk", b"shrunk", "taken_unix_ms", b"taken_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -539,12 +543,17 @@ class VolumeSnapshot(_message.Message):
     CREATED_UNIX_MS_FIELD_NUMBER: _builtins.int
     HANDLE_FIELD_NUMBER: _builtins.int
     DISCARD_FIELD_NUMBER: _builtins.int
+    TRASH_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
     created_unix_ms: _builtins.int
     handle: _builtins.str
     """the driver's name for it; empty: not taken yet"""
     discard: _builtins.bool
+    @_builtins.property
+    def trash(self) -> Global___Trashed:
+        """it is in the trash; needs feature level 13"""
+
     def __init__(
         self,
         *,
@@ -553,10 +562,11 @@ class VolumeSnapshot(_message.Message):
         created_unix_ms: _builtins.int = ...,
         handle: _builtins.str = ...,
         discard: _builtins.bool = ...,
+        trash: Global___Trashed | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["trash", b"trash"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_ms", b"created_unix_ms", "discard", b"discard", "handle", b"handle", "id", b"id", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_ms", b"created_unix_ms", "discard", b"discard", "handle", b"handle", "id", b"id", "name", b"name", "trash", b"trash"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -568,7 +578,10 @@ class VolumeRestore(_message.Message):
 
     ID_FIELD_NUMBER: _builtins.int
     SNAPSHOT_FIELD_NUMBER: _builtins.int
+    KEPT_SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
     id: _builtins.str
+    kept_snapshot_id: _builtins.str
+    """of the snapshot that must first save the present data"""
     @_builtins.property
     def snapshot(self) -> Global___VolumeSnapshot: ...
     def __init__(
@@ -576,10 +589,11 @@ class VolumeRestore(_message.Message):
         *,
         id: _builtins.str = ...,
         snapshot: Global___VolumeSnapshot | None = ...,
+        kept_snapshot_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["snapshot", b"snapshot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "snapshot", b"snapshot"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "kept_snapshot_id", b"kept_snapshot_id", "snapshot", b"snapshot"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -931,6 +945,7 @@ class VolumeReport(_message.Message):
     UNKNOWN_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     FULL_FIELD_NUMBER: _builtins.int
     OUT_OF_INODES_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
     claim: _builtins.int
     """its number; 0: a folder without one"""
@@ -962,6 +977,10 @@ class VolumeReport(_message.Message):
     def unknown_snapshots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """ids of those that it has and the cluster does not know"""
 
+    @_builtins.property
+    def replaced(self) -> Global___Replaced:
+        """absent: not listed under this claim"""
+
     def __init__(
         self,
         *,
@@ -979,16 +998,460 @@ class VolumeReport(_message.Message):
         unknown_snapshots: _abc.Iterable[_builtins.str] | None = ...,
         full: _builtins.bool | None = ...,
         out_of_inodes: _builtins.bool = ...,
+        replaced: Global___Replaced | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "csi", b"csi", "full", b"full"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "csi", b"csi", "full", b"full", "replaced", b"replaced"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "active", b"active", "claim", b"claim", "copies", b"copies", "csi", b"csi", "discarded", b"discarded", "done", b"done", "failed", b"failed", "full", b"full", "missing", b"missing", "out_of_inodes", b"out_of_inodes", "problem", b"problem", "released", b"released", "unknown_snapshots", b"unknown_snapshots", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_full", b"_full", "active", b"active", "claim", b"claim", "copies", b"copies", "csi", b"csi", "discarded", b"discarded", "done", b"done", "failed", b"failed", "full", b"full", "missing", b"missing", "out_of_inodes", b"out_of_inodes", "problem", b"problem", "released", b"released", "replaced", b"replaced", "unknown_snapshots", b"unknown_snapshots", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__full: _TypeAlias = _typing.Literal["full"]  # noqa: Y015
     _WhichOneofArgType__full: _TypeAlias = _typing.Literal["_full", b"_full"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__full) -> _WhichOneofReturnType__full | None: ...
 
 Global___VolumeReport: _TypeAlias = VolumeReport  # noqa: Y015
+
+@_typing.final
+class Trashed(_message.Message):
+    """says why and since when data are in the trash; see spec/volumes/trash.py"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Cause:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _CauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Trashed._Cause.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        CAUSE_FAILOVER: Trashed._Cause.ValueType  # 0
+        CAUSE_REMOVED: Trashed._Cause.ValueType  # 1
+        CAUSE_PREVIEW_EXPIRED: Trashed._Cause.ValueType  # 2
+        CAUSE_REPLACED: Trashed._Cause.ValueType  # 3
+        CAUSE_SNAPSHOT_REMOVED: Trashed._Cause.ValueType  # 4
+        CAUSE_CONVERTED: Trashed._Cause.ValueType  # 5
+        CAUSE_PRUNED: Trashed._Cause.ValueType  # 6
+        CAUSE_SERVICE_REMOVED: Trashed._Cause.ValueType  # 7
+        CAUSE_LEFT_BEHIND: Trashed._Cause.ValueType  # 8
+        CAUSE_TASK_ENDED: Trashed._Cause.ValueType  # 9
+        CAUSE_DIVERGED: Trashed._Cause.ValueType  # 10
+        CAUSE_AHEAD: Trashed._Cause.ValueType  # 11
+        CAUSE_UNUSED: Trashed._Cause.ValueType  # 12
+
+    class Cause(_Cause, metaclass=_CauseEnumTypeWrapper): ...
+    CAUSE_FAILOVER: Trashed.Cause.ValueType  # 0
+    CAUSE_REMOVED: Trashed.Cause.ValueType  # 1
+    CAUSE_PREVIEW_EXPIRED: Trashed.Cause.ValueType  # 2
+    CAUSE_REPLACED: Trashed.Cause.ValueType  # 3
+    CAUSE_SNAPSHOT_REMOVED: Trashed.Cause.ValueType  # 4
+    CAUSE_CONVERTED: Trashed.Cause.ValueType  # 5
+    CAUSE_PRUNED: Trashed.Cause.ValueType  # 6
+    CAUSE_SERVICE_REMOVED: Trashed.Cause.ValueType  # 7
+    CAUSE_LEFT_BEHIND: Trashed.Cause.ValueType  # 8
+    CAUSE_TASK_ENDED: Trashed.Cause.ValueType  # 9
+    CAUSE_DIVERGED: Trashed.Cause.ValueType  # 10
+    CAUSE_AHEAD: Trashed.Cause.ValueType  # 11
+    CAUSE_UNUSED: Trashed.Cause.ValueType  # 12
+
+    class _End:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _EndEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Trashed._End.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        END_NONE: Trashed._End.ValueType  # 0
+        END_DELETED: Trashed._End.ValueType  # 1
+        END_EXPIRED: Trashed._End.ValueType  # 2
+        END_EVICTED: Trashed._End.ValueType  # 3
+
+    class End(_End, metaclass=_EndEnumTypeWrapper): ...
+    END_NONE: Trashed.End.ValueType  # 0
+    END_DELETED: Trashed.End.ValueType  # 1
+    END_EXPIRED: Trashed.End.ValueType  # 2
+    END_EVICTED: Trashed.End.ValueType  # 3
+
+    ID_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    SECRET_IDS_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    FOREIGN_FIELD_NUMBER: _builtins.int
+    NEW_INODE_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    """the entries of one removal share the part before the dash"""
+    cause: Global___Trashed.Cause.ValueType
+    since_unix_ms: _builtins.int
+    size_bytes: _builtins.int
+    """absent: its host has not measured it yet"""
+    path: _builtins.str
+    """it has only this file or folder of the volume"""
+    end: Global___Trashed.End.ValueType
+    """why its host is deleting it"""
+    foreign: _builtins.bool
+    """its tenant is not known, so only admins of the cluster see it"""
+    new_inode: _builtins.int
+    """on a disk, during a swap: of the data that take its place"""
+    @_builtins.property
+    def secret_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the generated secrets that its app had then"""
+
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        cause: Global___Trashed.Cause.ValueType = ...,
+        since_unix_ms: _builtins.int = ...,
+        size_bytes: _builtins.int | None = ...,
+        path: _builtins.str = ...,
+        secret_ids: _abc.Iterable[_builtins.str] | None = ...,
+        end: Global___Trashed.End.ValueType = ...,
+        foreign: _builtins.bool = ...,
+        new_inode: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "cause", b"cause", "end", b"end", "foreign", b"foreign", "id", b"id", "new_inode", b"new_inode", "path", b"path", "secret_ids", b"secret_ids", "since_unix_ms", b"since_unix_ms", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
+    _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__size_bytes) -> _WhichOneofReturnType__size_bytes | None: ...
+
+Global___Trashed: _TypeAlias = Trashed  # noqa: Y015
+
+@_typing.final
+class Replaced(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___Trashed]: ...
+    def __init__(
+        self,
+        *,
+        entries: _abc.Iterable[Global___Trashed] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["entries", b"entries"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Replaced: _TypeAlias = Replaced  # noqa: Y015
+
+@_typing.final
+class VolumeRefill(_message.Message):
+    """an entry of the trash is on its way into the volume, whose tasks wait"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    ENTRY_ID_FIELD_NUMBER: _builtins.int
+    SECRET_IDS_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    """that the volume's present data get in the trash"""
+    entry_id: _builtins.str
+    @_builtins.property
+    def secret_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """that the app gets when it has succeeded"""
+
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        entry_id: _builtins.str = ...,
+        secret_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["entry_id", b"entry_id", "id", b"id", "secret_ids", b"secret_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VolumeRefill: _TypeAlias = VolumeRefill  # noqa: Y015
+
+@_typing.final
+class Anonymous(_message.Message):
+    """whose an anonymous volume is"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    BLANK_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    slot: _builtins.int
+    key: _builtins.str
+    """a digest of its mount point"""
+    target: _builtins.str
+    """that mount point; empty: not known"""
+    task_id: _builtins.str
+    """that has it, or had it last"""
+    generation: _builtins.int
+    """of that task"""
+    blank: _builtins.bool
+    """that task has ended, and nothing was ever written to it"""
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        slot: _builtins.int = ...,
+        key: _builtins.str = ...,
+        target: _builtins.str = ...,
+        task_id: _builtins.str = ...,
+        generation: _builtins.int = ...,
+        blank: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blank", b"blank", "generation", b"generation", "key", b"key", "service", b"service", "slot", b"slot", "target", b"target", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Anonymous: _TypeAlias = Anonymous  # noqa: Y015
+
+@_typing.final
+class FoundVolume(_message.Message):
+    """a folder that a host has created or set aside, and the cluster does not know yet"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    POOL_FIELD_NUMBER: _builtins.int
+    APP_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    TRASH_FIELD_NUMBER: _builtins.int
+    ORIGIN_ID_FIELD_NUMBER: _builtins.int
+    STORAGE_FIELD_NUMBER: _builtins.int
+    CLAIM_FIELD_NUMBER: _builtins.int
+    SNAPSHOTS_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    """its name"""
+    pool: _builtins.str
+    app: _builtins.str
+    name: _builtins.str
+    task_id: _builtins.str
+    """of an anonymous volume"""
+    target: _builtins.str
+    origin_id: _builtins.str
+    """of the volume that it comes from"""
+    claim: _builtins.int
+    @_builtins.property
+    def trash(self) -> Global___Trashed:
+        """of any other"""
+
+    @_builtins.property
+    def storage(self) -> Global___Storage: ...
+    @_builtins.property
+    def snapshots(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeSnapshot]: ...
+    @_builtins.property
+    def replaced(self) -> Global___Replaced: ...
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        pool: _builtins.str = ...,
+        app: _builtins.str = ...,
+        name: _builtins.str = ...,
+        task_id: _builtins.str = ...,
+        target: _builtins.str = ...,
+        trash: Global___Trashed | None = ...,
+        origin_id: _builtins.str = ...,
+        storage: Global___Storage | None = ...,
+        claim: _builtins.int = ...,
+        snapshots: _abc.Iterable[Global___VolumeSnapshot] | None = ...,
+        replaced: Global___Replaced | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["replaced", b"replaced", "storage", b"storage", "trash", b"trash"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "claim", b"claim", "id", b"id", "name", b"name", "origin_id", b"origin_id", "pool", b"pool", "replaced", b"replaced", "snapshots", b"snapshots", "storage", b"storage", "target", b"target", "task_id", b"task_id", "trash", b"trash"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FoundVolume: _TypeAlias = FoundVolume  # noqa: Y015
+
+@_typing.final
+class TrashReport(_message.Message):
+    """what a host's view lacks; it is repeated until the view has it"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class FoundEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___FoundVolume: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___FoundVolume | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class SizesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class BlankEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class EvictEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bool
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    FOUND_FIELD_NUMBER: _builtins.int
+    SIZES_FIELD_NUMBER: _builtins.int
+    BLANK_FIELD_NUMBER: _builtins.int
+    EVICT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def found(self) -> _containers.MessageMap[_builtins.str, Global___FoundVolume]:
+        """by id"""
+
+    @_builtins.property
+    def sizes(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """id of an entry -> bytes"""
+
+    @_builtins.property
+    def blank(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """id of an anonymous volume -> the task after which it is blank"""
+
+    @_builtins.property
+    def evict(self) -> _containers.ScalarMap[_builtins.str, _builtins.bool]:
+        """ids of entries whose space is needed"""
+
+    def __init__(
+        self,
+        *,
+        found: _abc.Mapping[_builtins.str, Global___FoundVolume] | None = ...,
+        sizes: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        blank: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        evict: _abc.Mapping[_builtins.str, _builtins.bool] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blank", b"blank", "evict", b"evict", "found", b"found", "sizes", b"sizes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TrashReport: _TypeAlias = TrashReport  # noqa: Y015
+
+@_typing.final
+class DiskAge(_message.Message):
+    """marks that a host writes to its disk before it reports them; they only rise"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FOUND_UNIX_MS_FIELD_NUMBER: _builtins.int
+    FIRST_UNIX_MS_FIELD_NUMBER: _builtins.int
+    LAST_UNIX_MS_FIELD_NUMBER: _builtins.int
+    found_unix_ms: _builtins.int
+    """the mark that the daemon found when it started; 0: none"""
+    first_unix_ms: _builtins.int
+    """the first one that it wrote"""
+    last_unix_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        found_unix_ms: _builtins.int = ...,
+        first_unix_ms: _builtins.int = ...,
+        last_unix_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_unix_ms", b"first_unix_ms", "found_unix_ms", b"found_unix_ms", "last_unix_ms", b"last_unix_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiskAge: _TypeAlias = DiskAge  # noqa: Y015
+
+@_typing.final
+class DiskSetback(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FROM_UNIX_MS_FIELD_NUMBER: _builtins.int
+    TO_UNIX_MS_FIELD_NUMBER: _builtins.int
+    NOTICED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    from_unix_ms: _builtins.int
+    to_unix_ms: _builtins.int
+    noticed_unix_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        from_unix_ms: _builtins.int = ...,
+        to_unix_ms: _builtins.int = ...,
+        noticed_unix_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_unix_ms", b"from_unix_ms", "noticed_unix_ms", b"noticed_unix_ms", "to_unix_ms", b"to_unix_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiskSetback: _TypeAlias = DiskSetback  # noqa: Y015
 
 @_typing.final
 class RenewClaimsRequest(_message.Message):
@@ -1212,6 +1675,7 @@ class CopyHeader(_message.Message):
     POINT_FIELD_NUMBER: _builtins.int
     PARENT_FIELD_NUMBER: _builtins.int
     SNAPSHOT_FIELD_NUMBER: _builtins.int
+    SENT_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
     claim: _builtins.int
     point: _builtins.str
@@ -1220,6 +1684,8 @@ class CopyHeader(_message.Message):
     """the stream has the changes since this point; empty: everything"""
     snapshot: _builtins.bool
     """an operator's, rather than the volume's newest state"""
+    sent: _builtins.str
+    """for ListPoints: no later point was sent from the caller's data to the callee"""
     def __init__(
         self,
         *,
@@ -1228,10 +1694,11 @@ class CopyHeader(_message.Message):
         point: _builtins.str = ...,
         parent: _builtins.str = ...,
         snapshot: _builtins.bool = ...,
+        sent: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim", "parent", b"parent", "point", b"point", "snapshot", b"snapshot", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim", "parent", b"parent", "point", b"point", "sent", b"sent", "snapshot", b"snapshot", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1384,15 +1851,20 @@ class ChangeVolumeReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     VOLUME_ID_FIELD_NUMBER: _builtins.int
+    TRASH_ID_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
+    """of the volume that will show the result"""
+    trash_id: _builtins.str
+    """of what the change puts into the trash"""
     def __init__(
         self,
         *,
         volume_id: _builtins.str = ...,
+        trash_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["trash_id", b"trash_id", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1446,20 +1918,24 @@ class ExportVolumeRequest(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     SNAPSHOT_FIELD_NUMBER: _builtins.int
     LIVE_FIELD_NUMBER: _builtins.int
+    TRASH_ID_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
     snapshot: _builtins.str
     live: _builtins.bool
     """although tasks use it"""
+    trash_id: _builtins.str
+    """between hosts: an earlier content of the volume"""
     def __init__(
         self,
         *,
         volume: _builtins.str = ...,
         snapshot: _builtins.str = ...,
         live: _builtins.bool = ...,
+        trash_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["live", b"live", "snapshot", b"snapshot", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["live", b"live", "snapshot", b"snapshot", "trash_id", b"trash_id", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

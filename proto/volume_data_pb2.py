@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17proto/volume_data.proto\x12\nfairway.v1\"g\n\x13ImportVolumeRequest\x12)\n\x05start\x18\x01 \x01(\x0b\x32\x18.fairway.v1.VolumeTargetH\x00\x12\x0e\n\x04\x64\x61ta\x18\x02 \x01(\x0cH\x00\x12\r\n\x03\x65nd\x18\x03 \x01(\x08H\x00\x42\x06\n\x04part\"]\n\x0cVolumeTarget\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0e\n\x06volume\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x0f\n\x07replace\x18\x04 \x01(\x08\x12\x11\n\tvolume_id\x18\x05 \x01(\t\"b\n\x11ImportVolumeReply\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\r\n\x05\x66iles\x18\x02 \x01(\x04\x12\r\n\x05\x62ytes\x18\x03 \x01(\x04\x12\x0f\n\x07skipped\x18\x04 \x03(\t\x12\x10\n\x08warnings\x18\x05 \x03(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17proto/volume_data.proto\x12\nfairway.v1\"g\n\x13ImportVolumeRequest\x12)\n\x05start\x18\x01 \x01(\x0b\x32\x18.fairway.v1.VolumeTargetH\x00\x12\x0e\n\x04\x64\x61ta\x18\x02 \x01(\x0cH\x00\x12\r\n\x03\x65nd\x18\x03 \x01(\x08H\x00\x42\x06\n\x04part\"\x91\x01\n\x0cVolumeTarget\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0e\n\x06volume\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x0f\n\x07replace\x18\x04 \x01(\x08\x12\x11\n\tvolume_id\x18\x05 \x01(\t\x12\x11\n\x08trash_id\x18\xa0\x06 \x01(\t\x12\r\n\x04path\x18\xa1\x06 \x01(\t\x12\x10\n\x07swap_id\x18\xa2\x06 \x01(\t\"\x86\x01\n\x11ImportVolumeReply\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\r\n\x05\x66iles\x18\x02 \x01(\x04\x12\r\n\x05\x62ytes\x18\x03 \x01(\x04\x12\x0f\n\x07skipped\x18\x04 \x03(\t\x12\x10\n\x08warnings\x18\x05 \x03(\t\x12\x11\n\x08trash_id\x18\xa0\x06 \x01(\t\x12\x0f\n\x06volume\x18\xa1\x06 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,8 +33,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_IMPORTVOLUMEREQUEST']._serialized_start=39
   _globals['_IMPORTVOLUMEREQUEST']._serialized_end=142
-  _globals['_VOLUMETARGET']._serialized_start=144
-  _globals['_VOLUMETARGET']._serialized_end=237
-  _globals['_IMPORTVOLUMEREPLY']._serialized_start=239
-  _globals['_IMPORTVOLUMEREPLY']._serialized_end=337
+  _globals['_VOLUMETARGET']._serialized_start=145
+  _globals['_VOLUMETARGET']._serialized_end=290
+  _globals['_IMPORTVOLUMEREPLY']._serialized_start=293
+  _globals['_IMPORTVOLUMEREPLY']._serialized_end=427
 # @@protoc_insertion_point(module_scope)

@@ -59,6 +59,9 @@ class VolumeTarget(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     REPLACE_FIELD_NUMBER: _builtins.int
     VOLUME_ID_FIELD_NUMBER: _builtins.int
+    TRASH_ID_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    SWAP_ID_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     volume: _builtins.str
     """as the app calls it"""
@@ -68,6 +71,14 @@ class VolumeTarget(_message.Message):
     """what the volume holds"""
     volume_id: _builtins.str
     """between hosts"""
+    trash_id: _builtins.str
+    """Also between hosts:
+    that the present data get
+    """
+    path: _builtins.str
+    """only this file or folder of the archive"""
+    swap_id: _builtins.str
+    """in place of an archive: an earlier content of the volume"""
     def __init__(
         self,
         *,
@@ -76,10 +87,13 @@ class VolumeTarget(_message.Message):
         node: _builtins.str = ...,
         replace: _builtins.bool = ...,
         volume_id: _builtins.str = ...,
+        trash_id: _builtins.str = ...,
+        path: _builtins.str = ...,
+        swap_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "node", b"node", "replace", b"replace", "volume", b"volume", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "node", b"node", "path", b"path", "replace", b"replace", "swap_id", b"swap_id", "trash_id", b"trash_id", "volume", b"volume", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -94,11 +108,17 @@ class ImportVolumeReply(_message.Message):
     BYTES_FIELD_NUMBER: _builtins.int
     SKIPPED_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    TRASH_ID_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """name of the host that holds the volume"""
     files: _builtins.int
     """links and folders too"""
     bytes: _builtins.int
+    trash_id: _builtins.str
+    """of the data that it has replaced"""
+    volume: _builtins.str
+    """APP/NAME of the volume that has the data"""
     @_builtins.property
     def skipped(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """devices, the first of them; only from hosts before 0.4.0"""
@@ -115,10 +135,12 @@ class ImportVolumeReply(_message.Message):
         bytes: _builtins.int = ...,
         skipped: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        trash_id: _builtins.str = ...,
+        volume: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "files", b"files", "node", b"node", "skipped", b"skipped", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "files", b"files", "node", b"node", "skipped", b"skipped", "trash_id", b"trash_id", "volume", b"volume", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -40,6 +40,7 @@ from proto.rules.levels import (
     WORKLOADS_LEVEL,
 )
 from proto.webhooks_pb2 import Notice, Webhook
+from spec.volumes.trash import is_named
 
 Key = Hashable
 KeysOf = Callable[[Any], tuple[Key, ...]]
@@ -203,8 +204,9 @@ KINDS: tuple[Kind, ...] = (
         "volumes",
         Owner.TENANT,
         indexes={
-            "app": _app,
-            "node": lambda volume: _one(volume.node_id),
+            # These two leave out anonymous volumes and the trash, which hold no app and no host.
+            "app": lambda volume: _app(volume) if is_named(volume) else (),
+            "node": lambda volume: _one(volume.node_id) if is_named(volume) else (),
             "rests_on": _rests_on,
             "removing": lambda volume: (volume.removing,),
         },
@@ -215,8 +217,12 @@ KINDS: tuple[Kind, ...] = (
         objects.TaskFile,
         "task_files",
         Owner.TENANT,
-        indexes={"name": lambda file: ((file.meta.tenant, file.kind, file.meta.name),)},
-        unique={"version": lambda file: (file.meta.tenant, file.kind, file.meta.name, file.version)},
+        indexes={"name": lambda file: () if file.in_trash else ((file.meta.tenant, file.kind, file.meta.name),)},
+        unique={
+            "version": lambda file: (
+                None if file.in_trash else (file.meta.tenant, file.kind, file.meta.name, file.version)
+            )
+        },
         level=WORKLOADS_LEVEL,
         secret=("sealed",),
     ),

@@ -147,6 +147,7 @@ class LoadedImage:
     architecture: str  # OCI words: amd64, arm64
     operating_system: str
     size_bytes: int  # of all blobs as stored
+    volumes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -13,12 +13,13 @@ from pathlib import Path
 import trio
 
 from proto.process import durable
+from proto.storage_pb2 import FoundVolume
+from storage import erase
 from storage.drivers.driver import Driver
 from storage.drivers.simple import CONTENT
 from storage.errors import StorageFailure
 from storage.mounting import run
-from storage.replica import Replica
-from storage.volumes import remove_folder
+from storage.replica import Replica, set_aside
 
 # --archive alone ignores extended attributes that it cannot copy.
 _COPY = ("cp", "--archive", "--preserve=xattr", "--sparse=auto", "--reflink=auto", "--no-target-directory")
@@ -66,14 +67,14 @@ async def discard(target: Driver) -> None:
     """Deletes what earlier conversions have left, and points `target` at the place for the next one."""
     folder = target.folder
     for left in await trio.Path(folder.parent).glob(_converted(folder, "*").name):
-        await trio.to_thread.run_sync(remove_folder, Path(left))
+        await trio.to_thread.run_sync(erase.discarded, Path(left))
     target.folder = folder.with_name(f".converting-{folder.name}")
     target.mount_point = target.mount_point.with_suffix(".converting")
     await Replica(target).delete()
 
 
-async def replace_old(old_folder: Path, target: Driver, conversion_id: str) -> None:
-    """`target` is the volume's driver with its new storage."""
+async def replace_old(old_folder: Path, target: Driver, conversion_id: str, note: FoundVolume | None = None) -> None:
+    """`target` is the volume's driver with its new storage. With a `note`, the old folder goes to the trash."""
     await target.unmount()
 
     def blocking() -> None:
@@ -81,10 +82,12 @@ async def replace_old(old_folder: Path, target: Driver, conversion_id: str) -> N
         replaced = old_folder.with_name(f".replaced-{old_folder.name}")
         if converted.exists():
             if old_folder.exists():
-                remove_folder(replaced)
+                erase.discarded(replaced)
                 durable.rename(old_folder, replaced)
             durable.rename(converted, target.folder)
         if target.folder.exists():
-            remove_folder(replaced)
+            if note is not None and replaced.exists():
+                set_aside(replaced, note)
+            erase.discarded(replaced)
 
     await trio.to_thread.run_sync(blocking)

@@ -12,10 +12,11 @@ from pathlib import Path, PurePosixPath
 
 from proto.process.umask import usual_umask
 from proto.rules.copy_rules import CopyRefused
+from storage import erase
 from storage.errors import StorageFailure
 from storage.mount_sources import checked_source
 from storage.server_folders import make_subpaths
-from storage.trees import remove_tree, unpack_folder
+from storage.trees import unpack_folder
 
 _UNPACKED = "dump-files"
 
@@ -31,7 +32,7 @@ def put_files(dump: Path, top: Path, subpath: str, names: Sequence[str]) -> None
             unpack_folder(archive, unpacked, "", first=None)
     except CopyRefused as error:
         raise StorageFailure(f"the dump cannot be unpacked: {error}") from error
-    dump.unlink()
+    erase.scratch(dump)
     if not os.path.lexists(unpacked / "end"):
         raise StorageFailure("the dump cannot be unpacked: it is cut short")
     make_subpaths(top, [subpath])
@@ -45,8 +46,8 @@ def put_files(dump: Path, top: Path, subpath: str, names: Sequence[str]) -> None
         source, goal = waiting.pop()
         for each in sorted(source.iterdir()):
             if any(fnmatchcase(each.name, name) for name in names) or not os.path.lexists(goal / each.name):
-                remove_tree(goal / each.name)
+                erase.scratch(goal / each.name)
                 each.rename(goal / each.name)
             else:
                 waiting.append((checked_source(source, each.name).path, checked_source(goal, each.name).path))
-    remove_tree(unpacked)
+    erase.scratch(unpacked)

@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError
 
 from proto.process import durable
 from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
+from storage import erase
 from storage.beneath import opened_folder, opened_top, placed, split
 from storage.errors import InvalidMount, NotFound, VolumeFull
 from storage.following_plan import Update, entries_of, plan_update, sparing, while_rewriting
@@ -106,7 +107,7 @@ def _remove(root: int, entry: ShippedEntry) -> None:
     folders, name = split(entry.path)
     with suppress(FileNotFoundError, NotADirectoryError), opened_folder(root, folders) as folder:
         if entry.kind != ShippedEntry.KIND_FOLDER:
-            os.unlink(name, dir_fd=folder)
+            erase.unwritten_file(folder, name)
             return
         with suppress(OSError):  # the app has something of its own in it
             os.rmdir(name, dir_fd=folder)

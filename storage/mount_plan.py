@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 import posixpath
 from collections.abc import Iterable
 from dataclasses import dataclass
 
 from proto.objects_pb2 import Mount
 from proto.shipped_pb2 import ShippedFiles
+from spec.volumes.anonymous import normal_target, target_key
 from spec.volumes.remotes import remote_problem
 from storage.errors import InvalidMount
 
@@ -91,7 +91,7 @@ def plan(mounts: Iterable[Mount], image_volumes: Iterable[str] = ()) -> list[Nee
 
 def clean_target(target: str) -> str:
     """The path without . and .. parts; raises InvalidMount."""
-    cleaned = posixpath.normpath("/" + target.lstrip("/"))
+    cleaned = normal_target(target)
     if not target.startswith("/") or cleaned == "/" or "\0" in target:
         raise InvalidMount(f"mount target {target!r}: it must be an absolute path below /")
     return cleaned
@@ -109,7 +109,7 @@ def clean_subpath(subpath: str) -> str:
 
 def anonymous_id(task_id: str, target: str) -> str:
     """The id of a task's anonymous volume; the same each time, so that preparing may be repeated."""
-    return f"{task_id}-{hashlib.sha256(target.encode()).hexdigest()[:12]}"
+    return f"{task_id}-{target_key(target)}"
 
 
 def _need(mount: Mount) -> Need:

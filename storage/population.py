@@ -19,9 +19,10 @@ from pathlib import Path
 from proto.formats.tar_out import Packing
 from proto.process import durable
 from proto.rules.copy_rules import CopyRefused
+from storage import erase
 from storage.beneath import RENAME_NOREPLACE, opened_top, rename_with
 from storage.errors import InvalidMount, VolumeFull
-from storage.trees import is_empty, remove_tree, unpack_folder
+from storage.trees import is_empty, unpack_folder
 
 LINKS_MAX = 16
 FILLING, FILLED = ".data.filling", ".data.filled"  # beside the volume's folder: the copy, and the complete copy
@@ -41,7 +42,7 @@ def populate(volume_path: Path, image_root: Path, inside: str) -> bool:
         _move_in(volume_path)
         if source is None or not is_empty(volume_path):
             return False
-        remove_tree(filling)
+        erase.scratch(filling)
         try:
             _copy_folder(source, filling)
             if not is_empty(volume_path):
@@ -52,7 +53,7 @@ def populate(volume_path: Path, image_root: Path, inside: str) -> bool:
                 raise VolumeFull(volume_path) from None
             raise
         finally:
-            remove_tree(filling)
+            erase.scratch(filling)
         _move_in(volume_path)
     return True
 
@@ -82,7 +83,7 @@ def _move_in(volume_path: Path) -> None:
                         os.rename(name, name, src_dir_fd=source, dst_dir_fd=target)
             os.utime(target, ns=(info.st_atime_ns, info.st_mtime_ns))
         durable.sync(volume_path)
-    remove_tree(filled)
+    erase.scratch(filled)
     durable.sync(volume_path.parent)
 
 

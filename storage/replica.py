@@ -10,7 +10,6 @@ import json
 import logging
 import os
 import re
-import time
 from collections.abc import AsyncIterable, Collection
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -19,18 +18,18 @@ import trio
 from google.protobuf.message import DecodeError
 
 from proto.process import damaged, durable
-from proto.storage_pb2 import Claim, CopyHeader, CsiVolume, Storage, VolumeFind
+from proto.storage_pb2 import Claim, CopyHeader, CsiVolume, FoundVolume, Storage, VolumeFind
 from spec.volumes.storage import IMAGE, LOCAL, driver_of
-from storage import volume_import
+from storage import erase, trash, volume_import
 from storage.drivers.driver import Driver
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
-from storage.volumes import LocalVolume, describe_folder, remove_folder
+from storage.sent_points import SENT
+from storage.volumes import LocalVolume, describe_folder, read_description
 
 log = logging.getLogger(__name__)
 
 RECORD = "claim.json"
 STORAGE = "storage.pb"  # its driver and options, which a restored backup may not know
-ASIDE_PREFIX = ".aside-"
 COPY_PREFIX = "copy-"  # of points that are no snapshots
 FULL_BYTES = 4 << 20  # left in a file system that counts as full
 _COPY_POINT = re.compile(rf"{COPY_PREFIX}\d+-(?P<taken>\d+)-")
@@ -47,8 +46,17 @@ class Record:
     @property
     def taken_unix_ms(self) -> int:
         """Of a copy's content; 0 if it has none."""
-        found = _COPY_POINT.match(self.point) if self.released or not self.primary else None
-        return int(found["taken"]) if found else 0
+        return taken_unix_ms(self.point) if self.released or not self.primary else 0
+
+
+def point_prefix(claim: int, unix_ms: int) -> str:
+    """Returns how the name of a point begins. Names sort by claim, and then by time."""
+    return f"{COPY_PREFIX}{claim:010}-{unix_ms:014}-"
+
+
+def taken_unix_ms(point: str) -> int:
+    found = _COPY_POINT.match(point)
+    return int(found["taken"]) if found else 0
 
 
 class Missing(NotFound):
@@ -75,10 +83,17 @@ def find_in(folder: Path) -> VolumeFind:
     return find
 
 
-def set_aside(folder: Path) -> Path:
-    """Renames the folder of a volume so that it counts as unused data, and returns its new path. Raises OSError."""
-    aside = folder.with_name(f"{ASIDE_PREFIX}{folder.name}-{time.time_ns()}")
-    durable.rename(folder, aside)
+def set_aside(folder: Path, note: FoundVolume) -> Path:
+    """Moves the folder of a volume or a copy to the trash, and returns its new path; blocking. Raises OSError."""
+    note.claim = max(note.claim, _read_record(folder).claim)
+    if (folder / "data").exists():
+        note.ClearField("storage")
+    with contextlib.suppress(FileNotFoundError, DecodeError):
+        note.storage.CopyFrom(Storage.FromString((folder / STORAGE).read_bytes()))
+    if not note.name and (described := read_description(folder)) is not None:
+        note.app, note.name = described.app, described.name
+    trash.write_note(folder, note)
+    durable.rename(folder, aside := folder.with_name(note.id))
     return aside
 
 
@@ -112,6 +127,7 @@ class Replica:
         driver, volume, record = self.driver, self.driver.volume, await self.record()
         found = None
         if not record.primary and record.point and volume.claim.state != Claim.STATE_ACTIVE:
+            await trio.to_thread.run_sync(erase.record, driver.folder / SENT)
             await self._promote()
         elif not volume.created:
             await self._write(record)
@@ -145,15 +161,10 @@ class Replica:
         await self.driver.unmount()
         await self._write(replace(await self.record(), released=True, point=point))
 
-    async def become_copy(self) -> bool:
-        """Returns whether data had to be set aside."""
-        record, folder = await self.record(), self.driver.folder
-        if record.primary and not record.released:
-            await self.driver.unmount()
-            aside = await trio.to_thread.run_sync(set_aside, folder)
-            log.warning("%s has data that the cluster does not know of; they are kept in %s", folder, aside)
-            return True
-        return False
+    async def set_aside(self, note: FoundVolume) -> None:
+        await self.driver.unmount()
+        aside = await trio.to_thread.run_sync(set_aside, self.driver.folder, note)
+        log.warning("%s has data that its volume lacks; they are in the trash as %s", self.driver.folder, aside)
 
     async def receive(self, header: CopyHeader, stream: AsyncIterable[bytes], snapshots: Collection[str]) -> None:
         """`stream` raises where it breaks off. Until its end, the point before stays the copy's content."""
@@ -191,7 +202,7 @@ class Replica:
     async def delete(self) -> None:
         await self.driver.unmount()
         await self.driver.delete()
-        await trio.to_thread.run_sync(remove_folder, self.driver.folder)
+        await trio.to_thread.run_sync(erase.discarded, self.driver.folder)
 
     async def _write(self, record: Record) -> None:
         volume = self.driver.volume
@@ -199,7 +210,7 @@ class Replica:
         def blocking(folder: Path) -> None:
             folder.mkdir(mode=0o700, exist_ok=True)  # not its pool, whose disk may be missing
             describe_folder(folder, LocalVolume(volume.meta.id, volume.app, volume.meta.name))
-            if record.primary:
+            if record.primary or not (folder / STORAGE).exists():
                 durable.write(folder / STORAGE, volume.storage.SerializeToString())
             durable.write(folder / RECORD, f"{json.dumps(vars(record))}\n".encode())
             durable.sync(folder.parent)

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
+import itertools
 import os
-import shutil
 import stat
-import struct
-import subprocess
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -19,8 +16,7 @@ from proto.shipped_pb2 import ShippedEntry
 from storage.beneath import open_folder, opened_folder, opened_top, split
 
 CHUNK_BYTES = 128 << 10
-_GET_FLAGS, _SET_FLAGS, _IMMUTABLE_OR_APPEND = 0x80086601, 0x40086602, 0x30  # <linux/fs.h>
-_SET_SUBVOLUME_FLAGS = 0x4008941A  # <linux/btrfs.h>
+MEASURED_FILES_MAX = 1_000_000
 
 
 def is_empty(folder: Path) -> bool:
@@ -29,32 +25,24 @@ def is_empty(folder: Path) -> bool:
         return next(entries, None) is None
 
 
-def remove_tree(path: Path) -> None:
-    """Removes what it can of a folder, or whatever else is there. Links are not followed."""
-    with suppress(OSError):
-        path.unlink()
-    with suppress(RecursionError):
-        shutil.rmtree(path, ignore_errors=True)
-    if path.is_dir() and not path.is_symlink():  # tasks can make files that resist, and folders of any depth
-        with suppress(OSError, RecursionError):
-            for _, _, names, folder in os.fwalk(path):
-                _unprotect(folder, names)
-        subprocess.run(["rm", "-rf", "--", path], check=False, stderr=subprocess.DEVNULL)
+def walk(top: Path) -> Iterator[tuple[str, os.stat_result]]:
+    """Yields the path and status of everything below a folder. Links are not followed. Raises OSError."""
+    waiting = [str(top)]
+    while waiting:
+        with os.scandir(waiting.pop()) as entries:
+            for entry in entries:
+                yield entry.path, entry.stat(follow_symlinks=False)
+                if entry.is_dir(follow_symlinks=False):
+                    waiting.append(entry.path)
 
 
-def _unprotect(folder: int, names: Iterable[str]) -> None:
-    """Makes a read-only btrfs subvolume writable, and clears the flags of chattr(1) that forbid a removal."""
+def size_bytes(top: Path) -> int:
+    """Returns the space that a folder takes, as far as it can be read."""
+    total = 0
     with suppress(OSError):
-        fcntl.ioctl(folder, _SET_SUBVOLUME_FLAGS, bytes(8))
-    for name in (".", *names):
-        with suppress(OSError):
-            if stat.S_IFMT(os.stat(name, dir_fd=folder, follow_symlinks=False).st_mode) in (stat.S_IFDIR, stat.S_IFREG):
-                file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=folder)
-                try:
-                    (flags,) = struct.unpack("I", fcntl.ioctl(file, _GET_FLAGS, bytes(4)))
-                    fcntl.ioctl(file, _SET_FLAGS, struct.pack("I", flags & ~_IMMUTABLE_OR_APPEND))
-                finally:
-                    os.close(file)
+        for _, info in itertools.islice(walk(top), MEASURED_FILES_MAX):
+            total += info.st_blocks * 512
+    return total
 
 
 def unpack_folder(

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
-import json
 from collections.abc import Collection
 from pathlib import Path
 
-from proto.storage_pb2 import UnusedData, VolumeFind
-from storage.replica import ASIDE_PREFIX, find_in
+from proto.storage_pb2 import Trashed, UnusedData, VolumeFind
+from storage.replica import find_in
+from storage.trash import pool_note
 from storage.trees import is_empty
-from storage.volumes import DESCRIPTION
+from storage.volumes import LocalVolume, read_description
 
 NAME_CHARACTERS_MAX = 128
 
@@ -18,19 +17,28 @@ NAME_CHARACTERS_MAX = 128
 def unused_in(pool: Path, known: Collection[str]) -> list[UnusedData]:
     """`known`: ids of volumes. Blocking. Raises OSError."""
     found = []
-    # Ids of anonymous volumes have a dash, and other entries a dot.
-    for folder in sorted(each for each in pool.iterdir() if each.name.isalnum() and each.name not in known):
-        if not folder.is_dir():
+    for folder in unknown_folders(pool, known):
+        if (note := pool_note(folder)) is not None:
+            if note.trash.cause in (Trashed.CAUSE_DIVERGED, Trashed.CAUSE_AHEAD):
+                found.append(UnusedData(path=str(folder), set_aside_of=note.origin_id))
+            continue
+        described = read_description(folder) or LocalVolume(folder.name, "", "")
+        if not (folder.name.isalnum() or described.name):  # an anonymous volume
             continue
         find = find_in(folder)
         if find.kind != VolumeFind.KIND_DATA or ((folder / "data").is_dir() and is_empty(folder / "data")):
             continue
         find.volume_id = folder.name
-        found.append(data := UnusedData(find=find, path=str(folder)))
-        with contextlib.suppress(OSError, ValueError, TypeError, KeyError):  # its id may still tell whose it is
-            described = json.loads((folder / DESCRIPTION).read_text())
-            data.app, data.name = described["app"][:NAME_CHARACTERS_MAX], described["name"][:NAME_CHARACTERS_MAX]
-    for folder in sorted(pool.glob(f"{ASIDE_PREFIX}*-*")):
-        volume_id = folder.name.removeprefix(ASIDE_PREFIX).partition("-")[0]
-        found.append(UnusedData(path=str(folder), set_aside_of=volume_id))
-    return found
+        app, name = (str(each)[:NAME_CHARACTERS_MAX] for each in (described.app, described.name))
+        found.append(UnusedData(find=find, path=str(folder), app=app, name=name))
+    return found + [UnusedData(path=str(folder), set_aside_of=origin) for folder, origin in old_aside_folders(pool)]
+
+
+def unknown_folders(pool: Path, known: Collection[str]) -> list[Path]:
+    unknown = (each for each in pool.iterdir() if each.name not in known and each.name.replace("-", "").isalnum())
+    return sorted(filter(Path.is_dir, unknown))
+
+
+def old_aside_folders(pool: Path) -> list[tuple[Path, str]]:
+    """Returns the folders that were set aside before feature level 13, each with the id of its volume."""
+    return [(each, each.name.split("-")[1]) for each in sorted(pool.glob(".aside-*-*"))]

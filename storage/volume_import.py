@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import itertools
 import os
-import shutil
 import stat
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -14,16 +13,15 @@ from proto.formats.tar_in import Incoming, Unpacking
 from proto.process import durable
 from proto.process.umask import usual_umask
 from proto.rules.copy_rules import CopyRefused
-from storage import population
-from storage.beneath import RENAME_EXCHANGE, opened_folder, opened_top, rename_with
+from proto.storage_pb2 import FoundVolume
+from storage import erase, following, initial_files, population, trash
+from storage.beneath import RENAME_EXCHANGE, RENAME_NOREPLACE, opened_folder, opened_top, rename_with
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
 from storage.mount_sources import checked_folder, checked_source
-from storage.trees import is_empty, remove_tree, unpack_folder
+from storage.trees import is_empty, unpack_folder
 
 BESIDE = ".data.importing"
-REPLACED_MS = 7 * 86_400_000
-REPLACED_FREE_SHARE_MIN = 0.2  # of the file system, without which replaced data are not kept
-_ROOT, _OLD, _REPLACED = "data", "old", ".data.replaced-"
+_ROOT, _OLD = "data", "old"
 
 
 def make_beside(path: Path) -> Path:
@@ -64,7 +62,7 @@ def unpack_beside(path: Path, incoming: Incoming) -> Unpacking:
             raise CopyRefused("the archive's top entry is not a folder; pack one with `tar -C FOLDER -c .`") from None
         durable.sync_tree(beside)
     except BaseException as error:
-        remove_tree(beside)
+        erase.scratch(beside)
         if isinstance(error, CopyRefused):
             raise InvalidMount(str(error)) from error
         if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -73,6 +71,17 @@ def unpack_beside(path: Path, incoming: Incoming) -> Unpacking:
             raise StorageFailure(f"{error.filename or 'the archive'}: {error.strerror or error}") from error
         raise
     return unpacking
+
+
+def keep_replaced(path: Path, note: FoundVolume) -> bool:
+    """Before the new data are put in place: makes `clean_up` move the old ones to the trash, even after a power cut.
+    Returns whether there are any; blocking."""
+    relative = note.trash.path
+    if not (_inode(path, relative) if relative else holds_data(path)):
+        return False
+    note.trash.new_inode = _inode(_beside(path) / _ROOT, relative)
+    trash.write_note(_beside(path), note)
+    return True
 
 
 def put_in_place(path: Path, replace: bool) -> None:
@@ -93,29 +102,66 @@ def put_in_place(path: Path, replace: bool) -> None:
         raise
 
 
-def put_path_in_place(path: Path, relative: str, replace: bool) -> None:
-    """One file or folder of what was unpacked goes into the volume's data, with the folders that are missing above it;
-    blocking. Tasks may use the volume meanwhile. Raises StorageFailure, OSError."""
+def put_path_in_place(path: Path, relative: str, replace: bool) -> int:
+    """Moves one file or folder of what was unpacked into the volume's data, which tasks may use meanwhile; blocking.
+
+    Without `replace`, a folder gets only the files that it lacks. Returns how many were left as they are.
+    Raises StorageFailure, OSError."""
     names = [*map(os.fsencode, relative.split("/"))]
+    if not _inode(_beside(path) / _ROOT, relative):
+        raise NotFound(f"the backup has no {relative}")
     with ExitStack() as stack:
         new, old = (stack.enter_context(opened_top(each)) for each in (_beside(path) / _ROOT, path))
-        try:
-            with opened_folder(new, names[:-1]) as folder:
-                os.lstat(names[-1], dir_fd=folder)
-        except (FileNotFoundError, NotADirectoryError):
-            raise NotFound(f"the backup has no {relative}") from None
         while len(names) > 1 and _exists(old, names[0]):
             try:
                 new, old = (stack.enter_context(opened_folder(each, names[:1])) for each in (new, old))
             except NotADirectoryError:
                 raise InvalidMount(f"{os.fsdecode(names[0])} is no longer a folder in the volume") from None
             del names[0]
-        name, exists = names[0], _exists(old, names[0])
-        if exists and not replace:
-            raise StorageFailure(f"it has {relative} already; use --replace to overwrite that")
-        if not (exists and rename_with(RENAME_EXCHANGE, new, name, old, name)):
-            os.rename(name, name, src_dir_fd=new, dst_dir_fd=old)
-        os.fsync(old)
+        name = names[0]
+        if replace and _exists(old, name):
+            if not rename_with(RENAME_EXCHANGE, new, name, old, name):
+                _exchange_in_steps(new, old, name)
+            os.fsync(old)
+            return 0
+        added_count, left_count = _add_missing(new, old, name)
+    if not added_count:
+        raise StorageFailure(f"it has {relative} already; use --replace to overwrite that")
+    return left_count
+
+
+def _exchange_in_steps(new: int, old: int, name: bytes) -> None:
+    waiting = os.urandom(8).hex()
+    os.rename(name, waiting, src_dir_fd=new, dst_dir_fd=new)
+    os.rename(name, name, src_dir_fd=old, dst_dir_fd=new)
+    os.rename(waiting, name, src_dir_fd=new, dst_dir_fd=old)
+
+
+def _add_missing(new: int, old: int, name: bytes) -> tuple[int, int]:
+    """Moves what `old` lacks at or below the name. Returns how many entries were added, and how many were there."""
+    with suppress(FileExistsError):
+        if not _exists(old, name):
+            if not rename_with(RENAME_NOREPLACE, new, name, old, name):
+                os.rename(name, name, src_dir_fd=new, dst_dir_fd=old)
+            os.fsync(old)
+            return 1, 0
+    try:
+        with opened_folder(new, [name]) as source, opened_folder(old, [name]) as goal:
+            names = os.listdir(source)  # noqa: PTH208 a descriptor
+            counts = [_add_missing(source, goal, os.fsencode(each)) for each in names]
+    except NotADirectoryError:
+        return 0, 1
+    return sum(added for added, _ in counts), sum(left for _, left in counts)
+
+
+def _inode(top: Path, relative: str) -> int:
+    """Returns that of a path below `top`, or 0 if nothing is there. Links are not followed."""
+    *folders, name = map(os.fsencode, (relative or ".").split("/"))
+    try:
+        with opened_top(top) as root, opened_folder(root, folders) as folder:
+            return os.lstat(name, dir_fd=folder).st_ino
+    except (FileNotFoundError, NotADirectoryError):
+        return 0
 
 
 def _exists(folder: int, name: bytes) -> bool:
@@ -126,33 +172,8 @@ def _exists(folder: int, name: bytes) -> bool:
     return True
 
 
-def keep_replaced(path: Path, now_unix_ms: int) -> Path | None:
-    """After `commit`: keeps the old data for REPLACED_MS, and returns where; blocking. Of earlier calls, only those of
-    the first stay too, since further restores usually correct the first."""
-    remove_expired(path, now_unix_ms)
-    old = next((each for name in (_OLD, _ROOT) if (each := _beside(path) / name).is_dir()), None)
-    usage = shutil.disk_usage(path)
-    if old is None or is_empty(old) or usage.free < REPLACED_FREE_SHARE_MIN * usage.total:
-        return None
-    for each in sorted(replaced_folders(path))[1:]:
-        remove_tree(each)
-    durable.rename(old, kept := path.with_name(f"{_REPLACED}{now_unix_ms}"))
-    return kept
-
-
-def remove_expired(path: Path, now_unix_ms: int) -> None:
-    """What `keep_replaced` has kept for long enough; blocking."""
-    for each in replaced_folders(path):
-        if int(each.name.removeprefix(_REPLACED)) < now_unix_ms - REPLACED_MS:
-            remove_tree(each)
-
-
-def replaced_folders(path: Path) -> list[Path]:
-    return [each for each in path.parent.glob(f"{_REPLACED}*") if each.name.removeprefix(_REPLACED).isdecimal()]
-
-
 def commit(path: Path) -> None:
-    """Makes `put_in_place` durable, before the old data are deleted; blocking."""
+    """Makes `put_in_place` durable, before the old data leave; blocking."""
     for folder in (path.parent, _beside(path), path):
         durable.sync(folder)
 
@@ -165,9 +186,29 @@ def recover(path: Path) -> None:
 
 
 def clean_up(path: Path) -> None:
-    """Removes what an import has left beside the data at `path`; blocking."""
+    """Removes what an import has left beside the data at `path`, except replaced data; blocking."""
     recover(path)
-    remove_tree(_beside(path))
+    trash_replaced(path)
+    erase.scratch(_beside(path))
+
+
+def trash_replaced(path: Path) -> None:
+    """Moves the data that an import has replaced to the trash; blocking."""
+    beside = _beside(path)
+    if beside.is_symlink() or (note := trash.read_note(beside)) is None:
+        return
+    if (beside / _OLD).exists():
+        durable.rename(beside / _OLD, beside / _ROOT)
+    if _inode(beside / _ROOT, note.trash.path) in (0, note.trash.new_inode):
+        return
+    for each in beside.iterdir():
+        if each.name not in (_ROOT, trash.NOTE):
+            erase.scratch(each)
+    if not note.trash.path:
+        erase.record(path.with_name(initial_files.RECORD))
+        with suppress(FileNotFoundError):
+            os.link(path.with_name(following.RECORD), beside / following.RECORD, follow_symlinks=False)
+    trash.put_beside(beside, note)
 
 
 def holds_data(path: Path) -> bool:

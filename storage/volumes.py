@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
+import dataclasses
 import errno
 import json
 import logging
@@ -20,23 +20,22 @@ from proto.objects_pb2 import Mount
 from proto.process import durable
 from proto.process.umask import usual_umask
 from proto.shipped_pb2 import KeptFile, ShippedFiles, ShippedTree
-from storage import following, mount_plan, population, volume_import
+from storage import erase, following, initial_files, mount_plan, population, volume_import
 from storage.beneath import opened_folder
 from storage.bind_mounts import HARMLESS, CheckedSource, allowed_source, is_docker_socket, is_harmless
 from storage.errors import InvalidMount, NoSpace, NotAllowed, NotFound, StorageFailure
 from storage.mount_plan import BindNeed, Need, RemoteNeed, ShippedNeed, TmpfsNeed
 from storage.mount_sources import checked_folder, checked_source
 from storage.remote_mounts import mount_remote, restrictions, unmount_remotes
-from storage.trees import is_empty, remove_tree
+from storage.trash import DESCRIPTION
+from storage.trees import is_empty
 from storage.unchanged import Unchanged
 
 log = logging.getLogger(__name__)
 
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
-_REMOVING = ".removing-"
 _REMOTE = ".remote"
 REMOTE_S_MAX = 30.0
-DESCRIPTION = "volume.json"
 
 
 @dataclass(frozen=True)
@@ -108,28 +107,20 @@ class LocalVolumes:
 
     async def remove(self, volume_id: str) -> None:
         """Removes the volume and its data; harmless where it is gone."""
-        await trio.to_thread.run_sync(remove_folder, self.path(volume_id).parent)
+        await trio.to_thread.run_sync(erase.discarded, self.path(volume_id).parent)
 
-    async def remove_anonymous(self, task_id: str) -> None:
-        """Removes a task's anonymous volumes, and lets go of what was mounted for it."""
+    async def release(self, task_id: str) -> None:
+        """Unmounts the network volumes of a task that has ended."""
         await trio.to_thread.run_sync(unmount_remotes, self._folder / _REMOTE, task_id)
-        for volume in await self.list(named=False):
-            if volume.task_id == task_id:
-                await self.remove(volume.id)
-
-    async def leave_anonymous(self, task_id: str) -> None:
-        """The task has ended, and another one may take over its anonymous volumes: from now on their age counts."""
-        await trio.to_thread.run_sync(unmount_remotes, self._folder / _REMOTE, task_id)
-        for volume in await self.list(named=False):
-            if volume.task_id == task_id:
-                await trio.to_thread.run_sync(_touch, self.path(volume.id).with_name(DESCRIPTION))
 
     def forget_imports(self) -> None:
         """Sets aside what imports left that a stop of the daemon has interrupted; `list` removes it for good."""
         try:
-            for left in self._folder.glob(f"*/{volume_import.BESIDE}"):
+            for left in [*self._folder.glob(f"*/{volume_import.BESIDE}")]:
                 volume_import.recover(left.with_name("data"))
-                left.replace(self._folder / f"{_REMOVING}import-{left.parent.name}")
+                volume_import.trash_replaced(left.with_name("data"))
+                with suppress(FileNotFoundError):
+                    left.replace(self._folder / f"{erase.REMOVING}import-{left.parent.name}")
         except OSError as error:  # a disk that fails must not keep fairwayd from starting
             log.warning("what broken imports left below %s stays: %s", self._folder, error)
 
@@ -138,7 +129,7 @@ class LocalVolumes:
         async with self._making:
             found, left = await trio.to_thread.run_sync(_list_folder, self._folder, named)
         for folder in left:  # with much data in it this takes long, and nobody waits for it to make a volume
-            await trio.to_thread.run_sync(remove_tree, folder)
+            await trio.to_thread.run_sync(erase.scratch, folder)
         return found
 
     async def prepare(
@@ -149,13 +140,13 @@ class LocalVolumes:
         volume_ids: Mapping[str, str],
         allowed: AllowedPaths = AllowedPaths(),
         files: Mapping[str, Path] | None = None,
-        inherits: str = "",
+        anonymous_ids: Mapping[str, str] | None = None,
         opened: Mapping[str, Path] | None = None,
         subpaths: Mapping[str, Collection[str]] | None = None,
     ) -> Sequence[PreparedMount]:
         """Makes ready what `mount_plan.plan` asks for; `volume_ids`: name within the app -> id; `files`: digest of a
-        project's files -> where they are unpacked; `inherits`: the task that had the anonymous volumes
-        first, where this one takes them over; `opened`: name -> data of the volumes that a driver has mounted;
+        project's files -> where they are unpacked; `anonymous_ids`: mount point -> id of an anonymous volume
+        that the task takes over; `opened`: name -> data of the volumes that a driver has mounted;
         `subpaths`: volume id -> the parts of it that other tasks mount.
 
         Raises NotAllowed, NotFound, InvalidMount or NoSpace; volumes made before that stay.
@@ -180,7 +171,7 @@ class LocalVolumes:
                     path = await self._own_copy(task_id, app, need, path)
                 prepared.append(await trio.to_thread.run_sync(_project_mount, path, need))
             else:
-                volume = self._volume(task_id, app, need, volume_ids, inherits)
+                volume = self._volume(task_id, app, need, volume_ids, (anonymous_ids or {}).get(need.target, ""))
                 path = (opened or {}).get(need.name) or await self._ensure(volume)
                 await trio.to_thread.run_sync(checked_folder, path)  # before anything is written there
                 await trio.to_thread.run_sync(population.finish, path)
@@ -219,7 +210,8 @@ class LocalVolumes:
 
     async def _own_copy(self, task_id: str, app: str, need: ShippedNeed, files: Path) -> Path:
         path = await self._ensure(LocalVolume(mount_plan.anonymous_id(task_id, need.target), app, "", task_id))
-        await trio.to_thread.run_sync(population.populate, path, files.parent, files.name)
+        if await trio.to_thread.run_sync(population.populate, path, files.parent, files.name):
+            await trio.to_thread.run_sync(initial_files.note, path, need.digest)
         return path
 
     def own_copies(self, task_id: str, mounts: Iterable[Mount]) -> Sequence[tuple[ShippedFiles, Path]]:
@@ -238,10 +230,10 @@ class LocalVolumes:
             log.warning("volume %s of app %s keeps what the app has changed: %s", volume.name, volume.app, names)
 
     def _volume(
-        self, task_id: str, app: str, need: mount_plan.VolumeNeed, volume_ids: Mapping[str, str], inherits: str
+        self, task_id: str, app: str, need: mount_plan.VolumeNeed, volume_ids: Mapping[str, str], taken_id: str
     ) -> LocalVolume:
         if not need.name:
-            return LocalVolume(mount_plan.anonymous_id(inherits or task_id, need.target), app, "", task_id)
+            return LocalVolume(taken_id or mount_plan.anonymous_id(task_id, need.target), app, "", task_id)
         volume_id = volume_ids.get(need.name)
         if volume_id is None:
             raise NotFound(f"mount {need.target}: app {app} has no volume {need.name!r} on this host")
@@ -261,7 +253,10 @@ class LocalVolumes:
 
 @usual_umask()
 def _make_folder(path: Path, volume: LocalVolume) -> None:
-    if path.is_dir() and not volume.task_id:
+    if path.is_dir():
+        if read_description(path.parent) != volume:
+            with suppress(OSError):  # a full disk must not keep a task from its data
+                describe_folder(path.parent, volume)
         return
     durable.make_folder(path.parent)
     path.parent.parent.chmod(0o711)  # tasks' users pass through, nobody lists
@@ -273,18 +268,11 @@ def describe_folder(folder: Path, volume: LocalVolume) -> None:
     durable.write(folder / DESCRIPTION, f"{json.dumps(asdict(volume))}\n".encode())
 
 
-def _touch(path: Path) -> None:
-    with contextlib.suppress(FileNotFoundError):  # it was removed meanwhile
-        os.utime(path)
-
-
-def remove_folder(path: Path) -> None:
-    """Of a volume; blocking."""
-    removing = path.with_name(f"{_REMOVING}{path.name}")
-    if path.exists():
-        remove_tree(removing)
-        durable.rename(path, removing)  # from now on it is gone, whatever interrupts the rest
-    remove_tree(removing)
+def read_description(folder: Path) -> LocalVolume | None:
+    try:
+        return LocalVolume(**json.loads((folder / DESCRIPTION).read_text()))
+    except (OSError, ValueError, TypeError):
+        return None
 
 
 def _list_folder(folder: Path, named: bool) -> tuple[Sequence[LocalVolume], Sequence[Path]]:
@@ -292,16 +280,16 @@ def _list_folder(folder: Path, named: bool) -> tuple[Sequence[LocalVolume], Sequ
     if not folder.is_dir():
         return [], []
     found, left = [], []
-    # Only the ids of anonymous volumes have a dash.
+    # Only the ids of volumes that began as anonymous ones have a dash.
     for entry in (folder / name for name in sorted(os.listdir(folder)) if named or "-" in name):  # noqa: PTH208
-        if entry.name.startswith(_REMOVING):
+        if entry.name.startswith(erase.REMOVING):
             left.append(entry)
         if entry.name.startswith("."):
             continue
-        try:
-            found.append(LocalVolume(**json.loads((entry / DESCRIPTION).read_text())))
-        except (OSError, ValueError, TypeError) as error:
-            log.warning("%s is no volume: %s", entry, error)
+        if (volume := read_description(entry)) is None:
+            log.warning("%s is no volume: its %s cannot be read", entry, DESCRIPTION)
+        else:
+            found.append(dataclasses.replace(volume, id=entry.name))
     return found, left
 
 

@@ -77,6 +77,12 @@ APPS: tuple[Command, ...] = (
             option("--no-build", dest="build", action="store_const", const="never", help="do not build images"),
             BUILDER,
             *_RELEASE,
+            option(
+                "-V",
+                "--renew-anon-volumes",
+                action="store_true",
+                help="start with new anonymous volumes; the old ones go to the trash",
+            ),
             flag("--take-over", help="replace an app of the same name that was deployed from another project"),
             DETACH,
             TIMEOUT,
@@ -175,7 +181,7 @@ APPS: tuple[Command, ...] = (
         ("fairway down", "fairway down -f shop.yaml --volumes"),
         (
             *COMPOSE,
-            flag("-v", "--volumes", help="also remove the app's volumes and their data"),
+            flag("-v", "--volumes", help="also move the app's volumes to the trash"),
             YES,
             accepted("--remove-orphans"),
             DETACH,
@@ -203,7 +209,7 @@ APPS: tuple[Command, ...] = (
         ("fairway rm shop", "fairway rm shop/web", "fairway rm shop --volumes"),
         (
             option("targets", metavar="APP|APP/SERVICE", nargs="+"),
-            flag("-v", "--volumes", help="also remove the app's volumes and their data"),
+            flag("-v", "--volumes", help="also move the app's volumes to the trash"),
             flag("-y", "--yes", help=YES.settings["help"], also=("-f", "--force")),
             OUTPUT,
         ),

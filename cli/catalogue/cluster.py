@@ -259,7 +259,7 @@ CLUSTER: tuple[Command, ...] = (
         (
             option("nodes", metavar="HOST", nargs="*", help="limit to these hosts"),
             flag("--logs", help="also remove the logs of finished tasks"),
-            flag("--volumes", help="also remove the data of volumes that no longer exist in the cluster"),
+            flag("--volumes", help="also move the data of volumes that the cluster does not know to the trash"),
             flag("--dry-run", help="only print what would be removed"),
             OUTPUT,
         ),

@@ -27,11 +27,13 @@ from cli.catalogue.state import STATE
 from cli.catalogue.stored import STORED
 from cli.catalogue.tasks import HANDS
 from cli.catalogue.tenants import TENANTS
+from cli.catalogue.trash import TRASH
 from cli.catalogue.ui import UI
 
 FAMILIES = {
     "service": "manage services and their rollouts",
     "volume": "manage volumes",
+    "trash": "get back data that were removed or replaced",
     "task": "manage single tasks",
     "network": "manage networks, their policies, encryption and addresses, and trace connections",
     "network encryption": "manage the encryption of traffic between hosts",
@@ -73,6 +75,7 @@ COMMANDS: tuple[Command, ...] = (
     *AUDIT,
     *SERVICES,
     *STORED,
+    *TRASH,
     *IMAGES,
     *HANDS,
     *CHAOS,

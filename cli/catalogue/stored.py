@@ -76,7 +76,7 @@ STORED: tuple[Command, ...] = (
     Command(
         "volume rm",
         "cli.commands.volumes.changes:remove",
-        "Remove a volume that no service uses, with its data, snapshots and copies.",
+        "Move a volume that no service uses to the trash, with its snapshots.",
         ("fairway volume rm photos", "fairway volume rm shop/data.3"),
         (
             option("names", metavar="VOLUME|APP/VOLUME", nargs="+"),
@@ -99,7 +99,7 @@ STORED: tuple[Command, ...] = (
         (
             _VOLUME,
             option("name", metavar="SNAPSHOT", nargs="?", default="", help="default: the time in UTC"),
-            flag("--rm", help="remove the snapshot"),
+            flag("--rm", help="move the snapshot to the trash"),
             TIMEOUT,
             OUTPUT,
         ),

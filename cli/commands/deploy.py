@@ -31,6 +31,7 @@ from proto import control_pb2
 from proto.rules.levels import (
     MONITORING_LEVEL,
     RELEASES_LEVEL,
+    TRASH_LEVEL,
 )
 from spec.http.auth import newer_auth
 from spec.levels import levels_needed
@@ -78,7 +79,8 @@ def deploy(options: argparse.Namespace) -> int:
 def _release_lines(reply: control_pb2.DeployAppReply) -> list[str]:
     app = reply.app
     expires = f"; it expires with its volumes at {words.timestamp(app.expires_unix_ms)}" * bool(app.expires_unix_ms)
-    return [f"Release {app.release}{expires}"] if app.release else []
+    is_new = [f"{app.meta.name} is a new app."] * (app.generation == 1 and bool(reply.plan.volumes_created))
+    return [f"Release {app.release}{expires}", *is_new] if app.release else is_new
 
 
 def prepare_images(
@@ -176,6 +178,7 @@ def require_supported(cluster: Cluster, operation: str, request: control_pb2.Dep
     app = request.app
     needed = [*levels_needed(app)]
     needed += [(RELEASES_LEVEL, "previews")] if request.lifetime_ms else []
+    needed += [(TRASH_LEVEL, "renewals of anonymous volumes")] if request.renew_anonymous_volumes else []
     needed += [(RELEASES_LEVEL, "releases")] if request.HasField("from_release") else []
     contents = {(file.kind, file.name): file.content for file in app.files}
     routes = (route for spec in app.services.values() for route in spec.http.routes)
@@ -192,6 +195,7 @@ def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project
     )
     if options.expires is not None:
         request.lifetime_ms = option_duration_ms("--expires", options.expires, needs_unit=True)
+    request.renew_anonymous_volumes = getattr(options, "renew_anon_volumes", False)
     if options.from_release is not None:
         if getattr(options, "pull", "") == "always" or getattr(options, "build", "") == When.ALWAYS.value:
             message = "it takes the images as they are, so it cannot be combined with --build or --pull always"

@@ -8,6 +8,7 @@ import time
 
 from cli.commands.inspect import fetch
 from cli.commands.stored import list_nodes
+from cli.commands.undo import announce_removal, list_trash, print_undo
 from cli.compose.project import Project
 from cli.compose_files import read_project
 from cli.connection import Cluster, connect
@@ -25,11 +26,14 @@ from cli.origin import origin_of
 from cli.printing import output, words
 from cli.printing.hints import with_tenant
 from cli.progress.tasks import WaitedTooLong, watch_tasks
-from cli.questions import asks_first, confirm_deleting
 from cli.targets import full_name, list_services
 from proto import control_pb2, objects_pb2
+from spec.formatting import names_text
+from spec.volumes.trash import in_trash, is_meant
 
 VOLUMES_LOOK_S = 0.2
+MEASURED_S_MAX = 2.0
+_ANONYMOUS = "Any data in its anonymous volumes will be"
 
 
 def rm(options: argparse.Namespace) -> int:
@@ -41,40 +45,46 @@ def rm(options: argparse.Namespace) -> int:
         _confirm_volumes(options, cluster, target)
     removed = []
     for target in options.targets:
-        found = _remove_service(cluster, target) if "/" in target else _remove_app(cluster, target, options.volumes)
+        found, trash_id = (
+            _remove_service(cluster, target) if "/" in target else _remove_app(cluster, target, options.volumes)
+        )
         removed += found
         if options.output != "json":
             print(f"Removing {target}: {', '.join(found) or 'it has no services'}")
+        print_undo(trash_id, "Its data will be" if options.volumes else _ANONYMOUS)
     if options.output == "json":
         output.print_json({"services": removed})
     return EXIT_OK
 
 
 def _confirm_volumes(options: argparse.Namespace, cluster: Cluster, app: str) -> None:
-    if asks_first(options):
-        volumes = fetch(cluster, "volume", "").volumes
-        confirm_deleting(f"remove {app}", [each for each in volumes if each.app == app and not each.removing])
+    volumes = (each for each in fetch(cluster, "volume", "").volumes if each.app == app)
+    announce_removal(
+        options, cluster, f"remove {app}", [each for each in volumes if not (each.removing or in_trash(each))]
+    )
 
 
 def service_rm(options: argparse.Namespace) -> int:
     cluster = connect(options)
     removed = []
     for target in options.services:
-        removed += _remove_service(cluster, target)
+        found, trash_id = _remove_service(cluster, target)
+        removed += found
         if options.output != "json":
             print(f"Removing {target}")
+        print_undo(trash_id, _ANONYMOUS)
     if options.output == "json":
         output.print_json({"services": removed})
     return EXIT_OK
 
 
-def _remove_service(cluster: Cluster, target: str) -> list[str]:
+def _remove_service(cluster: Cluster, target: str) -> tuple[list[str], str]:
+    """Returns the removed service, and the id that its data get in the trash."""
     request = control_pb2.RemoveServiceRequest(service=target)
-    cluster.ask(f"remove {target}").RemoveService(request)
-    return [target]
+    return [target], cluster.ask(f"remove {target}").RemoveService(request).trash_id
 
 
-def _remove_app(cluster: Cluster, name: str, volumes: bool) -> list[str]:
+def _remove_app(cluster: Cluster, name: str, volumes: bool) -> tuple[list[str], str]:
     request = control_pb2.RemoveAppRequest(app=name, volumes=volumes)
     try:
         reply = cluster.ask(f"remove {name}").RemoveApp(request)
@@ -84,7 +94,7 @@ def _remove_app(cluster: Cluster, name: str, volumes: bool) -> list[str]:
         raise
     for warning in reply.warnings:
         output.warn(warning)
-    return [f"{name}/{service}" for service in reply.services]
+    return [f"{name}/{service}" for service in reply.services], reply.trash_id
 
 
 def _not_an_app(cluster: Cluster, name: str) -> str:
@@ -131,7 +141,7 @@ def down(options: argparse.Namespace) -> int:
     left = _volumes_left(cluster, operation, spec) if options.volumes and not there else []
     if options.volumes and (there or left):
         _confirm_volumes(options, cluster, spec.name)
-    removed = _remove_app(cluster, spec.name, options.volumes) if there or left else []
+    removed, trash_id = _remove_app(cluster, spec.name, options.volumes) if there or left else ([], "")
     as_json = options.output == "json"
     if as_json:
         output.print_json({"services": removed})
@@ -140,6 +150,7 @@ def down(options: argparse.Namespace) -> int:
     else:
         print(f"Removing {spec.name}: {', '.join(removed)}" if removed else f"{spec.name} is not running.")
     if not (removed or left) or options.detach:
+        print_undo(trash_id, "Its data will be" if options.volumes else _ANONYMOUS)
         return EXIT_OK
     deadline_s = started + timeout_ms / 1000
     try:
@@ -161,7 +172,19 @@ def down(options: argparse.Namespace) -> int:
         return EXIT_INTERRUPTED
     if not as_json:
         print(f"Removed {spec.name} in {time.monotonic() - started:.1f}s.")
+    if trash_id and (names := _trashed(cluster, spec.name, trash_id)):
+        print_undo(trash_id, f"The data of {names_text(names, 'volumes')} are")
     return EXIT_OK
+
+
+def _trashed(cluster: Cluster, app: str, trash_id: str) -> list[str]:
+    """Returns what a removal has put into the trash, once hosts have dropped the volumes that nothing wrote to."""
+    deadline_s = time.monotonic() + MEASURED_S_MAX
+    while True:
+        entries = [each for each in list_trash(cluster, app) if is_meant(each.id, trash_id)]
+        if all(each.HasField("size_bytes") for each in entries) or time.monotonic() > deadline_s:
+            return sorted(each.volume for each in entries)
+        time.sleep(VOLUMES_LOOK_S)
 
 
 def _volumes_left(cluster: Cluster, operation: str, spec: control_pb2.AppSpec) -> list[str]:
@@ -169,7 +192,9 @@ def _volumes_left(cluster: Cluster, operation: str, spec: control_pb2.AppSpec) -
     volumes = fetch(cluster, "volume", "").volumes
     left = [each for each in volumes if each.app == spec.name and not each.kept_until_unix_ms]
     names = sorted(each.meta.name for each in left)
-    if left and not any(each.seeded or each.meta.name in spec.volumes for each in left):
+    if left and not any(
+        each.seeded or each.meta.name in spec.volumes or each.anonymous.service in spec.services for each in left
+    ):
         message = (
             f"its volumes {', '.join(names)} are not in this file; `fairway rm {spec.name} --volumes` removes them"
         )

@@ -41,7 +41,9 @@ def ls_volumes(options: argparse.Namespace) -> int:
         return (
             full_name(volume),
             hosts.get(volume.node_id, volume.node_id) or "-",
-            ", ".join(dict.fromkeys(name for key in _user_keys(volume) for name in users.get(key, []))) or "-",
+            ", ".join(dict.fromkeys(name for key in _user_keys(volume) for name in users.get(key, [])))
+            or volume.anonymous.service
+            or "-",
             words.age(volume.meta.created_unix_ms, now),
             kind_words(volume.storage),
             bytes_text(volume.storage.size_bytes) if volume.storage.size_bytes else "-",

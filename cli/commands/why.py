@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import time
 from collections.abc import Sequence
 
-from cli.connection import connect
-from cli.failure import EXIT_OK
+from cli.commands.undo import list_trash, origin_of
+from cli.connection import Cluster, connect
+from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import output, words
+from cli.printing.hints import with_tenant
 from cli.printing.scaling import scaling_words
 from cli.problems import print_problems, read_problems
 from proto import objects_pb2, why_pb2
+from proto.storage_pb2 import Trashed
+from proto.trash_pb2 import TrashEntry
+from spec.volumes.storage import slot_stem
+from spec.volumes.trash import undo_command
 
 _NAMES_SHOWN_MAX = 5
 _STOPS_SAID_MAX = 3  # in the reason, by name
@@ -35,7 +42,23 @@ def why(options: argparse.Namespace) -> int:
     print_problems(problems)
     if known is not None and known.left_out_count:
         print(f"\n{words.plural(known.left_out_count, 'more problem')} not shown; name an app or a host")
+    _print_left_behind(cluster, options.target)
     return EXIT_OK
+
+
+def _print_left_behind(cluster: Cluster, target: str) -> None:
+    """Says where the data are that a task had in an anonymous volume before it started with an empty one."""
+    newest: dict[str, TrashEntry] = {}
+    with contextlib.suppress(CommandFailed):  # an older cluster has no trash
+        for entry in list_trash(cluster) if target else ():
+            task = entry.volume.partition("@")[0]
+            names = {task, slot_stem(task)}
+            is_meant = target in {entry.app, *names, *(f"{entry.app}/{each}" for each in names)}
+            if is_meant and entry.cause == Trashed.CAUSE_LEFT_BEHIND:
+                newest.setdefault(origin_of(entry), entry)
+    for name, entry in [*newest.items()][:_NAMES_SHOWN_MAX]:
+        place = f"The anonymous volume {name} has started anew; its old data are in the trash on {entry.node}."
+        print(with_tenant(f"\n{place} To get them back: {undo_command(entry.id)}"))
 
 
 def _print_tasks(target: str, reply: why_pb2.WhyReply) -> None:

@@ -44,6 +44,8 @@ def may_use(access: Access, stored: Any) -> bool:
     rights, verb, tenant = access.rights, access.verb, access.tenant_of(stored)
     if images.is_hidden(access, stored):
         return False
+    if isinstance(stored, objects.Volume) and stored.trash.foreign and not rights.is_admin:
+        return False
     if rights.has(verb, tenant, app_of(stored)):
         return True
     if isinstance(stored, _FOR_ALL_APPS) and not app_of(stored):

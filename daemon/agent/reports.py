@@ -15,7 +15,7 @@ from proto.faults_pb2 import ReportedFault, ReportedFaults
 from proto.host_pb2 import EncryptionReport, HostReport, TaskLoad, TaskReport
 from proto.metrics_pb2 import MetricsPort
 from proto.rules.levels import FEATURE_LEVEL
-from proto.storage_pb2 import HostStorage, VolumeFind, VolumeReport
+from proto.storage_pb2 import DiskAge, HostStorage, TrashReport, VolumeFind, VolumeReport
 
 FAULTS_MAX = 1_000  # of one planner in a report
 
@@ -60,6 +60,9 @@ class Reports:
         self._written_unsent = False
         self._faults: dict[str, dict[str, str]] = {}
         self._faults_unsent = False
+        self._trash: TrashReport | None = None  # unsent
+        self._disk_age: DiskAge | None = None
+        self._disk_age_unsent = False
         self._has_unsent = trio.Event()
 
     def task(self, task_id: str, status: objects.TaskStatus, gone: bool, now_unix_ms: int) -> None:
@@ -112,6 +115,17 @@ class Reports:
         if ids != self._volumes_discarded:
             self._volumes_discarded, self._volumes_unsent = ids, True
             self._has_unsent.set()
+
+    def trash(self, report: TrashReport) -> None:
+        """Adds to the next report only. The caller repeats it until the view shows its effect."""
+        if report.ByteSize():
+            self._trash = self._trash or TrashReport()
+            self._trash.MergeFrom(report)
+            self._has_unsent.set()
+
+    def disk_age(self, age: DiskAge) -> None:
+        self._disk_age, self._disk_age_unsent = deepcopy(age), True
+        self._has_unsent.set()
 
     def volumes_unchanged(self, ids: list[str]) -> None:
         """Notes the volumes that still hold only their initial data."""
@@ -235,6 +249,8 @@ class Reports:
             faults=self._all_faults(),
             volumes=self._claims.values(),
             finds=self._finds.values(),
+            trash=TrashReport(found=self._trash.found) if self._trash else None,  # the rest may be out of date
+            disk_age=self._disk_age,
             volumes_discarded=self._volumes_discarded,
             volumes_unchanged=self._volumes_unchanged or (),
             volumes_unchanged_known=self._volumes_unchanged is not None,
@@ -257,6 +273,8 @@ class Reports:
             faults=self._all_faults() if self._faults_unsent else None,
             volumes=[self._claims[volume_id] for volume_id in sorted(self._claims_unsent)],
             finds=[self._finds[volume_id] for volume_id in sorted(self._finds_unsent)],
+            trash=self._trash,
+            disk_age=self._disk_age if self._disk_age_unsent else None,
             life=self._life if self._life_unsent else None,
             volumes_discarded=self._volumes_discarded if self._volumes_unsent else (),
             volumes_unchanged=(self._volumes_unchanged or ()) if self._unchanged_unsent else (),
@@ -294,6 +312,8 @@ class Reports:
         )
 
     def _sent(self) -> None:
+        self._trash = None
+        self._disk_age_unsent = False
         self._faults_unsent = False
         self._written_unsent = False
         self._unsent.clear()

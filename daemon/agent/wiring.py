@@ -15,7 +15,9 @@ from daemon.agent.disconnected.endpoints import EndpointMonitor
 from daemon.agent.disk_guard.agent import DiskGuard
 from daemon.agent.disk_guard.write_locations import WriteLocations
 from daemon.agent.tasks.debug_containers import DebugContainers
+from daemon.agent.volumes.disk_age import mark_disk_age
 from daemon.agent.volumes.metrics import volume_metrics
+from daemon.agent.volumes.trash import HostTrash
 from daemon.agent.volumes.unchanged import watch_unchanged
 from daemon.leader.disk_accounting import accounting_loop
 from daemon.server.api.control.garbage import ControlGarbage
@@ -73,13 +75,16 @@ def cut_off(parts: Parts) -> Iterator[Feature]:
 
 def volumes(parts: Parts) -> Iterator[Feature]:
     host_volumes, data_guard, local = parts.host_volumes, parts.data_guard, parts.volumes
+    trash = HostTrash(host_volumes.host, parts.anonymous_volumes, parts.config.garbage.high_percent)
     yield Feature(
         vital_loops=[host_volumes.run],
         background_loops={
             "unchanged volumes": partial(watch_unchanged, local, parts.view, parts.reports),
             "presence of volumes": data_guard.run,
+            "trash": trash.run,
+            "age of the disk": partial(mark_disk_age, parts.config.storage.volumes_folder, parts.view, parts.reports),
         },
-        followers=[host_volumes.changed, data_guard.changed],
+        followers=[host_volumes.changed, data_guard.changed, trash.changed],
         host_handlers=[VolumesApi(parts.voter, local, parts.serving, parts.imports)],
         metrics=[partial(volume_metrics, host_volumes.host)],
     )

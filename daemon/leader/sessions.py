@@ -394,4 +394,6 @@ def _needs_commit(report: HostReport) -> bool:
         return True
     if report.volumes or report.finds or report.volumes_discarded or report.volumes_unchanged_known:
         return True
+    if report.HasField("trash") or report.HasField("disk_age"):
+        return True
     return report.HasField("description") or report.HasField("encryption") or report.HasField("life")

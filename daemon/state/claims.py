@@ -15,7 +15,7 @@ from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
 from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, fails_over, full_name, missing_words
 
-GROW, DELETE = "grow ", "delete "  # keys of results in a VolumeReport
+GROW, DELETE, MEASURE = "grow ", "delete ", "measure "  # keys of results in a VolumeReport
 CSI_NODES_MAX = 8
 MESSAGE_CHARACTERS_MAX = 400
 
@@ -36,11 +36,6 @@ def has_held_data(volume: Volume) -> bool:
 def is_leased(volume: Volume) -> bool:
     """Returns whether the volume's host must keep renewing the claim."""
     return bool(volume.node_id and volume.claim.lease_ms) and volume.claim.state < Claim.STATE_RELEASED
-
-
-def is_lost(volume: Volume) -> bool:
-    """Returns whether the volume holds old data that a failover set aside."""
-    return bool(volume.kept_until_unix_ms)
 
 
 def copy_on(volume: Volume, node_id: str) -> VolumeCopy | None:
@@ -109,7 +104,7 @@ def unbind(volume: Volume, new_id: Callable[[], str]) -> None:
         each.discard = True
     volume.node_id, volume.pool, volume.created, volume.problem = "", "", False, ""
     volume.claim.state = Claim.STATE_RELEASED
-    for name in ("move", "snapshots", "restore", "search", "conversion"):
+    for name in ("move", "snapshots", "restore", "search", "conversion", "replaced"):
         volume.ClearField(name)
 
 
@@ -141,7 +136,7 @@ def unavailable_reason(volume: Volume, nodes: Mapping[str, Node]) -> str:
         return f"waits until the lease of {name_of(volume.node_id)} on {name} has run out"
     if state in (Claim.STATE_RELEASING, Claim.STATE_RELEASED):
         return f"waits until {name} has moved to {name_of(volume.move.node_id)}"
-    return f"waits until {name} is restored" if volume.HasField("restore") else ""
+    return f"waits until {name} is restored" if volume.HasField("restore") or volume.HasField("refill") else ""
 
 
 def format_failover(failover: Failover) -> str:

@@ -11,16 +11,18 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from daemon.state import unused_data
-from daemon.state.claims import is_lost
+from daemon.state.anonymous_volumes import of_service
+from daemon.state.draft import Draft
 from daemon.state.services import external_name, has_own_volumes, is_global, is_job, slots_of, volume_of
-from daemon.state.tasks import data_mounts, wanted
+from daemon.state.tasks import data_mounts
 from proto import control_pb2 as control
-from proto.objects_pb2 import App, Mount, Node, Origin, Service, ServiceSpec, Task, Volume
+from proto.objects_pb2 import App, Mount, Node, Origin, Service, ServiceSpec, Volume
 from raft.store import Store
 from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.formatting import names_text
 from spec.volumes.storage import full_name
+from spec.volumes.trash import in_trash
 
 Specs = Mapping[str, ServiceSpec]  # by service name
 NAMES_SHOWN_MAX = 10
@@ -69,18 +71,23 @@ def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin 
     if not keys or table.by("app", (tenant, app.name)):
         return
     for other in sorted({each.app for each in table if each.meta.tenant == tenant and each.meta.name in keys} - {""}):
-        volumes = [each for each in table.by("app", (tenant, other)) if not is_lost(each)]
+        volumes = [each for each in table.by("app", (tenant, other)) if not in_trash(each)]
+        names = {_stem(each.meta.name) or each.meta.name for each in volumes}
         running = store.table(App).unique("name", (tenant, other))
         if running is not None:
             same = origin is not None and not {*origin.folders}.isdisjoint(running.origin.folders)
+            services = {each.meta.name for each in store.table(Service).by("app", (tenant, other))}
+            same = same or (services == app.services.keys() and keys <= names)
             same = same and not running.lifetime_ms
         else:  # nothing says where it came from
-            same = {_stem(each.meta.name) or each.meta.name for each in volumes} == keys
+            same = keys <= names or names <= keys
         if same and (filled := sorted(full_name(each) for each in volumes if _has_data(each))):
             new = _format_volume([f"{app.name}/{key}" for key in sorted(keys)])
             yield (
                 f"app {app.name} starts with the empty {new}; if it was called {other} before, its data are in "
-                f"{_format_volume(filled)}"
+                f"{_format_volume(filled)}. To bring them and its generated secrets along: "
+                f"{f'`fairway rm {other}`, then ' if running else ''}"
+                f"`fairway volume rename --app {other} {app.name} --replace`"
             )
 
 
@@ -113,21 +120,12 @@ class _Change:
                 continue
             new = self._mounts(name, spec)
             old = self._mounts(name, before.spec) if before is not None else self._removed_mounts(new)
-            yield from (f"service {name}: {words}" for words in self._replaced(old, new))
+            yield from (f"service {name}: {words}" for words in self._replaced(name, old, new))
             if before is not None:
                 yield from (f"service {name}: {words}" for words in self._fewer_tasks(before, spec))
             known = {each.key for each in old.values()}
             fresh = {target: data for target, data in new.items() if target not in old and data.key not in known}
             added += [(name, target, data) for target, data in fresh.items()]
-            if before is not None and fresh and self._image_has_volumes(before):
-                yield (
-                    f"service {name}: its image declares anonymous volumes. If one is at "
-                    f"{names_text(sorted(fresh), 'paths')}, the new mount replaces it and its data are deleted; "
-                    "copy them out first with `fairway cp`"
-                )
-        for name in self._removed:
-            if self._slots_with_anonymous_data(self._before[name]):
-                yield f"service {name} is removed, and the data in its anonymous volumes are deleted"
         if self._whole_app and added:
             yield from self._unmounted_data_warnings(added)
         yield from self._beside_unused_data()
@@ -151,7 +149,7 @@ class _Change:
     def _kept(self) -> set[tuple[object, ...]]:
         return {data.key for name, spec in self._specs.items() for data in self._mounts(name, spec).values()}
 
-    def _replaced(self, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[str]:
+    def _replaced(self, service: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[str]:
         for target, before in sorted(old.items()):
             after = new.get(target, _NOTHING)
             if not before.filled or before.key == after.key:
@@ -160,9 +158,8 @@ class _Change:
             empty = ", which starts empty" if (after.volumes or after.anonymous) and not after.filled else ""
             change = f"{target} changes from {before.words} to {after.words}{empty}"
             if elsewhere := [other for other, data in new.items() if data.key == before.key]:
-                yield f"{change}; the old data are now at {min(elsewhere)}"
-            elif before.anonymous:
-                yield f"{change}; the old data are deleted, so copy them out first with `fairway cp`"
+                if not self._hides_part(service, target):  # anonymous_changes.py says where the data are
+                    yield f"{change}; the old data are now at {min(elsewhere)}"
             else:
                 yield f"{change}; the old data stay where they are{_how_to_copy(before, after)}"
 
@@ -170,14 +167,12 @@ class _Change:
         if is_job(spec) or not (spec.replicas < before.spec.replicas or any(map(is_global, (spec, before.spec)))):
             return
         slots = self._slots(spec)
-        if left := {*self._slots(before.spec)} - {*slots}:
-            if tasks := [f"{before.meta.name}.{n}" for n in sorted(left & self._slots_with_anonymous_data(before))]:
-                yield f"the data in the anonymous volumes of {names_text(tasks, 'tasks')} will be deleted"
-            if slots and has_own_volumes(spec) and has_own_volumes(before.spec):
-                sources = sorted({each.source for each in spec.container.mounts if each.kind == Mount.KIND_VOLUME})
-                unused = (self._volume(before.spec, f"{source}.{slot}") for source in sources for slot in sorted(left))
-                if names := [full_name(each) for each in unused if each is not None and _has_data(each)]:
-                    yield f"no task mounts {_format_volume(names)} any more; the data are kept"
+        left = {*self._slots(before.spec)} - {*slots}
+        if left and slots and has_own_volumes(spec) and has_own_volumes(before.spec):
+            sources = sorted({each.source for each in spec.container.mounts if each.kind == Mount.KIND_VOLUME})
+            unused = (self._volume(before.spec, f"{source}.{slot}") for source in sources for slot in sorted(left))
+            if names := [full_name(each) for each in unused if each is not None and _has_data(each)]:
+                yield f"no task mounts {_format_volume(names)} any more; the data are kept"
 
     def _unmounted_data_warnings(self, added: list[tuple[str, str, _Data]]) -> Iterator[str]:
         """Warns about new mounts beside unused volumes, as when the file was changed while the app was down."""
@@ -191,7 +186,7 @@ class _Change:
         unused = sorted(
             full_name(each)
             for each in self._store.table(Volume).by("app", (self._tenant, self._app))
-            if _has_data(each) and not is_lost(each) and each.meta.id not in by_id
+            if _has_data(each) and not in_trash(each) and each.meta.id not in by_id
             if not {(each.meta.name, False), (_stem(each.meta.name), True)} & used
         )
         if unused := [each for each in unused if each not in self._named]:
@@ -211,10 +206,8 @@ class _Change:
             case Mount.KIND_VOLUME if mount.source:
                 return self._named_data(spec, mount)
             case Mount.KIND_VOLUME:
-                before = self._before.get(service)
-                filled = before is not None and spec is before.spec and bool(self._slots_with_anonymous_data(before))
                 key = (mount.kind, service, posixpath.normpath(mount.target), is_global(spec))
-                return _Data(key, "an anonymous volume", filled, anonymous=True)
+                return _Data(key, "an anonymous volume", anonymous=True)
             case Mount.KIND_BIND:
                 path = posixpath.normpath(mount.source)
                 return _Data((mount.kind, path), f"{path} of the host", mount.source.rstrip("/") in data_mounts(spec))
@@ -245,13 +238,11 @@ class _Change:
         nodes = {node.meta.id: node for node in self._store.table(Node)} if is_global(spec) else {}
         return [*slots_of(Service(spec=spec), nodes)]
 
-    def _slots_with_anonymous_data(self, service: Service) -> set[int]:
-        tasks = () if is_job(service.spec) else self._store.table(Task).by("service", service.meta.id)
-        return {task.slot for task in tasks if task.status.keeps_data} & {task.slot for task in tasks if wanted(task)}
-
-    def _image_has_volumes(self, service: Service) -> bool:
-        declared = any(each.kind == Mount.KIND_VOLUME and not each.source for each in service.spec.container.mounts)
-        return not declared and bool(self._slots_with_anonymous_data(service))
+    def _hides_part(self, service: str, target: str) -> bool:
+        """Returns whether the service has kept data in an anonymous volume below that mount point."""
+        before = self._before.get(service)
+        volumes = of_service(Draft(self._store, 0, str), before) if before is not None else ()
+        return any(each.anonymous.target.startswith(f"{target}/") for each in volumes)
 
 
 def _has_data(volume: Volume) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from daemon.state.anonymous_volumes import holder_of, is_renewed
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
 from daemon.state.services import volume_of
@@ -57,21 +58,21 @@ def waits_for_holder(
     return ""
 
 
-def data_host(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> tuple[str, objects.Task | None]:
+def data_host(
+    draft: Draft, task: objects.Task, anonymous: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]
+) -> tuple[str, objects.Task | None]:
     """Returns the host with data that `task` may take over, if it accepts tasks or soon will again, and the task
-    that still holds the data."""
+    that still holds the data. `anonymous` has the volumes that are available to it."""
+    places = [(each.node_id, holder_of(draft, each)) for each in anonymous]
     before = _last_that_ran(draft, task) if task.inherits else None
-    if before is None or not has_local_data(before):
-        return "", None
-    node = nodes.get(before.node_id)
-    if node is None:
-        return "", None
-    if (node.state, node.availability) != (
-        objects.NODE_STATE_READY,
-        objects.AVAILABILITY_ACTIVE,
-    ) and not is_temporarily_cordoned(node):
-        return "", None
-    return before.node_id, None if gone(before) else before
+    if before is not None and has_local_data(before):
+        places.append((before.node_id, None if gone(before) else before))
+    for node_id, _ in places:
+        node = nodes.get(node_id, objects.Node())
+        is_open = node.state == objects.NODE_STATE_READY and node.availability == objects.AVAILABILITY_ACTIVE
+        if is_open or is_temporarily_cordoned(node):
+            return node_id, next((holder for host, holder in places if host == node_id and holder is not None), None)
+    return "", None
 
 
 def waits_to_inherit(before: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
@@ -83,6 +84,8 @@ def inherited(draft: Draft, task: objects.Task, node_id: str) -> str:
     """Returns the id of the first owner of the anonymous volumes that `task` takes over on that host, or ""."""
     before = _last_that_ran(draft, task) if task.inherits else None
     if before is None or before.node_id != node_id or not before.status.keeps_data or not gone(before):
+        return ""
+    if is_renewed(draft, task) and before.generation != task.generation:
         return ""
     return before.inherits or before.meta.id
 

@@ -10,6 +10,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import caller_view
 from spec.volumes.storage import full_name
+from spec.volumes.trash import is_listed
 
 
 def find_node(store: Store, text: str) -> objects.Node:
@@ -177,7 +178,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
 
 def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volume:
     """Finds a volume by id, APP/NAME or external name or, unless `exact`, by a unique NAME. Raises Refused."""
-    volumes = [(full_name(each), each) for each in caller_view(store).table(objects.Volume)]
+    volumes = [(full_name(each), each) for each in caller_view(store).table(objects.Volume) if is_listed(each)]
     for means in (
         lambda name, each: text in (name, each.meta.id),
         lambda _, each: text == (each.shared_name or f"{each.app}_{each.meta.name}"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 
-from daemon.state.claims import copy_on, is_lost
+from daemon.state.claims import copy_on
 from daemon.state.pending_reasons import Refusal, pool_refusal
 from daemon.state.tenants import host_refusal
 from proto.objects_pb2 import Node, Volume
@@ -13,6 +13,7 @@ from proto.storage_pb2 import Pool, Storage
 from spec.formatting import bytes_text
 from spec.rehearsal import END_COMMAND
 from spec.volumes.storage import BLOCK, CSI, DEFAULT_POOL, IMAGE, MEMORY, XFS, is_tracked, reservations
+from spec.volumes.trash import in_trash, is_evictable
 
 NO_TRACING = "no event tracing in the kernel (which copies of ext4 need)"
 
@@ -29,7 +30,12 @@ class Pools:
         self._bytes: Counter[Place] = Counter()
         self._counts: Counter[Place] = Counter()
         self._left: set[tuple[str, str]] = set()  # node id, volume id: data that the host has yet to set aside
+        self._evictable_bytes: Counter[Place] = Counter()
         for volume in volumes:
+            if is_evictable(volume):
+                for place in [*reservations(volume)] or [(volume.node_id, DEFAULT_POOL)]:
+                    self._evictable_bytes[place] += volume.trash.size_bytes or volume.storage.size_bytes
+                continue
             for node_id, pool in reservations(volume):
                 self.take(node_id, pool, volume)
 
@@ -37,13 +43,14 @@ class Pools:
         place = node_id, pool or f"{CSI}/{volume.storage.plugin}"
         self._bytes[place] += count * volume.storage.size_bytes
         self._counts[place] += count
-        if is_lost(volume) and not volume.created:
+        if in_trash(volume) and not volume.created:
             self._left.add((node_id, volume.source.volume_id))
 
     def left_bytes(self, node_id: str, pool: Pool) -> int:
         if pool.device:
             return 0 if self._counts[node_id, pool.name] else pool.size_bytes
-        return max(min(pool.size_bytes - self._bytes[node_id, pool.name], pool.free_bytes), 0)
+        place = node_id, pool.name
+        return max(min(pool.size_bytes - self._bytes[place], pool.free_bytes + self._evictable_bytes[place]), 0)
 
     def refusal(self, node: Node, volumes: Iterable[Volume]) -> Refusal | None:
         """Returns why the host cannot take all these volumes; None if it can."""

@@ -25,6 +25,7 @@ from raft.store import Store
 from spec.formatting import plural
 from spec.tenants import QUOTA
 from spec.volumes.storage import CSI
+from spec.volumes.trash import is_named
 
 MIB = 1 << 20
 _FIELDS = {field.target: field for field in QUOTA.fields}
@@ -180,7 +181,7 @@ def check_volumes(store: Store, tenant: str, more: int) -> None:
     """Raises Refused (EXHAUSTED) if `more` further volumes would exceed the tenant's quota."""
     quota = quota_of(store, tenant)
     if more and quota.HasField("volumes"):
-        used = sum(volume.meta.tenant == tenant for volume in store.table(objects.Volume))
+        used = sum(volume.meta.tenant == tenant for volume in store.table(objects.Volume).where(is_named))
         if used + more > quota.volumes:
             raise Refused(format_volumes(tenant, quota.volumes, used, more), Kind.EXHAUSTED)
 
@@ -191,7 +192,7 @@ def own_volume_refusal(draft: Draft, template: objects.Volume) -> str:
     quota = quota_of(draft.store, tenant)
     if not quota.HasField("volumes") and not quota.HasField("disk_bytes"):
         return ""
-    volumes = [volume for volume in draft.volumes() if volume.meta.tenant == tenant]
+    volumes = [volume for volume in draft.volumes() if volume.meta.tenant == tenant and is_named(volume)]
     if quota.HasField("volumes") and len(volumes) >= quota.volumes:
         return format_volumes(tenant, quota.volumes, len(volumes), 1)
     services = draft.store.table(objects.Service)
@@ -211,6 +212,7 @@ def disk_bytes(volumes: Collection[objects.Volume], services: Iterable[objects.S
         if has_own_volumes(service.spec)
         for name in named_volumes(service.spec)
     }
+    volumes = [*filter(is_named, volumes)]
     of_slots: Counter[tuple[str, str, str]] = Counter()
     for each in volumes:
         of_slots[each.meta.tenant, each.app, each.meta.name.rpartition(".")[0]] += _bytes_of(each)

@@ -141,7 +141,8 @@ def release_task(draft: Draft, task: objects.Task) -> None:
 def prune_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[int]) -> None:
     """Deletes the records of ended and cleaned-up tasks, except the newest few of each slot in `slots_kept`.
 
-    Anonymous volumes are deleted with the record of their last task, so failed starts must not push that out.
+    Hosts below feature level 13 delete anonymous volumes with the record of their last task, so failed starts must not
+    push that out.
     """
     keepers: dict[int, list[str]] = {}  # by slot: the last that ran, and the last that failed with them since
     for task in sorted((each for each in tasks if each.status.keeps_data and each.slot in slots_kept), key=age_key):

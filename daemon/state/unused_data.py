@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from daemon.state.claims import copy_on, is_lost
+from daemon.state.claims import copy_on
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import UnusedData, VolumeProblem
 from raft.store import Store
@@ -16,6 +16,7 @@ from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.formatting import names_text
 from spec.volumes.storage import full_name
+from spec.volumes.trash import in_trash
 
 UNUSED_DATA = "unused-data"  # a kind of VolumeProblem
 
@@ -53,7 +54,7 @@ def format_set_aside(name: str, found: list[Found]) -> tuple[str, str]:
 def meant_for(store: Store, data: UnusedData) -> Volume | None:
     table = unfiltered(store).table(Volume)
     volume = table.get(data.find.volume_id) or table.unique("name", (DEFAULT_TENANT, data.app, data.name))
-    return None if volume is None or volume.removing or is_lost(volume) else volume
+    return None if volume is None or volume.removing or in_trash(volume) else volume
 
 
 def by_volume(store: Store) -> dict[str, list[Found]]:

@@ -21,6 +21,7 @@ from spec.http.service import hosts_of
 from spec.placement import REPLICAS_MAX
 from spec.single_task import tasks_max
 from spec.volumes.storage import full_name
+from spec.volumes.trash import is_named
 
 M = TypeVar("M", bound=Message)
 
@@ -82,7 +83,10 @@ _COUNTED: dict[str, tuple[Any, Callable[[TenantObjects], int]]] = {
     "networks": (objects.Network, lambda held: len(held.all(objects.Network))),
     "services": (objects.Service, lambda held: sum(not each.removing for each in held.all(objects.Service))),
     "routes": (objects.Service, _routes),
-    "files": (objects.TaskFile, lambda held: len({(each.kind, each.meta.name) for each in held.all(objects.TaskFile)})),
+    "files": (
+        objects.TaskFile,
+        lambda held: len({(each.kind, each.meta.name) for each in held.all(objects.TaskFile) if not each.in_trash}),
+    ),
     "image_bytes": (objects.Image, _image_bytes),
 }
 
@@ -92,7 +96,7 @@ def usage_of(held: TenantObjects) -> objects.Quota:
         **used_by_tasks(held.all(objects.Task))._asdict(),
         **{name: count(held) for name, (_, count) in _COUNTED.items()},
         published_ports=len(ports_of_tenant(held.store, held.tenant)),
-        volumes=len(held.all(objects.Volume)),
+        volumes=sum(map(is_named, held.all(objects.Volume))),
         store_bytes=stored_bytes(held.store, held.tenant),
         written_bytes=_written_bytes(held) if isolated_tenant(held.store, held.tenant) else None,
     )

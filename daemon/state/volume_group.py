@@ -8,16 +8,16 @@ from datetime import UTC, datetime
 from daemon.state.claims import claim_folder, complete_copies, copy_on, grant, note_failure, unbind
 from daemon.state.companions import is_companion
 from daemon.state.draft import Draft
-from daemon.state.services import is_global, uses_external, volume_of
+from daemon.state.services import has_own_volumes, is_global, uses_external, volume_of
 from daemon.state.task_steps import mark_lost
 from daemon.state.tasks import ended, gone, named_volumes
+from daemon.state.trash import new_record
 from daemon.state.volumes import spec_of_slot, uses
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
-from proto.storage_pb2 import Claim, Failover, VolumeCopy, VolumeMove, VolumeSource
+from proto.storage_pb2 import Claim, Failover, Trashed, VolumeCopy, VolumeMove, VolumeSource
 from spec.volumes.storage import MEMORY, Can, capabilities, fails_over, kind_words
-
-LOST_KEPT_MS = 30 * 86_400_000
+from spec.volumes.trash import whole_entry
 
 
 class Group:
@@ -142,8 +142,9 @@ class Group:
             snapshots=[each for each in volume.snapshots if each.handle],
             claim=Claim(number=volume.claim.number + 1),
             source=VolumeSource(volume_id=volume.meta.id),
-            kept_until_unix_ms=draft.now_unix_ms + LOST_KEPT_MS,
+            trash=new_record(draft, volume, Trashed.CAUSE_FAILOVER),
         )
+        lost.kept_until_unix_ms = whole_entry(lost).expiry_from(draft.now_unix_ms)
         lost.storage.copies = lost.storage.interval_ms = lost.storage.lease_ms = 0
         draft.pools.take(lost.node_id, lost.pool, lost, 0)  # it has the room that the volume had
         return draft.create(lost).meta.name
@@ -170,3 +171,8 @@ def users_of(draft: Draft, volume: Volume) -> Iterator[tuple[objects.Service, li
         together = [draft.get(Volume, each.meta.id) or each for each in stored if each is not None]
         if any(each.meta.id == volume.meta.id for each in together):
             yield service, together
+
+
+def is_template(draft: Draft, volume: Volume) -> bool:
+    own = any(has_own_volumes(service.spec) for service, _ in users_of(draft, volume))
+    return own and not volume.node_id and not volume.meta.name.rpartition(".")[2].isdecimal()

@@ -140,9 +140,16 @@ def check_unused(volume: objects.Volume, tasks: Iterable[objects.Task], other_wa
 
 def uses(task: objects.Task, volume: objects.Volume) -> bool:
     """Returns whether a task mounts the volume, or will."""
+    if volume.HasField("anonymous"):
+        return volume.anonymous.task_id == task.meta.id
     external = spec_of(task).external_volumes
     return volume.meta.id in external.values() or (
         (task.meta.tenant, task.app) == (volume.meta.tenant, volume.app)
         and volume.meta.name in named_volumes(spec_of(task))
         and volume.meta.name not in external
     )
+
+
+def is_changing(volume: objects.Volume) -> bool:
+    is_restored = volume.HasField("restore") or volume.HasField("refill")
+    return is_restored or volume.HasField("move") or volume.HasField("conversion")

@@ -1,4 +1,4 @@
-"""Declares the loops and handlers of deploys, releases, secrets and images."""
+"""Declares the loops and handlers of deploys, releases, the trash, secrets and images."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from daemon.server.api.control.secrets import ControlFiles
 from daemon.server.api.control.serving import ControlServing
 from daemon.server.api.control.standalone import ControlStandalone
 from daemon.server.api.control.tenants import ControlTenants
+from daemon.server.api.control.trash import ControlTrash
 from daemon.server.api.host.images import ImagesApi
 from daemon.server.api.host.task_secrets import SecretsApi
 from daemon.server.assembly.feature import Feature
@@ -29,6 +30,7 @@ from daemon.workloads.images.missing.controller import MissingImageController
 from daemon.workloads.images.unused.controller import remove_unused_images
 from daemon.workloads.previews.controller import expiry_loop
 from daemon.workloads.releases.controller import release_loop
+from daemon.workloads.trash.controller import refill_loop, trash_loop
 from daemon.workloads.variables.controller import sealing_loop
 
 
@@ -43,6 +45,14 @@ def releases(parts: Parts) -> Iterator[Feature]:
         yield Feature(
             leader_loops=lambda leading: [release_loop(voter), expiry_loop(leading.writer)],
             control_handlers=[ControlReleases()],
+        )
+
+
+def trash(parts: Parts) -> Iterator[Feature]:
+    if (voter := parts.voter) is not None:
+        yield Feature(
+            leader_loops=lambda leading: [trash_loop(leading.writer), refill_loop(voter)],
+            control_handlers=[ControlTrash()],
         )
 
 

@@ -10,7 +10,7 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from proto.rules.levels import ACCESS_LEVEL, MONITORING_LEVEL, RECOVERY_LEVEL, RELEASES_LEVEL, SITES_LEVEL
+from proto.rules.levels import ACCESS_LEVEL, MONITORING_LEVEL, RECOVERY_LEVEL, RELEASES_LEVEL, SITES_LEVEL, TRASH_LEVEL
 from proto.rules.roles import Verb
 
 
@@ -91,7 +91,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.TENANT, "WatchTasks Why ListEvents InspectImage ReadTraffic"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks Inspect ListAlerts", ServedBy.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "ListImages ListRegistries ListFiles ExplainVolume", ServedBy.CURRENT_VOTER),
-        **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes", ServedBy.CURRENT_VOTER),
+        **_reads(Verb.VIEW, Scope.TENANT, "ListPolicies TestPolicy ListRoutes ListTrash", ServedBy.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "Logs ReadUsage ListReleases CompareReleases", ServedBy.CURRENT_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "TracePath ReadHistory", ServedBy.ANY_VOTER),
         **_reads(Verb.VIEW, Scope.TENANT, "ListSummaries GetOverview Watch ListProblems", ServedBy.CURRENT_VOTER),
@@ -114,6 +114,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.MANAGE, Scope.TENANT, "ApplyPolicies RemovePolicy CreateObject RemoveObject RunChaos"),
         **_changes(Verb.MANAGE, Scope.TENANT, "TestWebhooks"),
         **_changes(Verb.MANAGE, Scope.TENANT, "BackUpVolume RestoreVolume RemoveBackups"),
+        **_changes(Verb.MANAGE, Scope.TENANT, "RenameVolume RestoreTrash RemoveTrash"),
         **_reads(Verb.MANAGE, Scope.TENANT, "ListBackups WaitBackup"),
         # Admins
         **_reads(Verb.ADMIN, Scope.CLUSTER, "ListBackupTargets VerifyBackups"),
@@ -165,6 +166,7 @@ for _level, _feature, _names in (
     (RECOVERY_LEVEL, "rehearsals", "EndRehearsal"),
     (RECOVERY_LEVEL, "removals of backups", "RemoveBackups"),
     (RELEASES_LEVEL, "releases", "ListReleases CompareReleases RollBackApp"),
+    (TRASH_LEVEL, "the trash and renames of volumes", "ListTrash RestoreTrash RemoveTrash RenameVolume"),
 ):
     _control = METHODS["fairway.v1.Control"]
     _control |= {name: replace(_control[name], level=_level, feature=_feature) for name in _names.split()}

@@ -382,6 +382,7 @@ def _loaded(name: str, manifest: Manifest, config: ImageConfig) -> LoadedImage:
         config.architecture,
         config.operating_system,
         manifest.total_bytes,
+        config.volumes,
     )
 
 

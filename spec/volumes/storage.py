@@ -105,6 +105,9 @@ def slot_stem(name: str) -> str:
 
 def volume_and_slots(named: Volume, volumes: Iterable[Volume]) -> Iterator[Volume]:
     """Of `volumes`: `named` itself, and those that slots have of it, as `data.2` of `data`."""
+    if named.HasField("anonymous"):
+        yield named
+        return
     for each in volumes:
         own = named.app and (each.app, slot_stem(each.meta.name)) == (named.app, named.meta.name)
         if own or each.meta.id == named.meta.id:
@@ -263,7 +266,7 @@ def _phase_words(volume: Volume) -> str:
         (volume.HasField("conversion"), "converting"),
         (volume.claim.state == Claim.STATE_EXPIRED, "its lease has run out"),
         (volume.HasField("move"), "moving"),
-        (volume.HasField("restore"), "restoring"),
+        (volume.HasField("restore") or volume.HasField("refill"), "restoring"),
         (volume.kept_until_unix_ms, "set aside by a failover"),
         (granted, "opening" if volume.created else "creating"),
         (volume.grow_problem, volume.grow_problem),

@@ -14,6 +14,7 @@ import trio
 
 from proto.process import durable
 from proto.storage_pb2 import VolumeSnapshot
+from storage import erase, trash
 from storage.drivers.image import POINT, Image
 from storage.errors import StorageFailure
 from storage.mount_sources import checked_source
@@ -68,12 +69,20 @@ class Btrfs(Image):
     async def delete_snapshot(self, snapshot: VolumeSnapshot) -> None:
         await self._delete(snapshot.id)
 
-    async def restore(self, point: str) -> None:
+    async def roll_back(self, snapshot: str) -> None:
+        await self.restore(snapshot, keeps_trash=True)
+
+    async def restore(self, point: str, keeps_trash: bool = False) -> None:
         await self._attach(self._image, self.mount_point)
         top = trio.Path(self.mount_point)
         await self._refuse_inner(_LIVE, "a restore would delete them")
         await self._delete(_NEXT, _OLD)
         await run(["btrfs", "subvolume", "snapshot", self._subvolume(point), self.mount_point / _NEXT])
+        if keeps_trash:
+            present, following = (self.mount_point / name / trash.INNER for name in (_LIVE, _NEXT))
+            await trio.to_thread.run_sync(erase.superseded, following)
+            if present.exists():
+                await run(["cp", "--archive", "--reflink=auto", "--no-target-directory", present, following])
         if await (top / _LIVE).exists():
             await (top / _LIVE).rename(top / _OLD)
         await (top / _NEXT).rename(top / _LIVE)
@@ -106,7 +115,7 @@ class Btrfs(Image):
     async def receiver(self, parent: str) -> Command:
         await unmount(self._fresh)
         if parent:
-            await trio.Path(self._incoming).unlink(missing_ok=True)
+            await trio.to_thread.run_sync(erase.scratch, self._incoming)
             await self._refuse_inner(_LIVE, "no other host has them")
             await self._delete(_LIVE)
             if self._image.stat().st_size < self.volume.storage.size_bytes:
@@ -138,9 +147,9 @@ class Btrfs(Image):
 
     async def _delete(self, *names: str) -> None:
         for name in names:
-            await trio.Path(self.mount_point / f"{name}{POINT}").unlink(missing_ok=True)
+            await trio.to_thread.run_sync(erase.record, self.mount_point / f"{name}{POINT}")
         if found := [self._subvolume(name) for name in names if (self.mount_point / name).exists()]:
-            await run(["btrfs", "subvolume", "delete", *found])
+            await erase.subvolumes(found)
             await _commit(self.mount_point)  # else their space is freed only half a minute later
 
 

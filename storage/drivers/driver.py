@@ -80,7 +80,11 @@ class Driver:
         raise self._cannot("take snapshots")
 
     async def restore(self, point: str) -> None:
-        """Makes a point or a snapshot the volume's content, while no task uses it."""
+        """Makes a point the volume's content, while no task uses it."""
+        raise self._cannot("be restored in place")
+
+    async def roll_back(self, snapshot: str) -> None:
+        """Restores a snapshot's data, and keeps the entries of the trash that lie beside the present ones."""
         raise self._cannot("be restored in place")
 
     def data_at(self, point: str) -> Path:

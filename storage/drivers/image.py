@@ -15,7 +15,7 @@ import trio
 
 from proto.process import durable
 from spec.volumes.storage import BTRFS, EXT4, XFS, is_incremental
-from storage import extents
+from storage import erase, extents
 from storage.drivers.driver import Driver
 from storage.errors import InUse, StorageFailure
 from storage.image_files import IMAGE, INCOMING, detached, fill_holes, reserve
@@ -114,7 +114,7 @@ class Image(Driver):
 
     async def keep_points(self, names: Collection[str]) -> None:
         for name in {*await self.points()} - {*names}:
-            await trio.Path(self._point(name)).unlink()
+            await trio.to_thread.run_sync(erase.superseded, self._point(name))
 
     def sender(self, point: str, parent: str) -> Command:
         source = self._point(point) if is_incremental(self.volume.storage) else self._image
@@ -122,7 +122,7 @@ class Image(Driver):
 
     async def receiver(self, parent: str) -> Command:
         for stale in (self._image, self._incoming):
-            await trio.Path(stale).unlink(missing_ok=True)
+            await trio.to_thread.run_sync(erase.superseded, stale)
         size = str(self.volume.storage.size_bytes)
         return [*_EXTENTS, "receive", self._incoming, size, *([self._point(parent)] if parent else [])]
 
@@ -165,7 +165,7 @@ class Image(Driver):
         await trio.to_thread.run_sync(blocking)
 
     async def _format(self, image: Path) -> None:
-        await trio.Path(image).unlink(missing_ok=True)
+        await trio.to_thread.run_sync(erase.scratch, image)
         await self._reserve(image)
         await make_file_system(self.volume.storage.file_system, image)
 

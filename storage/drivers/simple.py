@@ -10,12 +10,11 @@ import trio
 
 from proto.objects_pb2 import Volume
 from proto.process import durable
-from storage import following, population, volume_import
+from storage import erase, following, population, volume_import
 from storage.drivers.driver import Driver
 from storage.errors import NotFound
 from storage.mount_sources import checked_folder
 from storage.mounting import MS_NODEV, MS_REMOUNT, Command, mount
-from storage.trees import remove_tree
 
 _TAR = ("tar", "--numeric-owner", "--xattrs", "--xattrs-include=*", "--file=-", "--directory")
 # ACLs come as extended attributes: with --acls, tar would look up the names of their users on this host.
@@ -56,7 +55,7 @@ class Local(Driver):
 
     async def receiver(self, parent: str) -> Command:
         for name in (_INCOMING, _RECEIVED):
-            await trio.to_thread.run_sync(remove_tree, self.folder / name)
+            await trio.to_thread.run_sync(erase.scratch, self.folder / name)
         await trio.Path(self.folder / _INCOMING).mkdir(mode=0o700)
         return [*_WARNINGS_FAIL, *_TAR, self.folder / _INCOMING, *_EXTRACT]
 
@@ -69,7 +68,7 @@ class Local(Driver):
             for name in CONTENT:
                 fresh = self.folder / _RECEIVED / name
                 if fresh.exists() and not fresh.is_symlink():
-                    remove_tree(self.folder / name)
+                    erase.superseded(self.folder / name)
                     fresh.replace(self.folder / name)
             durable.sync(self.folder)
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 
-from daemon.state.claims import is_lost
 from daemon.state.services import gets_traffic
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from proto.rules.primary import has_primary_probe
+from spec.volumes.trash import in_trash
 from tests.disorder import apps
 from tests.disorder.apps import Wanted, mark_of
 from tests.disorder.sights import Sight
@@ -85,7 +85,7 @@ def _parts(
     needed = {(name.partition("/")[0], (actual.get(name) or each).network) for name, each in wanted.items()}
     yield from _both("network", {"/".join(each) for each in needed}, {"/".join(each) for each in networks})
     for volume in stored.all(objects.Volume):
-        orphaned = volume.app not in names and not is_lost(volume)  # what a failover has set aside outlives its app
+        orphaned = volume.app not in names and not in_trash(volume)  # what a failover has set aside outlives its app
         if volume.app.startswith(prefix) and (volume.removing or orphaned):
             yield f"volume {volume.app}/{volume.meta.name} is there, though its app was removed with its volumes"
     for file in stored.all(objects.TaskFile):

@@ -12,6 +12,7 @@ import pytest
 
 from tests.simulated.receivers import Receivers, installed
 from tests.simulated.world.cluster import STORY_LINES_MAX, Cluster, simulated_cluster
+from tests.simulated.world.disks.parts import unpack_whole_stream
 from tests.simulated.world.regions import World, simulated_world
 
 
@@ -25,6 +26,11 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def _without_git(monkeypatch: pytest.MonkeyPatch) -> None:
     """A simulation starts no program, and a file from standard input counts as one of this checkout."""
     monkeypatch.setattr("cli.git._git", lambda *_: None)
+
+
+@pytest.fixture(autouse=True)
+def _imports_without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("daemon.agent.volumes.importing.unpack_stream", unpack_whole_stream)
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ import time
 
 import grpc
 
+from cli.commands.undo import print_undo, warn_unless_kept
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms, since_unix_ms
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
@@ -18,6 +19,7 @@ from proto import data_backups_pb2 as messages
 from proto.rules.levels import RECOVERY_LEVEL, SITES_LEVEL
 from spec.formatting import plural
 from spec.volumes.backups import ID_CHARACTERS, KIND_WORDS, LIVE, ORIGINAL, restore_words
+from spec.volumes.storage import MEMORY
 
 LIST_SECONDS_MAX = 600.0
 LEADERLESS_SECONDS_MAX = 120.0
@@ -74,6 +76,10 @@ def restore(options: argparse.Namespace) -> int:
     cluster = connected(options, operation)
     if options.path:
         require_level(cluster, operation, RECOVERY_LEVEL, "restores of single files")
+    if options.in_place:
+        output.warn("a restore in place overwrites the present data; the trash cannot keep them")
+    elif options.replace and options.volume:
+        warn_unless_kept(cluster, options.other or options.volume, MEMORY, "its present data are replaced")
     started = cluster.ask(operation).RestoreVolume(request, timeout=LIST_SECONDS_MAX)
     if not started.runs and not started.problems and options.output != "json":
         print("No volume waits for a restore. Those of a lost host do once it is removed: fairway host rm --force HOST")
@@ -159,6 +165,7 @@ def follow(
                 print(f"fairway: {_doing(each)} failed: {result.error}", file=sys.stderr)
         elif options.output != "json":
             print(f"Started {_doing(each)}." if options.detach else _summary(each))
+            print_undo(result.trash_id)
     if options.output == "json":
         output.print_json(output.plain(started))
     return EXIT_FAILED if failed else EXIT_OK

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -10,19 +11,20 @@ from typing import Any
 
 from cli.commands import standalone
 from cli.commands.inspect import fetch
+from cli.commands.undo import announce_removal, print_undo, warn_unless_kept
 from cli.commands.volumes.schedule_options import NEEDS_LEVEL, asked_policy
 from cli.connection import Cluster, connect, feature_level_of
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output
-from cli.questions import asks_first, confirm_deleting
 from proto.objects_pb2 import Volume
 from proto.rules.levels import DATA_LEVEL, RECOVERY_LEVEL, STORAGE_LEVEL
 from proto.standalone_pb2 import StandalonePart
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, Storage
 from spec.problems import Diagnostics, KeyPath
 from spec.volumes.storage import (
+    CSI,
     SIZE,
     STORAGE,
     full_name,
@@ -65,22 +67,25 @@ def create(options: argparse.Namespace) -> int:
     standalone.create(options, more)
     for name in options.names if options.node else ():
         volume_id = next(each.meta.id for each in fetch(cluster, "volume", name).volumes if not each.app)
-        _wait(cluster, options, f"create volume {name}", volume_id, _is_settled)
+        wait_for_volume(cluster, options, f"create volume {name}", volume_id, _is_settled)
     return EXIT_OK
 
 
 def remove(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    if asks_first(options):
-        found = [volume for name in options.names for volume in fetch(cluster, "volume", name).volumes]
-        confirm_deleting("remove volumes", found)
+    found: list[Volume] = []
+    for name in options.names:
+        with contextlib.suppress(CommandFailed):  # its removal says what is wrong
+            found += fetch(cluster, "volume", name).volumes
+    announce_removal(options, cluster, "remove volumes", found)
     if feature_level_of(cluster, "remove volumes") < STORAGE_LEVEL:
         return standalone.remove(options)
     for name in options.names:
-        cluster.ask(f"remove volume {name}").ChangeVolume(
+        reply = cluster.ask(f"remove volume {name}").ChangeVolume(
             ChangeVolumeRequest(volume=name, remove=True, force=options.force)
         )
         print(name)
+        print_undo(reply.trash_id, "Its data are")
     _warn_of_slots(cluster, options.names)
     return EXIT_OK
 
@@ -114,6 +119,7 @@ def snapshot(options: argparse.Namespace) -> int:
     if options.rm:
         if not options.name:
             raise CommandFailed("remove a snapshot", "name the snapshot", EXIT_USAGE)
+        warn_unless_kept(connect(options), options.volume, CSI, "the snapshot is deleted")
         return _tell(options, _remove_snapshot(options, options.name), options.name)
     name = options.name or time.strftime("%Y%m%d-%H%M%S", time.gmtime())
     volume = _take_snapshot(options, name)
@@ -136,7 +142,7 @@ def clone(options: argparse.Namespace) -> int:
     finally:
         try:
             if not options.snapshot:
-                _remove_snapshot(options, name)
+                _remove_snapshot(options, name, for_good=True)
         except CommandFailed:
             output.warn(f"remove the snapshot later: fairway volume snapshot --rm {options.volume} {name}")
     return _tell(options, volume, options.name)
@@ -157,7 +163,7 @@ def convert(options: argparse.Namespace) -> int:
 
     named = _change(options, "convert", converted, convert=storage)
     for each in volume_and_slots(named, fetch(cluster, "volume", "").volumes):
-        _wait(cluster, options, f"convert volume {full_name(each)}", each.meta.id, converted)
+        wait_for_volume(cluster, options, f"convert volume {full_name(each)}", each.meta.id, converted)
     return _tell(options, named, f"Volume {options.volume} has the driver {kind_words(named.storage)}")
 
 
@@ -177,11 +183,11 @@ def _take_snapshot(options: argparse.Namespace, name: str) -> Volume:
     return _change(options, "snapshot", lambda volume: all(each.handle for each in volume.snapshots), snapshot=name)
 
 
-def _remove_snapshot(options: argparse.Namespace, name: str) -> Volume:
+def _remove_snapshot(options: argparse.Namespace, name: str, for_good: bool = False) -> Volume:
     def gone(volume: Volume) -> bool:
         return all(each.name != name for each in volume.snapshots)
 
-    return _change(options, "remove a snapshot of", gone, remove_snapshot=name)
+    return _change(options, "remove a snapshot of", gone, remove_snapshot=name, force=for_good)
 
 
 def _is_settled(volume: Volume) -> bool:
@@ -191,11 +197,15 @@ def _is_settled(volume: Volume) -> bool:
 def _change(options: argparse.Namespace, verb: str, done: Done, **change: Any) -> Volume:
     cluster, operation = connect(options), f"{verb} volume {options.volume}"
     option_duration_ms("--timeout", options.timeout)  # a wrong one changes nothing
-    volume_id = cluster.ask(operation).ChangeVolume(ChangeVolumeRequest(volume=options.volume, **change)).volume_id
-    return _wait(cluster, options, operation, volume_id, done)
+    reply = cluster.ask(operation).ChangeVolume(ChangeVolumeRequest(volume=options.volume, **change))
+    volume = wait_for_volume(cluster, options, operation, reply.volume_id, done)
+    print_undo(reply.trash_id)
+    return volume
 
 
-def _wait(cluster: Cluster, options: argparse.Namespace, operation: str, volume_id: str, done: Done) -> Volume:
+def wait_for_volume(
+    cluster: Cluster, options: argparse.Namespace, operation: str, volume_id: str, done: Done
+) -> Volume:
     began_s, timeout_ms = time.monotonic(), option_duration_ms("--timeout", options.timeout)
     while True:
         volume = fetch(cluster, "volume", volume_id).volumes[0]

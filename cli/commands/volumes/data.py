@@ -14,12 +14,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, cast
 
+from cli.commands.undo import print_undo, warn_unless_kept
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from proto import volume_data_pb2 as messages
 from proto.process import durable
 from proto.storage_pb2 import ExportVolumeRequest
+from spec.volumes.storage import MEMORY
 
 CHUNK_BYTES = 256 << 10
 _GZIP = b"\x1f\x8b"
@@ -32,9 +34,11 @@ def import_volume(options: argparse.Namespace) -> int:
     operation = f"import the volume {options.volume}"
     target = messages.VolumeTarget(app=app, volume=volume, node=options.node, replace=options.replace)
     with _opened(operation, options.file) as file:
-        sending = _Sending(target, file)
+        sending, cluster = _Sending(target, file), connect(options)
+        if options.replace:
+            warn_unless_kept(cluster, options.volume, MEMORY, "its present data are replaced")
         try:
-            reply = connect(options).call(operation, lambda control: control.ImportVolume(iter(sending)))
+            reply = cluster.call(operation, lambda control: control.ImportVolume(iter(sending)))
         except CommandFailed:
             if sending.failure is not None:
                 raise CommandFailed(operation, f"{options.file}: {sending.failure}") from None
@@ -47,7 +51,8 @@ def import_volume(options: argparse.Namespace) -> int:
         output.print_json(output.plain(reply))
     else:
         amount = f"{words.plural(reply.files, 'file')}, {words.size(reply.bytes)}"
-        print(f"Filled the volume {options.volume} on {reply.node} ({amount})")
+        print(f"Filled the volume {reply.volume or options.volume} on {reply.node} ({amount})")
+        print_undo(reply.trash_id)
     return EXIT_OK
 
 

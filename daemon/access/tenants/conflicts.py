@@ -21,6 +21,7 @@ from spec.http.matching import is_within
 from spec.http.routes import CLUSTER_ISSUER
 from spec.http.service import hosts_of
 from spec.tenants import port_range
+from spec.volumes.trash import is_named
 
 Overlap = Callable[[str, str], bool]
 
@@ -73,7 +74,9 @@ def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
 
     if moving := sum(alive(task) and misplaced(task) for task in store.table(objects.Task)):
         yield f"{plural(moving, 'task')} will move because of the pool, if another host fits"
-    if stranded := sorted(name_in_cluster(each) for each in store.table(objects.Volume) if misplaced(each)):
+    if stranded := sorted(
+        name_in_cluster(each) for each in store.table(objects.Volume).where(is_named) if misplaced(each)
+    ):
         yield (
             f"tasks cannot start again where {names_text(stranded, 'volumes', 10)} are; "
             "move them with `fairway volume move`"

@@ -52,6 +52,7 @@ from spec.tenants import (
     needs_isolation_level,
 )
 from spec.volumes.storage import full_name
+from spec.volumes.trash import is_listed
 
 TENANTS_MAX = 1_000
 NAMES_SHOWN_MAX = 10
@@ -230,7 +231,11 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
     def note(what: str, count: int) -> None:
         reply.removed.extend([f"{what}: {count}"] if count else [])
 
-    for kind in (each for each in KINDS if each.owner is Owner.TENANT):
+    for volume in map(draft.edit, owned.all(objects.Volume)):  # its trash stays until it expires, for admins only
+        volume.meta.tenant, volume.trash.foreign = DEFAULT_TENANT, True
+        volume.settings.ClearField("backup")
+        volume.settings.ClearField("backup_status")
+    for kind in (each for each in KINDS if each.owner is Owner.TENANT and each.message is not objects.Volume):
         found: list[Any] = owned.all(kind.message)
         for stored in found:
             for each in (stored, *leases_held_by(store, stored.meta.id)):
@@ -265,7 +270,7 @@ def _removal_blockers(owned: TenantObjects, name: str) -> Iterator[str]:
     if apps := sorted(app.meta.name for app in owned.all(objects.App)):
         listed = names_text(apps, "apps", NAMES_SHOWN_MAX)
         yield f"tenant {name} still has apps ({listed}); remove each with `fairway rm APP --volumes --tenant {name}`"
-    if volumes := sorted(full_name(each) for each in owned.all(objects.Volume)):
+    if volumes := sorted(full_name(each) for each in owned.all(objects.Volume) if is_listed(each)):
         listed = names_text(volumes, "volumes", NAMES_SHOWN_MAX)
         yield f"tenant {name} still has volumes ({listed}); remove each with `fairway volume rm NAME --tenant {name}`"
     if len(owned.all(objects.Service)) + len(owned.all(objects.Task)):

@@ -11,6 +11,7 @@ import trio
 
 from daemon.agent.disk_guard.model import Location, LocationInfo
 from daemon.agent.tasks.volumes import volume_ids
+from daemon.agent.volumes.anonymous import folder_id
 from daemon.node.config.sections import Config
 from daemon.node.host.view import HostView
 from daemon.state.tenants import tenant_of
@@ -21,6 +22,7 @@ from runtime.errors import RuntimeFailure
 from runtime.logs.ids import of_init
 from runtime.runtime import Runtime
 from spec.volumes.storage import LOCAL, driver_of
+from spec.volumes.trash import is_listed
 from storage import mount_plan
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
@@ -36,7 +38,6 @@ class WriteLocations:
         self._containerd: Path | None = None
         self._layers: dict[tuple[str, int], Path | None] = {}  # by container id and the host's restarts of its task
         self._image_volumes: dict[str, tuple[str, ...]] = {}  # by digest
-        self._anonymous: dict[Location, LocationInfo] = {}
         self.is_complete = False  # containerd answered every query of `find`
 
     def roots(self, places: Mapping[Location, LocationInfo]) -> dict[Path, bool]:
@@ -52,17 +53,9 @@ class WriteLocations:
         tasks, self.is_complete = list(tasks), False
         with trio.move_on_after(CONTAINERD_S_MAX), contextlib.suppress(RuntimeFailure):
             await self._ask_containerd(tasks)
-        found = dict(self._named_volumes(tasks))
+        found = dict(self._stored_volumes(tasks))
         for task in tasks:
             found.update(self._of_task(task))
-        # An anonymous volume outlives its task, and counts for its tenant as long as the cluster remembers that task.
-        self._anonymous = {
-            place: owned
-            for place, owned in (self._anonymous | found).items()
-            if place.kind == DiskStop.PLACE_ANONYMOUS_VOLUME
-            and (place in found or self._view.keeps_log(owned.writers[0]))
-        }
-        found = {place: replace(owned, writers=()) for place, owned in self._anonymous.items()} | found
         return found
 
     async def _ask_containerd(self, tasks: list[objects.Task]) -> None:
@@ -84,7 +77,7 @@ class WriteLocations:
                 complete = False
         self.is_complete = complete
 
-    def _named_volumes(self, tasks: list[objects.Task]) -> Iterator[tuple[Location, LocationInfo]]:
+    def _stored_volumes(self, tasks: list[objects.Task]) -> Iterator[tuple[Location, LocationInfo]]:
         writers: dict[str, list[str]] = {}
         for task in tasks:
             writable = {mount.source for mount in task.spec.container.mounts if not mount.read_only}
@@ -92,11 +85,17 @@ class WriteLocations:
                 if name in writable:
                     writers.setdefault(volume_id, []).append(task.meta.id)
         for volume in self._view.volumes:
-            if driver_of(volume.storage) == LOCAL:
+            if driver_of(volume.storage) == LOCAL and is_listed(volume):
                 root, volume_id = self._pools.get(volume.pool, self._config.storage.volumes_folder), volume.meta.id
                 ids, fresh = tuple(writers.get(volume_id, ())), volume.fresh and not volume.HasField("source")
                 owned = LocationInfo(root, root / volume_id / "data", tenant_of(volume), ids, volume.meta.name, fresh)
-                yield Location(DiskStop.PLACE_VOLUME, volume_id), owned
+                if volume.HasField("anonymous"):
+                    yield (
+                        Location(DiskStop.PLACE_ANONYMOUS_VOLUME, volume_id),
+                        replace(owned, name=volume.anonymous.target),
+                    )
+                else:
+                    yield Location(DiskStop.PLACE_VOLUME, volume_id), owned
 
     def _of_task(self, task: objects.Task) -> Iterator[tuple[Location, LocationInfo]]:
         task_id, config = task.meta.id, self._config
@@ -110,22 +109,21 @@ class WriteLocations:
             yield Location(DiskStop.PLACE_DELETED_FILES, container_id), owned(None, None)
             if (layer := self._layers.get((container_id, task.status.host_restarts))) and self._containerd:
                 yield Location(DiskStop.PLACE_LAYER, container_id), owned(self._containerd, layer)
-        for first, target in self._anonymous_mounts(task):
-            volume_id = mount_plan.anonymous_id(first, target)
+        for volume_id, target in self._anonymous_mounts(task):
             path = self._volumes.path(volume_id)
             yield (
                 Location(DiskStop.PLACE_ANONYMOUS_VOLUME, volume_id),
-                owned(config.storage.volumes_folder, path, target, is_new and first == task_id),
+                owned(config.storage.volumes_folder, path, target, is_new and volume_id.startswith(task_id)),
             )
 
     def _anonymous_mounts(self, task: objects.Task) -> Iterator[tuple[str, str]]:
-        """Yields the id of the first task that had the volume, and the mount point, for each anonymous volume."""
+        """Yields the id and the mount point of each anonymous volume."""
         with contextlib.suppress(StorageFailure):  # such a task does not start
             for need in mount_plan.plan(task.spec.container.mounts, self._image_volumes.get(task.image_digest, ())):
                 if isinstance(need, mount_plan.VolumeNeed) and not need.name:
-                    yield task.inherits or task.meta.id, need.target
+                    yield folder_id(self._view, self._volumes, task, need.target), need.target
                 elif isinstance(need, mount_plan.ShippedNeed) and not need.read_only:
-                    yield task.meta.id, need.target
+                    yield mount_plan.anonymous_id(task.meta.id, need.target), need.target
 
 
 def containers_of(task: objects.Task, status: objects.TaskStatus) -> list[str]:

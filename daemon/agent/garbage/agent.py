@@ -14,6 +14,7 @@ from daemon.agent.garbage import items as items_plan
 from daemon.agent.garbage import plan as garbage_plan
 from daemon.agent.garbage.observation import INCOMING, Need, Observer
 from daemon.agent.garbage.plan import FileSystem, GarbagePlan, Item, Removal
+from daemon.agent.garbage.volumes import prune_volume
 from daemon.agent.images.agent import ImageAgent
 from daemon.agent.reports import Reports
 from daemon.node.config.sections import Config
@@ -86,6 +87,7 @@ class GarbageCollector:
         self._node_id = node_id
         self._observer = Observer(config, system, runtime, volumes, view)
         self._collecting = trio.Lock()
+        self.on_volume_pruned: Callable[[], None] = lambda: None
         self._unused_unix_ms: dict[str, int] = {}  # image digest -> when it was needed last, or seen first
         self._short: dict[int, str] = {}  # file systems that stay full -> why
         self._seen: Sequence[Item] = ()  # by the last scan
@@ -266,7 +268,8 @@ class GarbageCollector:
             case "volume":
                 if item.id in self._view.kept_volume_ids:
                     return False
-                await self._volumes.remove(item.id)
+                await prune_volume(self._volumes, self._view, item.id)
+                self.on_volume_pruned()
             case "upload":
                 await trio.to_thread.run_sync((self._state_folder / INCOMING / item.id).unlink, True)
         return True

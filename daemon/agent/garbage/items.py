@@ -17,7 +17,7 @@ COPIES_KEPT = 2  # of an image, on other hosts, before this one evicts it
 PARTIAL_KEPT_MS = 6 * 3_600_000  # whole layers of a pull that failed, for its next try
 UPLOAD_KEPT_MS = 6 * 3_600_000  # an archive that was being loaded when the daemon ended
 DAY_MS = 86_400_000
-ANONYMOUS_KEPT_MS = DAY_MS  # for the next task of the slot; sooner where the disk fills
+UNCHANGED_KEPT_MS = DAY_MS  # sooner where the disk fills
 UNSURE = "the leader has not yet said what is needed"
 LOOSE, CONTAINERS = "loose", "containers"  # ids
 
@@ -90,6 +90,7 @@ def volume_items(
     in_use: Callable[[str], bool],
     sure: bool,
     unchanged: Collection[str] = (),
+    trashed: Collection[str] = (),
 ) -> list[Item]:
     """Returns an item for each volume. A named volume unknown to the cluster is removed only on request: a restored
     backup may predate it. `unchanged` volumes are exempt: they have only their initial data, as another host now
@@ -100,14 +101,28 @@ def volume_items(
         since, keep_ms, by_itself = folder.changed_unix_ms, None, False
         name = f"{volume.app}/{volume.name}" if volume.name else f"anonymous, of task {volume.task_id}"
         held = "" if sure else UNSURE
-        if volume.task_id:
-            held = "in use by a task" if in_use(volume.task_id) else held
-            keep_ms, by_itself = ANONYMOUS_KEPT_MS, True
+        if volume.id in trashed:
+            held = "in the trash; see `fairway trash ls`"
+        elif volume.task_id:
+            held = "in use by a task" if in_use(volume.task_id) else "anonymous volumes stay with their service"
         elif volume.id in known:
             held = "named volumes stay until `fairway volume rm`"
         elif volume.id in unchanged:
-            keep_ms, by_itself = ANONYMOUS_KEPT_MS, True
-        found.append(Item("volume", volume.id, name, file_system, parts, held, since, keep_ms, by_pressure=by_itself))
+            keep_ms, by_itself = UNCHANGED_KEPT_MS, True
+        found.append(
+            Item(
+                "volume",
+                volume.id,
+                name,
+                file_system,
+                parts,
+                held,
+                since,
+                keep_ms,
+                by_pressure=by_itself,
+                to_trash=not by_itself,
+            )
+        )
     return found
 
 

@@ -20,6 +20,8 @@ from daemon.node.ids import is_id
 from proto import objects_pb2 as objects
 from runtime.errors import RuntimeFailure
 from runtime.runtime import Runtime
+from spec.volumes.trash import in_trash
+from storage.trash import pool_note
 from storage.volumes import LocalVolumes
 
 ENTRIES_MAX = 500_000  # per scan, over all folders together
@@ -81,7 +83,9 @@ class Observer:
         pairs = [(volume, folders[volume.id]) for volume in listed if volume.id in folders]
         left = [volume.id for volume in listed if not volume.task_id and volume.id not in known]
         unchanged = await self._volumes.unchanged(left) if left else ()
-        found += items_plan.volume_items(pairs, _device(volumes), known, need.in_use, need.sure, unchanged)
+        trashed = {each.meta.id for each in self._view.volumes if in_trash(each)}
+        trashed |= await trio.to_thread.run_sync(lambda: {each for each in left if pool_note(volumes / each)})
+        found += items_plan.volume_items(pairs, _device(volumes), known, need.in_use, need.sure, unchanged, trashed)
         uploads = await trio.to_thread.run_sync(_uploads, state / INCOMING)
         found += items_plan.upload_items(uploads, _device(state), now_unix_ms)
         return found

@@ -53,6 +53,7 @@ class Item:
     keep_ms: int | None = None  # removed when unused for this long; None: not for its age alone
     by_hand: bool = True  # removed when an operator prunes its kind
     by_pressure: bool = True  # removed at the high watermark
+    to_trash: bool = False  # so its removal frees nothing yet
 
     @property
     def size_bytes(self) -> int:
@@ -93,7 +94,7 @@ def plan(
         frees = 0
         for part, size_bytes in item.parts.items():
             holders[item.file_system, part] -= 1
-            if not holders[item.file_system, part]:
+            if not holders[item.file_system, part] and not item.to_trash:
                 frees += size_bytes
         gone.add((item.kind, item.id))
         removals.append(Removal(item, why, frees))

@@ -6,6 +6,7 @@ import contextlib
 import logging
 import posixpath
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -27,7 +28,17 @@ from daemon.agent.tasks.runner import Readiness
 from daemon.agent.tasks.saved_state import SavedTaskState
 from daemon.agent.tasks.shared_namespaces import joined_by, network_maker, network_owner, wait_for_owner
 from daemon.agent.tasks.templates import expand_templates
-from daemon.agent.tasks.volumes import FenceKill, OpenVolume, TaskVolume, runtime_mount, volume_ids, with_volumes
+from daemon.agent.tasks.volumes import (
+    AnonymousFolders,
+    FenceKill,
+    OpenVolume,
+    TaskVolume,
+    fill_from_image,
+    filled_targets,
+    runtime_mount,
+    volume_ids,
+    with_volumes,
+)
 from daemon.node.host.view import HostView
 from daemon.node.identity.variable_sealing import is_sealed
 from daemon.state.services import declared_tcp_ports
@@ -43,11 +54,11 @@ from runtime.health.probes import Way
 from runtime.model import BindMount, ContainerExit, ContainerRequest, ObservedContainer, TmpfsMount
 from runtime.oci import build as oci_spec
 from runtime.runtime import Runtime
+from spec.volumes.anonymous import anonymous_targets
 from spec.volumes.space import what_is_full
 from storage import mount_plan
 from storage.errors import StorageFailure, VolumeFull
-from storage.population import populate
-from storage.volumes import LocalVolumes, PreparedMount
+from storage.volumes import LocalVolumes
 
 logger = logging.getLogger(__name__)
 
@@ -88,7 +99,9 @@ class ContainerHost:
         open_volume: OpenVolume,
         fence_kill: Callable[[str], FenceKill | None],
         restore_gate: RestoreGate,
+        anonymous: AnonymousFolders,
     ) -> None:
+        self._anonymous = anonymous
         self._restore_gate = restore_gate
         self._runtime = runtime
         self._network = network
@@ -108,6 +121,7 @@ class ContainerHost:
         self.hand_over = self._hooks.hand_over
         self._init_tasks = InitTasks(runtime, images, view)
         self._keep_data: set[str] = set()  # ids of tasks with anonymous volumes
+        self._filled: dict[str, list[str]] = {}  # by task id
         self._probe_limiter = trio.CapacityLimiter(PROBES_AT_ONCE_MAX)
         self.withdrawn = withdrawn
         self.changed = changed
@@ -240,7 +254,7 @@ class ContainerHost:
         devices = {name for name, each in opened.items() if each.is_device}
         needs = [need for need in needs if not (isinstance(need, mount_plan.VolumeNeed) and need.name in devices)]
         paths = {name: each.path for name, each in opened.items()}
-        if any(isinstance(need, mount_plan.VolumeNeed) and not need.name for need in needs):
+        if targets := anonymous_targets(task.spec.container.mounts, config.volumes):
             self._keep_data.add(task.meta.id)
         allowed = self._guard.mounts(task)
         subpaths = self._mounted_subpaths() if shipped else {}
@@ -252,12 +266,14 @@ class ContainerHost:
                 volume_ids(task, self._view),
                 allowed,
                 shipped,
-                task.inherits,
+                await self._anonymous.open(task, targets),
                 paths,
                 subpaths,
             )
             if fresh := [mount for mount in prepared if mount.wants_image_content]:
-                await self._runtime.images.with_files(task.image_digest, lambda root: _populate(fresh, root))
+                await self._runtime.images.with_files(
+                    task.image_digest, partial(fill_from_image, fresh, task.image_digest)
+                )
         except VolumeFull as error:
             for name, each in opened.items():
                 if each.path == error.path:
@@ -265,6 +281,9 @@ class ContainerHost:
             raise
         for each in opened.values():
             await trio.to_thread.run_sync(each.set_owner)
+        if volumes := {need.target for need in needs if isinstance(need, mount_plan.VolumeNeed) and not need.subpath}:
+            mounted = [each for each in prepared if each.target in volumes]
+            self._filled[task.meta.id] = await trio.to_thread.run_sync(filled_targets, mounted)
         return tuple(runtime_mount(mount, task.spec.container.isolation.runtime) for mount in prepared)
 
     def _mounted_subpaths(self) -> dict[str, set[str]]:
@@ -281,6 +300,10 @@ class ContainerHost:
     def keeps_data(self, task: objects.Task) -> bool:
         """See TaskHost."""
         return task.meta.id in self._keep_data
+
+    def filled_targets(self, task: objects.Task) -> Sequence[str]:
+        """See TaskHost."""
+        return self._filled.get(task.meta.id, ())
 
     async def wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
@@ -446,10 +469,9 @@ class ContainerHost:
     async def clean_up(self, task: objects.Task) -> None:
         """See TaskHost."""
         await self._remove_container(task)
-        if task.spec.kind in (objects.SERVICE_KIND_JOB, objects.SERVICE_KIND_GLOBAL_JOB):
-            await self._volumes.remove_anonymous(task.meta.id)
-        else:
-            await self._volumes.leave_anonymous(task.meta.id)
+        await self._volumes.release(task.meta.id)
+        await self._anonymous.close(task)
+        self._filled.pop(task.meta.id, None)
         self._keep_data.discard(task.meta.id)
         self._folders.remove(task.meta.id)
         self._secrets.remove(task.meta.id)
@@ -463,12 +485,6 @@ def shim_group(task: objects.Task) -> str:
     isolation = task.spec.container.isolation
     parts = [task.meta.tenant, task.app, task.service, str(task.slot % SHIMS_MAX), isolation.runtime]
     return ":".join([*parts, "user" if isolation.user_namespace else ""])  # no name contains a colon
-
-
-def _populate(mounts: Sequence[PreparedMount], root: Path) -> None:
-    for mount in mounts:
-        assert mount.source is not None
-        populate(mount.source, root, mount.target)
 
 
 def ended(container_id: str, exit: ContainerExit) -> ObservedContainer:

@@ -7,7 +7,7 @@ no leader answers. A runner can start at any point of a task's life, as it does 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
 from typing import Protocol
@@ -60,6 +60,9 @@ class TaskHost(RoleHost, Protocol):
 
     def keeps_data(self, task: objects.Task) -> bool:
         """Returns whether a task that was started here has anonymous volumes."""
+
+    def filled_targets(self, task: objects.Task) -> Sequence[str]:
+        """Returns the mount points of its volumes that began with files of an image."""
 
     async def wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
@@ -316,6 +319,7 @@ class TaskRunner:
             self._observed = None  # it may describe a half-made container that this one has replaced
         self.status.started_unix_ms = self._now_unix_ms()
         self.status.pid = pid
+        self.status.filled_targets[:] = self._host.filled_targets(self.task)
         self.status.keeps_data = self._host.keeps_data(self.task)
         self._set(objects.TASK_STATE_RUNNING)
 

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import dataclasses
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
+from typing import Protocol
 
 from daemon.node.host.view import HostView
 from daemon.state.tasks import named_volumes
 from proto import objects_pb2 as objects
 from runtime.model import BindMount, ContainerRequest, TmpfsMount
 from spec.volumes.storage import Can, capabilities
+from storage import initial_files
 from storage.errors import InvalidMount
+from storage.population import populate
 from storage.volumes import PreparedMount
 
 FENCE_VARIABLE = "FAIRWAY_FENCE"
@@ -39,6 +42,14 @@ class TaskVolume:
 class FenceKill:
     volume_id: str  # whose lease ran out
     message: str
+
+
+class AnonymousFolders(Protocol):
+    """Is implemented in daemon/agent/volumes/anonymous.py."""
+
+    async def open(self, task: objects.Task, targets: Iterable[str]) -> dict[str, str]: ...
+
+    async def close(self, task: objects.Task) -> None: ...
 
 
 OpenVolume = Callable[[str, objects.Volume, Callable[[str], None]], Awaitable[TaskVolume]]  # task id, volume, progress
@@ -77,3 +88,16 @@ def with_volumes(request: ContainerRequest, opened: Mapping[str, TaskVolume]) ->
             spec.devices.add(source=str(found.path), target=mount.target, permissions="r" if mount.read_only else "rw")
             devices.append(found.path)
     return dataclasses.replace(request, spec=spec, allowed_devices=(*request.allowed_devices, *devices))
+
+
+def fill_from_image(mounts: Sequence[PreparedMount], image_digest: str, image_root: Path) -> None:
+    """Gives empty volumes what the image has at their mount points. Blocks."""
+    for mount in mounts:
+        assert mount.source is not None
+        if populate(mount.source, image_root, mount.target):
+            initial_files.note(mount.source, image_digest)
+
+
+def filled_targets(volumes: Sequence[PreparedMount]) -> list[str]:
+    """Returns the mount points of the volumes that began with files of an image. Blocks."""
+    return [each.target for each in volumes if each.source and initial_files.read(each.source).has_files]

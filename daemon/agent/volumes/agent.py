@@ -186,5 +186,5 @@ class HostVolumes:
 def _stays_here(volume: Volume) -> bool:
     """Returns whether no other host can take the volume over, and a saved view would repeat no operation on it."""
     asked = volume.HasField("move") or volume.HasField("restore") or volume.HasField("conversion")
-    busy = asked or volume.removing or volume.discard
+    busy = asked or volume.HasField("refill") or volume.removing or volume.discard
     return volume.created and volume.claim.state == Claim.STATE_ACTIVE and not volume.claim.lease_ms and not busy

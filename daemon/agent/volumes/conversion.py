@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from daemon.agent.volumes.role import Role
+from daemon.agent.volumes.trash_notes import new_note
 from proto.objects_pb2 import Volume
-from proto.storage_pb2 import Claim
+from proto.storage_pb2 import Claim, FoundVolume, Trashed
+from spec.volumes.trash import inner_entries
 from storage import conversion
 from storage.drivers.driver import Driver
 
@@ -19,13 +21,26 @@ def _other(role: Role) -> Driver:
 
 async def copy(role: Role) -> None:
     """Copies a mounted, unused volume into its new storage."""
+    asked = role.volume.conversion
+    await role.host.evictor.free_pool(asked.pool, asked.storage.size_bytes or role.driver.used_bytes() or 0)
     await conversion.copy_into(role.driver, _other(role), role.volume.conversion.id)
 
 
 async def finish(role: Role) -> None:
     """Puts the new data in place, if the cluster has switched to it."""
     if role.volume.conversion.copied:
-        await conversion.replace_old(_other(role).folder, role.driver, role.volume.conversion.id)
+        await conversion.replace_old(_other(role).folder, role.driver, role.volume.conversion.id, _note(role.volume))
+        role.host.disks.note_set_aside()
+
+
+def _note(volume: Volume) -> FoundVolume | None:
+    """Returns the note for the old image if entries of the trash lie in it. Copying them would keep tasks waiting."""
+    if not inner_entries(volume):
+        return None
+    note = new_note(Trashed.CAUSE_CONVERTED, volume)
+    note.snapshots.extend(volume.snapshots)
+    note.replaced.CopyFrom(volume.replaced)
+    return note
 
 
 async def discard(role: Role) -> None:

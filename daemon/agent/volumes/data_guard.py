@@ -21,6 +21,7 @@ from proto.process.signals import Signal
 from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import VolumeReport
 from spec.volumes.storage import SEARCHING, missing_words
+from spec.volumes.trash import is_named
 from storage import replica
 from storage.errors import StorageFailure
 from storage.replica import Missing
@@ -93,6 +94,8 @@ class DataGuard:
         if not await trio.to_thread.run_sync(self._exists, volume_id) and not self._may_create(volume):
             self._poll_now.set()
             raise replica.missing(self._plain.path(volume_id).parent)
+        if not is_named(volume):
+            return self._plain.path(volume_id)
         path = await self._plain.ensure(volume_id, volume.app, volume.meta.name)
         self._seen.add(volume_id)
         while self._enforced and (view.volume(volume_id) or Volume()).fresh:  # no data before the cluster knows
@@ -121,7 +124,8 @@ class DataGuard:
             look = self._poll_now.next
             if view.complete:
                 try:
-                    self._host.disks.set_aside_count += await self._rehearsal_data.update()
+                    if await self._rehearsal_data.update():
+                        self._host.disks.note_set_aside()
                     await self._report_folders()
                     await self._report_finds()
                     await self._report_unused()
@@ -133,7 +137,7 @@ class DataGuard:
                 nursery.cancel_scope.cancel()
 
     def _folders(self) -> dict[str, Volume]:
-        volumes = self._host.view.volumes
+        volumes = filter(is_named, self._host.view.volumes)
         return {each.meta.id: each for each in volumes if not (each.HasField("claim") or each.removing)}
 
     async def _report_folders(self) -> None:

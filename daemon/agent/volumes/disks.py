@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import trio
 
@@ -17,6 +18,7 @@ from daemon.node.ids import new_id
 from daemon.node.process.systemd import detach_prefix
 from proto.objects_pb2 import Volume
 from proto.process import ticker
+from proto.process.signals import Signal
 from proto.storage_pb2 import HostStorage, Pool, UnusedData, VolumeFind
 from spec.volumes.storage import BLOCK, BTRFS, CSI, DEFAULT_POOL, IMAGE, MEMORY, is_tracked
 from storage import pools
@@ -32,6 +34,8 @@ from storage.replica import find_in
 from storage.unused import unused_in
 
 logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 POLL_INTERVAL_S, POLL_DEFAULT_S = 3.0, 30.0  # the second where the host has only the default pool
 ANSWER_S_MAX = 30.0
@@ -66,28 +70,29 @@ async def unmount_all(holds: Holds) -> None:
 class Disks:
     def __init__(self, config: Config, holds: Holds, reports: Reports) -> None:
         self._config = storage = config.storage
-        self._places = {DEFAULT_POOL: pools.PoolPlace(DEFAULT_POOL, storage.volumes_folder)}
-        self._places |= {each.name: pools.PoolPlace(**vars(each)) for each in storage.pools}
+        self.places = {DEFAULT_POOL: pools.PoolPlace(DEFAULT_POOL, storage.volumes_folder)}
+        self.places |= {each.name: pools.PoolPlace(**vars(each)) for each in storage.pools}
         self._plugins = Plugins([Endpoint(**vars(each)) for each in storage.csi])
         self._mounts = holds.folder
         self._reports = reports
         self._pools: dict[str, Pool] = {}
         self._described: HostStorage | None = None
         self.set_aside_count = 0  # of folders, since the start
+        self.folders_changed = Signal()
         self._unused: Sequence[UnusedData] = ()
-        self._threads = {name: trio.CapacityLimiter(1) for name in self._places}  # a hung disk blocks just one
+        self._threads = {name: trio.CapacityLimiter(1) for name in self.places}  # a hung disk blocks just one
 
     @property
     def folders(self) -> list[Path]:
         """Returns the folders of the pools, that of the default pool first."""
         return [
             self._config.volumes_folder,
-            *(each.path for each in self._places.values() if each.name != DEFAULT_POOL),
+            *(each.path for each in self.places.values() if each.name != DEFAULT_POOL),
         ]
 
     def driver(self, volume: Volume, pool: str) -> Driver:
         """Returns the volume's driver. Raises StorageFailure if this host has no such pool."""
-        place, kind = self._places.get(pool or DEFAULT_POOL), volume.storage.driver
+        place, kind = self.places.get(pool or DEFAULT_POOL), volume.storage.driver
         if place is None:
             raise NotFound(f"its pool {pool} is no longer in the host's fairwayd.toml")
         folder = (self._config.volumes_folder if kind == BLOCK else place.path) / volume.meta.id
@@ -102,26 +107,34 @@ class Disks:
         }
         return makers.get(volume.storage.driver, Local)
 
+    async def read(self, pool: str, reader: Callable[[Path], T]) -> T | None:
+        """Calls `reader` with a pool's folder in a thread. Returns None if the disk fails or hangs."""
+        with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError, ValueError):
+            path, limiter = self.places[pool].path, self._threads[pool]
+            return await trio.to_thread.run_sync(reader, path, abandon_on_cancel=True, limiter=limiter)
+        return None
+
     async def find(self, volume_id: str) -> VolumeFind:
-        """Returns the newest data of a volume in any pool, skipping disks that fail or hang."""
+        """Returns the newest data of a volume in any pool."""
         found = [VolumeFind()]
-        for name, place in self._places.items():
-            with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError, ValueError):
-                look, limiter = partial(find_in, place.path / volume_id), self._threads[name]
-                found.append(await trio.to_thread.run_sync(look, abandon_on_cancel=True, limiter=limiter))
-                found[-1].pool = name
+        for name in self.places:
+            if (find := await self.read(name, lambda pool: find_in(pool / volume_id))) is not None:
+                find.pool = name
+                found.append(find)
         return max(found, key=lambda each: (each.kind, each.claim))
 
     async def find_unused(self, known: Collection[str]) -> list[UnusedData]:
-        """Returns the unused data in all pools, skipping disks that fail or hang."""
+        """Returns the unused data in all pools."""
         found: list[UnusedData] = []
-        for name, place in self._places.items():
-            with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError):
-                look, limiter = partial(unused_in, place.path, known), self._threads[name]
-                for each in await trio.to_thread.run_sync(look, abandon_on_cancel=True, limiter=limiter):
-                    each.find.pool = name
-                    found.append(each)
+        for name in self.places:
+            for each in await self.read(name, lambda pool: unused_in(pool, known)) or ():
+                each.find.pool = name
+                found.append(each)
         return found
+
+    def note_set_aside(self) -> None:
+        self.set_aside_count += 1
+        self.folders_changed.set()
 
     def report_unused(self, unused: Sequence[UnusedData]) -> None:
         self._unused = unused[:UNUSED_MAX]
@@ -144,10 +157,10 @@ class Disks:
             await trio.Path(self._config.volumes_folder).mkdir(mode=0o711, parents=True, exist_ok=True)
         while True:
             async with trio.open_nursery() as nursery:
-                for place in self._places.values():
+                for place in self.places.values():
                     nursery.start_soon(self._poll, place, changed)
             plugins, problems = await self._plugins.describe()
-            found = [self._pools[name] for name in self._places]
+            found = [self._pools[name] for name in self.places]
             self._described = HostStorage(pools=found, plugins=plugins, watchdog=bool(self._config.watchdog))
             self._described.MergeFrom(self._image_support())
             self._report()

@@ -3,36 +3,51 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
+from daemon.agent.volumes.inner_trash import list_replaced
+from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VolumeServing
+from daemon.agent.volumes.trash_notes import new_note
 from daemon.node.errors import Kind, Refused
-from daemon.node.host.view import HostView
-from daemon.state.volumes import check_unused
+from daemon.state.volumes import check_unused, uses
 from proto import volume_data_pb2 as messages
+from proto.formats.tar_in import Unpacking
+from proto.objects_pb2 import Volume
 from proto.rules.copy_rules import CopyRefused
+from proto.storage_pb2 import Trashed
 from spec.volumes.space import what_is_full
+from spec.volumes.storage import LOCAL, MEMORY, driver_of
+from spec.volumes.trash import entries_of
 from storage import volume_import
 from storage.errors import InvalidMount, NoSpace, StorageFailure
+from storage.trash import swap
 from storage.volumes import LocalVolumes
 
-T = TypeVar("T")
-
 IMPORTS_MAX = 4  # at once; restores have their own limit
+ROOM_STEP_BYTES = 4 << 20  # of an archive, between two checks of the free space
+STORED_S_MAX = 5.0
+POLL_S = 0.05
 Receive = Callable[[], Awaitable[bytes | None]]
+
+
+@dataclass(frozen=True)
+class Filled:
+    trash_id: str  # of the data that were replaced
+    left_count: int  # files of a restored folder that existed, and were left as they are
 
 
 class VolumeImports:
     """Imports archives into volumes. It refuses a volume that is in use, or has data that is not to be replaced."""
 
-    def __init__(self, volumes: LocalVolumes, view: HostView, serving: VolumeServing) -> None:
+    def __init__(self, volumes: LocalVolumes, host: VolumeHost, serving: VolumeServing) -> None:
         self._serving = serving
-        self._view = view
+        self._host = host
+        self._view = host.view
         self._threads = trio.CapacityLimiter(IMPORTS_MAX)
         self._imports = trio.CapacityLimiter(IMPORTS_MAX)
         self._under_way: set[str] = set()
@@ -40,28 +55,93 @@ class VolumeImports:
 
     async def run(self, target: messages.VolumeTarget, receive: Receive) -> messages.ImportVolumeReply:
         """Imports an archive. `receive` returns its bytes, b"" at the end, or None if it broke off. Raises Refused."""
+        reply, unchecked_bytes = messages.ImportVolumeReply(), ROOM_STEP_BYTES
 
-        async def unpack(path: Path) -> messages.ImportVolumeReply:
-            blocking = functools.partial(volume_import.unpack_beside, path, _Incoming(receive))
-            done = await trio.to_thread.run_sync(blocking, limiter=self._threads)
-            return messages.ImportVolumeReply(files=done.file_count, bytes=done.byte_count, warnings=done.warnings)
+        async def receive_with_room() -> bytes | None:
+            nonlocal unchecked_bytes
+            if unchecked_bytes >= ROOM_STEP_BYTES:
+                unchecked_bytes = 0
+                await self.make_room(target, ROOM_STEP_BYTES)
+            data = await receive()
+            unchecked_bytes += len(data or b"")
+            return data
+
+        async def unpack(path: Path) -> None:
+            done = await unpack_stream(path, receive_with_room, self._threads)
+            reply.files, reply.bytes = done.file_count, done.byte_count
+            reply.warnings.extend(done.warnings)
 
         if not self._imports.available_tokens:
             raise Refused(f"its host fills {IMPORTS_MAX} volumes already; try again when one is done", Kind.EXHAUSTED)
+        if target.trash_id:
+            await self._wait_released(target)
         async with self._imports:
-            return await self.fill(target, unpack)
+            reply.trash_id = await self._swap(target) if target.swap_id else (await self.fill(target, unpack)).trash_id
+        return reply
 
-    async def fill(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[T]]) -> T:
+    async def fill(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[None]]) -> Filled:
         """Swaps in the data that `unpack` puts beside the volume's folder (storage/volume_import.py)."""
+        left_count = 0
         async with self.beside(target) as path:
-            self._check(target, volume_import.holds_data(path))
-            done = await unpack(path)
-            # Nothing else runs between this check of the tasks and the rename: a later task mounts the new data.
-            self._check(target, volume_import.holds_data(path))
-            volume_import.put_in_place(path, target.replace)
+            if not target.path:
+                self._check(target, volume_import.holds_data(path))
+            await unpack(path)
+            trash_id = await self.keep_replaced(target, path) if target.replace and self._view.has_trash else ""
+            if target.path:
+                put = volume_import.put_path_in_place
+                left_count = await trio.to_thread.run_sync(put, path, target.path, target.replace)
+            else:
+                # Nothing else runs between this check of the tasks and the rename: a later task mounts the new data.
+                self._check(target, volume_import.holds_data(path))
+                volume_import.put_in_place(path, target.replace)
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(volume_import.commit, path)
-        return done
+        await self.wait_stored(trash_id)
+        return Filled(trash_id, left_count)
+
+    async def keep_replaced(self, target: messages.VolumeTarget, path: Path) -> str:
+        """Arranges for the data at `path` to go to the trash when they are replaced. Returns their id there, if any."""
+        volume = self._view.volume(target.volume_id)
+        if volume is None or volume.storage.driver == MEMORY:
+            return ""
+        note = new_note(Trashed.CAUSE_REPLACED, volume, target.trash_id)
+        note.trash.path = target.path
+        return note.trash.id if await trio.to_thread.run_sync(volume_import.keep_replaced, path, note) else ""
+
+    async def wait_stored(self, trash_id: str) -> None:
+        """Waits until the cluster lists a new entry, so that the printed undo works at once."""
+
+        def is_stored() -> bool:
+            return any(each.id == trash_id for volume in self._view.volumes for each in entries_of(volume))
+
+        with trio.move_on_after(STORED_S_MAX):
+            while trash_id and self._view.has_trash and not is_stored():  # noqa: ASYNC110 for a moment
+                await trio.sleep(POLL_S)
+
+    async def make_room(self, target: messages.VolumeTarget, size_bytes: int) -> None:
+        """Evicts entries of the trash until that much can be written to the open volume."""
+        volume = self._view.volume(target.volume_id) or Volume()
+        if driver_of(volume.storage) == LOCAL:
+            await self._host.evictor.free_pool(volume.pool, size_bytes)
+        elif (role := self._host.roles.get(target.volume_id)) is not None:
+            await self._host.evictor.free_volume(role.driver, size_bytes)
+
+    async def _wait_released(self, target: messages.VolumeTarget) -> None:
+        """Waits until this host has heard that the tasks are gone, and an earlier leader's call has ended."""
+        with trio.move_on_after(STORED_S_MAX):
+            while True:
+                volume = self._view.volume(target.volume_id) or Volume()
+                if target.volume_id not in self._under_way and not any(uses(task, volume) for task in self._view.tasks):
+                    return
+                await trio.sleep(POLL_S)
+
+    async def _swap(self, target: messages.VolumeTarget) -> str:
+        async with self.beside(target) as path:
+            self._check(target, holds_data=True)
+            note = new_note(Trashed.CAUSE_REPLACED, target.volume_id, target.trash_id)
+            await trio.to_thread.run_sync(swap, path, target.swap_id, note)
+        await self.wait_stored(note.trash.id)
+        return note.trash.id
 
     @contextlib.asynccontextmanager
     async def beside(self, target: messages.VolumeTarget) -> AsyncIterator[Path]:
@@ -70,21 +150,21 @@ class VolumeImports:
         if target.volume_id in self._under_way:
             raise Refused(f"{name} is already being filled", Kind.NOT_POSSIBLE)
         self._under_way.add(target.volume_id)
-        kept: list[Path] = []
         try:
             async with self._serving.files(target.volume_id) as path:
                 try:
-                    kept = await trio.to_thread.run_sync(volume_import.replaced_folders, path)
                     yield path
                 finally:
                     with trio.CancelScope(shield=True):
                         await trio.to_thread.run_sync(volume_import.clean_up, path)
+                        self._host.disks.note_set_aside()
+                        if (role := self._host.roles.get(target.volume_id)) is not None:
+                            await list_replaced(role)
         except NoSpace as error:
             volume = self._view.volume(target.volume_id)
             full = f"; {what_is_full(volume)}" if volume is not None else ""
             both = ". Its old data stay until the import is complete, so it needs room for both" * target.replace
-            earlier = f". Deleting {kept[0]}, which an earlier restore has kept, makes room" if kept else ""
-            raise Refused(f"{name}: {error}{full}{both}{earlier}", Kind.EXHAUSTED) from error
+            raise Refused(f"{name}: {error}{full}{both}", Kind.EXHAUSTED) from error
         except InvalidMount as error:
             raise Refused(f"{name}: {error}") from error
         except (StorageFailure, OSError) as error:
@@ -95,7 +175,7 @@ class VolumeImports:
     def _check(self, target: messages.VolumeTarget, holds_data: bool) -> None:
         if (volume := self._view.volume(target.volume_id)) is not None:
             check_unused(volume, self._view.tasks)
-        if self._serving.pin_count(target.volume_id) > 1:  # its reader would miss what is deleted meanwhile
+        if self._host.pins[target.volume_id] > 1:  # its reader would miss what is deleted meanwhile
             name = f"volume {target.app}/{target.volume}"
             raise Refused(f"{name} is being exported or cloned; try again when that is done", Kind.NOT_POSSIBLE)
         if holds_data and not target.replace:
@@ -103,6 +183,10 @@ class VolumeImports:
                 f"volume {target.app}/{target.volume} already contains data; use --replace to overwrite it",
                 Kind.NOT_POSSIBLE,
             )
+
+
+async def unpack_stream(path: Path, receive: Receive, threads: trio.CapacityLimiter) -> Unpacking:
+    return await trio.to_thread.run_sync(volume_import.unpack_beside, path, _Incoming(receive), limiter=threads)
 
 
 class _Incoming:

@@ -10,19 +10,21 @@ from functools import partial
 import trio
 
 from daemon.agent.volumes import conversion, space
+from daemon.agent.volumes.inner_trash import list_replaced, roll_back, trash_steps
 from daemon.agent.volumes.replication import Point, Sending
 from daemon.agent.volumes.role import Role, VolumeHost, format_error
 from daemon.node.ids import new_id
-from daemon.state.claims import DELETE, GROW, is_lost, retained_copies
+from daemon.state.claims import DELETE, GROW, retained_copies
 from daemon.state.volumes import uses
 from proto.objects_pb2 import Volume
 from proto.process import clock, ticker
-from proto.storage_pb2 import Claim, CopyHeader, VolumeCopy
-from spec.volumes.storage import CSI, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
-from storage import volume_import
+from proto.storage_pb2 import Claim, CopyHeader, Trashed, VolumeCopy
+from spec.volumes.storage import CSI, IMAGE, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
+from spec.volumes.trash import can_be_kept, in_trash
+from storage import erase, trash, volume_import
 from storage.drivers.driver import Driver
 from storage.errors import NoTracker, StorageFailure
-from storage.replica import COPY_PREFIX, Missing
+from storage.replica import Missing, point_prefix
 
 POLL_INTERVAL_S = 0.1  # while it waits for other volumes or tasks of this host
 IDLE_S = 2.0  # a volume stays mounted, for the task that follows
@@ -110,11 +112,16 @@ class Primary(Role):
                     self.report.problem = "" if self._fenced_since(began_s) else format_error(error)
                     self.report.missing = bool(self.report.problem) and isinstance(error, Missing)
                     raise
-                if not self._opened and Can.FILES in capabilities(self.volume.storage):
-                    self._opened = True
-                    if self.host.pins[self.id] <= (not task_id):  # so no import is under way
-                        await trio.to_thread.run_sync(volume_import.clean_up, self.driver.data)
+                await self._tidy_once(own_pin_count=int(not task_id))
         return self.driver
+
+    async def _tidy_once(self, own_pin_count: int = 0) -> None:
+        """Finishes what an interrupted import has left in the mounted volume."""
+        if not self._opened and Can.FILES in capabilities(self.volume.storage):
+            self._opened = True
+            if self.host.pins[self.id] <= own_pin_count:  # so no import is under way
+                await trio.to_thread.run_sync(volume_import.clean_up, self.driver.data)
+            await list_replaced(self)
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -130,7 +137,7 @@ class Primary(Role):
             self.host.disks.check(self.pool)
         except StorageFailure as error:
             raise (Missing if volume.created else StorageFailure)(str(error)) from None
-        if is_lost(volume) and not volume.created:
+        if in_trash(volume) and not volume.created:
             if volume.source.volume_id in self.host.roles:
                 return POLL_INTERVAL_S
             if not await self.replica.adopt(volume.source.volume_id):
@@ -171,6 +178,9 @@ class Primary(Role):
             await self._activate()
             if report.released:
                 return math.inf
+        if not self._opened and self.usable and volume.storage.driver == IMAGE:
+            await self._mount()
+            await self._tidy_once()
         await self._change()
         if volume.HasField("conversion") and self._has_users:
             return POLL_INTERVAL_S
@@ -210,6 +220,8 @@ class Primary(Role):
                 self.hold.until_s = self.hold.terms = None
         if volume.claim.state == Claim.STATE_GRANTED:
             self.host.holds.save()
+        if not volume.created and volume.storage.driver == IMAGE and not record.primary:
+            await self.host.evictor.free_pool(self.pool, volume.storage.size_bytes)
         cloned = volume.source.HasField("snapshot") and volume.storage.driver != CSI
         if cloned and not (volume.created or record.primary or record.point):
             await self._clone()
@@ -218,8 +230,13 @@ class Primary(Role):
                 report.csi.CopyFrom(found)
             if volume.created and (report.problem or volume.claim.state == Claim.STATE_GRANTED):
                 await self._mount()  # the previous host keeps its data until this mount has worked
+        if volume.source.HasField("snapshot") and not volume.created and volume.storage.driver == IMAGE:
+            await self._mount()  # a clone does not share the trash of its source
+            await trio.to_thread.run_sync(erase.superseded, self.driver.data.with_name(trash.INNER))
+        if can_be_kept(volume):
+            await self._sending.read_sent()
         has_snapshots = volume.storage.driver != CSI and Can.SNAPSHOT in capabilities(volume.storage)
-        if has_snapshots and volume.claim.state == Claim.STATE_GRANTED:
+        if has_snapshots and volume.claim.state == Claim.STATE_GRANTED and not volume.conversion.copied:
             here = await self.driver.points()
             await self._mount()  # raises where the fence has hidden them
             for missing in {each.id for each in volume.snapshots if each.handle} - {*here}:
@@ -260,14 +277,17 @@ class Primary(Role):
         volume, report, driver = self.volume, self.report, self.driver
         asked: dict[str, Callable[[], Awaitable[str | None]]] = {}
         if volume.created and volume.storage.size_bytes > volume.size_bytes:
-            asked[self._growth] = partial(driver.grow, self._in_use or self._sending.busy)
+            asked[self._growth] = self._grow
         for each in volume.snapshots if volume.created else ():
-            if each.discard and not self._sending.busy and not self.host.pins[self.id]:
+            may_be_read = self.host.pins[self.id] and each.trash.end != Trashed.END_EVICTED
+            if each.discard and not self._sending.busy and not may_be_read:
                 asked[DELETE + each.id] = partial(driver.delete_snapshot, each)
-            elif not each.discard and not each.handle:
+            elif not each.discard and not each.handle and not (each.HasField("trash") and self._in_use):
                 asked[each.id] = partial(driver.snapshot, each.id)
         if volume.HasField("restore") and not self._in_use:
-            asked[volume.restore.id] = partial(driver.restore, volume.restore.snapshot.handle)
+            asked[volume.restore.id] = partial(roll_back, self)
+        if volume.claim.state == Claim.STATE_ACTIVE:
+            asked |= trash_steps(self)
         if volume.HasField("conversion") and not volume.conversion.copied and not self._has_users:
             asked[volume.conversion.id] = partial(conversion.copy, self)
         self.note_snapshots([*report.unknown_snapshots])
@@ -283,6 +303,12 @@ class Primary(Role):
             for results in (report.done, report.failed):
                 for key in {*results} - asked.keys():
                     del results[key]
+
+    async def _grow(self) -> None:
+        volume = self.volume
+        if volume.storage.driver == IMAGE:
+            await self.host.evictor.free_pool(self.pool, volume.storage.size_bytes - volume.size_bytes)
+        await self.driver.grow(self._in_use or self._sending.busy)
 
     async def _replicate(self) -> float:
         """Takes replication points at half the interval: the other half is for sending them."""
@@ -316,7 +342,7 @@ class Primary(Role):
         await self._sending.prune()
         in_use, taken = self._in_use, clock.unix_ms()
         suffix = self.driver.final_suffix if self._ends_unmounted else ""
-        name = f"{COPY_PREFIX}{self.report.claim:010}-{taken:014}-{new_id()[:8]}{suffix}"
+        name = f"{point_prefix(self.report.claim, taken)}{new_id()[:8]}{suffix}"
         await self.driver.mark(name)
         self._sending.newest, self._dirty = Point(name, taken, is_final=bool(suffix)), in_use
         self.changed.set()

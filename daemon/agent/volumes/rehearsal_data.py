@@ -12,8 +12,11 @@ from pathlib import Path
 
 import trio
 
+from daemon.agent.volumes.trash_notes import new_note
 from daemon.node.host.view import HostView
 from proto.process import durable
+from proto.storage_pb2 import Trashed
+from storage import erase
 from storage.replica import set_aside
 
 logger = logging.getLogger(__name__)
@@ -54,14 +57,17 @@ class RehearsalData:
         if lines:
             durable.write(self._pools[0] / RECORD, "\n".join(lines).encode())
         else:
-            (self._pools[0] / RECORD).unlink(missing_ok=True)
+            erase.record(self._pools[0] / RECORD)
             durable.sync(self._pools[0])
 
     def _set_aside(self, volume_ids: Sequence[str]) -> int:
         folders = [
-            pool / each for pool in self._pools for each in volume_ids if each.isalnum() and (pool / each).exists()
+            pool / each
+            for pool in self._pools
+            for each in volume_ids
+            if each.replace("-", "").isalnum() and (pool / each).exists()
         ]
         for folder in folders:
-            aside = set_aside(folder)
+            aside = set_aside(folder, new_note(Trashed.CAUSE_DIVERGED, folder.name))
             logger.warning("%s has the data of an earlier rehearsal; they are kept in %s", folder, aside)
         return len(folders)

@@ -1,10 +1,8 @@
-"""Deletes the data of removed volumes, and of anonymous volumes that no task inherits.
+"""Deletes the data of plain folders that leave the trash, or that are removed without it.
 
 A volume's data is deleted only when the cluster says that no task uses it any more (`discard`), and the cluster
 forgets the volume only after its host has confirmed the deletion. If a volume disappears from the state in any other
 way (a restored backup, a forced removal of this host), its folder stays.
-
-An anonymous volume is kept for the next task of its slot while the cluster remembers the task that had it last.
 """
 
 from __future__ import annotations
@@ -21,7 +19,6 @@ from storage.volumes import LocalVolumes
 logger = logging.getLogger(__name__)
 
 RETRY_S = 5.0
-PAUSE_S = 1.0  # tasks are forgotten many at a time
 
 
 class VolumeRemover:
@@ -33,20 +30,13 @@ class VolumeRemover:
         self._reports = reports
         self._discarded: set[str] = set()  # ids; the cluster has not forgotten them yet
         self._wake = trio.Event()
-        self._check_forgotten = trio.Event()
 
     def changed(self) -> None:
         """Signals a change of the view that may affect volumes."""
         self._wake.set()
-        self._check_forgotten.set()
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._follow_forgotten)
-            await self._follow_discarded()
-
-    async def _follow_discarded(self) -> None:
         while True:
             await self._wake.wait()
             self._wake = trio.Event()
@@ -67,20 +57,3 @@ class VolumeRemover:
                     await trio.sleep(RETRY_S)
                     self._wake.set()
             self._reports.volumes_discarded(sorted(self._discarded))
-
-    async def _follow_forgotten(self) -> None:
-        while True:
-            await self._check_forgotten.wait()
-            self._check_forgotten = trio.Event()
-            await self._remove_forgotten()
-            await trio.sleep(PAUSE_S)
-
-    async def _remove_forgotten(self) -> None:
-        if not (self._view.complete and self._view.names_logs):
-            return
-        try:
-            for volume in await self._volumes.list(named=False):
-                if volume.task_id and not self._view.keeps_log(volume.task_id):
-                    await self._volumes.remove(volume.id)
-        except (StorageFailure, OSError) as error:
-            logger.warning("volumes of tasks that are forgotten cannot be removed: %s", error)

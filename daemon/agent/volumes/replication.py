@@ -11,11 +11,13 @@ import trio
 
 from daemon.agent.volumes.role import Role, format_error
 from daemon.node.rpc.relay import host_method, relay, with_first
+from proto.process import clock
 from proto.process.background_loops import innermost
 from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, WriteCopyRequest
 from spec.volumes.storage import full_name, is_incremental
 from storage.errors import StorageFailure
-from storage.replica import COPY_PREFIX
+from storage.replica import COPY_PREFIX, point_prefix, taken_unix_ms
+from storage.sent_points import SentPoints
 
 logger = logging.getLogger(__name__)
 
@@ -63,11 +65,19 @@ class Sending:
     def __init__(self, role: Role, readable: Callable[[], Awaitable[None]], nursery: trio.Nursery) -> None:
         """Takes `readable`, which makes the points readable and is called under the role's lock."""
         self.newest: Point | None = None
+        self._sent: SentPoints | None = None
         self._role = role
         self._readable = readable
         self._nursery = nursery
         self._senders: dict[str, _Sender] = {}
         self._inherited: set[str] | None = None  # points from before this role
+
+    async def read_sent(self) -> None:
+        """Reads which points the volume's data have sent. Data without a record count as the newest."""
+        volume = self._role.volume
+        newest_unix_ms = max([clock.unix_ms(), *(each.taken_unix_ms for each in volume.copies)])
+        first = point_prefix(volume.claim.number, newest_unix_ms + 1)
+        self._sent = await trio.to_thread.run_sync(SentPoints, self._role.driver.folder, first)
 
     def follow(self, copies: Collection[VolumeCopy]) -> None:
         wanted = {each.id: each for each in copies}
@@ -82,6 +92,8 @@ class Sending:
                 sender.has, sender.told.taken_unix_ms = None, 0
                 self._role.changed.set()
             sender.stored_unix_ms = copy.taken_unix_ms
+            if self._sent is not None and sender.has is None:
+                sender.told.ahead = copy.taken_unix_ms > taken_unix_ms(self._sent.newest(copy.node_id))
 
     def try_again(self) -> None:
         """Forgets failures: the target of a move may just have come back from a reboot."""
@@ -149,7 +161,9 @@ class Sending:
         if role.host.is_copy():
             raise StorageFailure("another machine has this host's key, and keeps the copies")
         channel = role.host.peers.channel(node.meta.id, node.address, node.api_port)
-        there: ListPointsReply = await relay(channel, host_method("ListPoints"), self._header(), timeout=ANSWER_S_MAX)
+        asked = self._header()
+        asked.sent = self._sent.newest(node.meta.id) if self._sent is not None else ""
+        there: ListPointsReply = await relay(channel, host_method("ListPoints"), asked, timeout=ANSWER_S_MAX)
         async with role.lock:
             if (point := self.newest) is None:
                 return False
@@ -164,13 +178,15 @@ class Sending:
             sender.needs = {parent, point.name}
         has = {*there.points}
         if there.newest != point.name:
+            if self._sent is not None:
+                await trio.to_thread.run_sync(self._sent.note, node.meta.id, point.name)
             await self._send(sender, channel, self._header(point.name, parent))
             has = has if parent else set()
         sender.needs, sender.told.taken_unix_ms = {point.name}, point.taken_unix_ms
         for snapshot in role.volume.snapshots:
             if snapshot.id in here - has and not snapshot.discard:
                 await self._send(sender, channel, self._header(snapshot.id, point.name, snapshot=True))
-        sender.has = point
+        sender.has, sender.told.ahead = point, False
         return True
 
     def _header(self, point: str = "", parent: str = "", snapshot: bool = False) -> CopyHeader:

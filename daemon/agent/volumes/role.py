@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
+import os
 from collections import Counter
 from collections.abc import AsyncIterable, Callable, Collection, Iterator
 from dataclasses import dataclass, field
@@ -15,7 +16,9 @@ import trio
 
 from daemon.agent.reports import Reports
 from daemon.agent.volumes.disks import Disks
+from daemon.agent.volumes.eviction import Evictor, Statvfs
 from daemon.agent.volumes.promises import Promises
+from daemon.agent.volumes.trash_notes import new_note
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.node.rpc.peers import Peers
@@ -23,7 +26,7 @@ from daemon.state.claims import copy_on
 from proto.objects_pb2 import Volume
 from proto.process import clock
 from proto.process.signals import Signal
-from proto.storage_pb2 import CopyHeader, ListPointsReply, VolumeCopy, VolumeReport
+from proto.storage_pb2 import CopyHeader, ListPointsReply, Trashed, VolumeCopy, VolumeReport
 from spec.volumes.storage import IMAGE, LOCAL, SEARCHING, driver_of, full_name, is_tracked
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
@@ -62,6 +65,11 @@ class VolumeHost:
     pins: Counter[str] = field(default_factory=Counter)  # by volume id: imports, exports and clones under way
     steps: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(STEPS_AT_ONCE_MAX))
     transfers: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(TRANSFERS_AT_ONCE_MAX))
+    statvfs: Statvfs = os.statvfs
+
+    @cached_property
+    def evictor(self) -> Evictor:
+        return Evictor(self.view, self.reports, self.disks, self.statvfs)
 
     @contextlib.contextmanager
     def pinned(self, volume_id: str) -> Iterator[None]:
@@ -181,9 +189,20 @@ class Copy(Role):
     def pool(self) -> str:
         return self._entry.pool
 
-    async def _become_copy(self) -> None:
-        if await self.replica.become_copy():
-            self.host.disks.set_aside_count += 1
+    async def _become_copy(self, sent: str = "") -> None:
+        """Sets aside data that the volume lacks. `sent` is the newest point that the volume has sent here."""
+        record = await self.replica.record()
+        is_ahead = record.point > sent if sent else self._entry.ahead and self._entry.discard
+        if record.primary and not record.released:
+            note = new_note(Trashed.CAUSE_DIVERGED, self.volume)
+        elif is_ahead and record.taken_unix_ms:
+            note = new_note(Trashed.CAUSE_AHEAD, self.volume)
+        else:
+            return
+        note.storage.CopyFrom(self.volume.storage)
+        note.claim = self.volume.claim.number
+        await self.replica.set_aside(note)
+        self.host.disks.note_set_aside()
 
     async def step(self) -> float:
         if self._entry.discard and not self.report.discarded:
@@ -206,24 +225,26 @@ class Copy(Role):
             self.host.reports.forget_volume(self.id)  # force a resend of an identical report
         return math.inf if taken else ABSENT_S
 
-    async def points(self) -> ListPointsReply:
+    async def points(self, sent: str) -> ListPointsReply:
         await self.end_operations()  # the sender has given up on them
         with self.operation():
             async with self.lock:
-                await self._prepare()
+                await self._prepare(sent)
                 return ListPointsReply(points=await self.driver.points(), newest=await self.replica.newest())
 
     async def receive(self, header: CopyHeader, stream: AsyncIterable[bytes]) -> None:
         with self.operation():
             async with self.lock:
                 await self._prepare()
+                if not header.parent:
+                    await self.host.evictor.free_pool(self.pool, self.volume.storage.size_bytes)
                 await self.replica.receive(header, stream, [each.id for each in self.volume.snapshots])
 
-    async def _prepare(self) -> None:
+    async def _prepare(self, sent: str = "") -> None:
         if self.volume.search.restored:
             raise StorageFailure(SEARCHING)
         if self._entry.discard:
             raise StorageFailure("its copy there is being removed")
         self.host.disks.check(self.pool)
-        await self._become_copy()
+        await self._become_copy(sent)
         self.host.holds.save()

@@ -21,6 +21,7 @@ from proto.rules.copy_rules import CopyRefused
 from storage import population
 from storage.errors import NoSpace, StorageFailure
 from storage.mount_sources import checked_folder
+from storage.trash import inner_data
 
 VIEW_LAG_S_MAX = 5.0  # the caller may have heard of a change before this host
 
@@ -36,7 +37,7 @@ class VolumeServing:
 
     async def list_points(self, header: messages.CopyHeader, node_id: str) -> messages.ListPointsReply:
         with _refusing():
-            return await (await self._copy(header, node_id)).points()
+            return await (await self._copy(header, node_id)).points(header.sent)
 
     async def write_copy(self, receive: Receive, node_id: str) -> messages.WriteCopyReply:
         first: messages.WriteCopyRequest | None = await receive()
@@ -83,21 +84,20 @@ class VolumeServing:
             with self._host.pinned(volume_id):
                 yield await self._data_guard.folder(volume)
 
-    def pin_count(self, volume_id: str) -> int:
-        """Returns how many imports, exports and clones have the volume open."""
-        return self._host.pins[volume_id]
-
     async def export(self, request: messages.ExportVolumeRequest, send: Send) -> None:
         with _refusing():
-            async with self.files(request.volume, request.snapshot) as path:
+            async with self.files(request.volume, request.snapshot) as data:
+                path = data
+                if request.trash_id:
+                    path = await trio.to_thread.run_sync(inner_data, data.parent, request.trash_id)
                 await trio.to_thread.run_sync(checked_folder, path)
                 if not request.snapshot:
                     await trio.to_thread.run_sync(population.finish, path)
                 top = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
                 packing = Packing(exact=True)
                 with contextlib.closing(packing.pack(top, ".")) as chunks:
-                    while data := await trio.to_thread.run_sync(next, chunks, b""):
-                        await send(messages.ExportVolumeReply(data=data))
+                    while chunk := await trio.to_thread.run_sync(next, chunks, b""):
+                        await send(messages.ExportVolumeReply(data=chunk))
                 if packing.warnings:
                     await send(messages.ExportVolumeReply(warnings=packing.warnings))
 

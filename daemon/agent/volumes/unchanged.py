@@ -8,6 +8,7 @@ from daemon.agent.reports import Reports
 from daemon.node.host.view import HostView
 from daemon.state.volumes import uses
 from proto.process import ticker
+from spec.volumes.trash import is_named
 from spec.zones import is_kept
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
@@ -22,7 +23,11 @@ async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Report
     while True:
         try:
             kept = [task for task in view.tasks if is_kept(task.spec)]  # which go on writing on a host that is lost
-            plain = (volume for volume in view.volumes if not volume.discard and not volume.HasField("claim"))
+            plain = (
+                volume
+                for volume in filter(is_named, view.volumes)
+                if not volume.discard and not volume.HasField("claim")
+            )
             own = sorted(volume.meta.id for volume in plain if not any(uses(task, volume) for task in kept))
             reports.volumes_unchanged(list(await volumes.unchanged(own)) if own else [])
         except (StorageFailure, OSError) as error:

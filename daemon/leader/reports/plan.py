@@ -10,6 +10,7 @@ from functools import partial
 from daemon.leader.reports.address import note_address
 from daemon.leader.reports.conditions import merged
 from daemon.leader.reports.task_status import StatusMerge
+from daemon.leader.reports.trash import merge_replaced, merge_trash
 from daemon.leader.reports.volumes import merge_find, merge_report
 from daemon.state.claims import has_held_data
 from daemon.state.draft import Draft
@@ -17,7 +18,7 @@ from daemon.state.site_rules import is_free_key
 from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport, HostReport
 from proto.rules.levels import DATA_LEVEL
-from proto.storage_pb2 import VolumeFind, VolumeReport
+from proto.storage_pb2 import DiskAge, DiskSetback, TrashReport, VolumeFind, VolumeReport
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
 
@@ -38,7 +39,12 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
     volumes: dict[str, objects.Volume] = {}
     discarded: set[tuple[str, str]] = set()  # (volume, host)
     told: dict[str, list[NodeVolumeReport]] = {}  # by volume
+    of_trash: list[tuple[str, TrashReport]] = []
     for node_id, report in reports:
+        if report.HasField("trash"):
+            of_trash.append((node_id, report.trash))
+        if report.HasField("disk_age"):
+            _edit(store, nodes, node_id, partial(_note_disk_age, age=report.disk_age, now_unix_ms=draft.now_unix_ms))
         if report.tasks:
             tasks.add(node_id, report.tasks)
         if report.HasField("description") or report.HasField("life") or report.address:
@@ -70,7 +76,9 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
         *(volume for volume_id, volume in volumes.items() if volume_id not in told),
     ):
         draft.update(stored)
-    return _note_volumes(draft, told, volumes) and not tasks.full
+    return (
+        _note_volumes(draft, told, volumes) and all(merge_trash(draft, *each) for each in of_trash) and not tasks.full
+    )
 
 
 def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[VolumeFind]:
@@ -95,10 +103,13 @@ def _note_volumes(draft: Draft, reports: dict[str, list[NodeVolumeReport]], chan
         for node_id, find in told:
             if isinstance(find, VolumeFind):
                 merge_find(volume, node_id, find)
-        own = ((node_id, report) for node_id, report in told if isinstance(report, VolumeReport))
+        own = [(node_id, report) for node_id, report in told if isinstance(report, VolumeReport)]
         if any(merge_report(volume, node_id, report, draft.now_unix_ms) for node_id, report in own):
             draft.delete(stored)
-        elif volume != stored:
+            continue
+        for node_id, report in own:
+            merge_replaced(draft, volume, node_id, report)
+        if volume != stored:
             draft.update(volume)
     return True
 
@@ -136,6 +147,17 @@ def _note_conditions(node: objects.Node, report: HostReport, store: Store, now_u
     conditions = merged(node.conditions, report.conditions, down, now_unix_ms)
     del node.conditions[:]
     node.conditions.extend(conditions)
+
+
+def _note_disk_age(node: objects.Node, age: DiskAge, now_unix_ms: int) -> None:
+    """Records a setback if a new daemon has found an older mark than the one that was reported last."""
+    known = node.disk_age
+    if age.first_unix_ms != known.first_unix_ms and 0 < age.found_unix_ms < known.last_unix_ms:
+        setback = DiskSetback(
+            from_unix_ms=known.last_unix_ms, to_unix_ms=age.found_unix_ms, noticed_unix_ms=now_unix_ms
+        )
+        node.disk_setback.CopyFrom(setback)
+    known.CopyFrom(age)
 
 
 def _is_down(node: objects.Node) -> bool:

@@ -5,17 +5,17 @@ from __future__ import annotations
 from daemon.state.claims import (
     DELETE,
     GROW,
+    MEASURE,
     MESSAGE_CHARACTERS_MAX,
     copy_on,
     grant,
-    is_lost,
     note_detached,
     note_failure,
 )
-from daemon.state.volume_group import LOST_KEPT_MS
 from proto.objects_pb2 import Meta, Node, Volume
-from proto.storage_pb2 import Claim, VolumeCopy, VolumeFind, VolumeReport
+from proto.storage_pb2 import Claim, Trashed, VolumeCopy, VolumeFind, VolumeReport
 from spec.volumes.storage import SNAPSHOT_ID_CHARACTERS_MAX, SNAPSHOTS_MAX, snapshot_name
+from spec.volumes.trash import in_trash, whole_entry
 
 CSI_BYTES_MAX = 16 << 10
 FIND_BYTES_MAX = 2 << 10
@@ -36,15 +36,15 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
             _merge_problem(volume, report, now_unix_ms)
         return False
     if report.discarded == volume.meta.id:
-        return volume.discard or (is_lost(volume) and not volume.created)
+        return volume.discard or (in_trash(volume) and not volume.created)
     if claim.state >= Claim.STATE_RELEASED:
         return False
     _merge_problem(volume, report, now_unix_ms)
     if report.active and claim.state == Claim.STATE_GRANTED and report.csi.ByteSize() <= CSI_BYTES_MAX:
         if report.HasField("csi") and not volume.created:
             volume.csi.CopyFrom(report.csi)
-        if is_lost(volume) and not volume.created:  # from now on somebody can look at it
-            volume.kept_until_unix_ms = now_unix_ms + LOST_KEPT_MS
+        if in_trash(volume) and not volume.created:  # from now on somebody can look at it
+            volume.kept_until_unix_ms = whole_entry(volume).expiry_from(now_unix_ms)
         claim.state, claim.takeover_wait_ms, volume.created = Claim.STATE_ACTIVE, 0, True
         note_detached(volume)
     if report.HasField("full"):
@@ -53,6 +53,7 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
     for each in volume.copies:
         if (news := told.get(each.id)) is not None:
             each.taken_unix_ms = news.taken_unix_ms or each.taken_unix_ms
+            each.ahead = news.ahead
             each.current, each.problem = news.current, news.problem[:MESSAGE_CHARACTERS_MAX]
     if volume.HasField("move"):
         volume.move.problem = report.failed.get(volume.move.id, "")[:MESSAGE_CHARACTERS_MAX]
@@ -109,7 +110,8 @@ def _merge_conversion(volume: Volume, report: VolumeReport, now_unix_ms: int) ->
     conversion = volume.conversion
     if conversion.copied:
         if report.active:
-            volume.ClearField("conversion")
+            for name in ("conversion", "snapshots", "replaced"):  # its trash has stayed in the old image
+                volume.ClearField(name)
     elif conversion.id in report.failed or (conversion.id and report.problem):
         why = report.failed.get(conversion.id, report.problem)
         note_failure(volume, f"it was not converted: {why}", now_unix_ms)
@@ -130,6 +132,10 @@ def _merge_results(volume: Volume, report: VolumeReport, now_unix_ms: int) -> No
         if why := report.failed.get(DELETE + each.id if each.discard else each.id):
             note_failure(volume, f"snapshot {each.name}: {why}", now_unix_ms)
             each.discard = False
+            if each.trash.end:
+                each.trash.end = Trashed.END_NONE
+        if (size := report.done.get(MEASURE + each.trash.id, "")).isdecimal():
+            each.trash.size_bytes = min(int(size[:20]), volume.size_bytes)
         if each.id in report.failed or DELETE + each.id in report.done:
             volume.snapshots.remove(each)
         elif not each.handle:

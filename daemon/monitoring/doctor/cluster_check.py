@@ -40,6 +40,7 @@ from proto.process.grpc_trio import call
 from proto.regions_pb2 import Region
 from proto.rules.addresses import host_port_text
 from proto.webhooks_pb2 import Webhook
+from spec.volumes.trash import is_listed
 
 HOST_S_MAX = 5.0
 KEPT_CHANNELS_MAX = 100  # hosts of a cluster; in a larger one, none stays open
@@ -88,7 +89,7 @@ class ClusterCheck:
             any(cluster.rebalancing.after_return for cluster in store.table(objects.Cluster)),
             list(store.table(Webhook)),
             list(store.table(Certificate)),
-            list(store.table(objects.Volume)),
+            list(store.table(objects.Volume).where(is_listed)),
             list(store.table(Maintenance)),
             list(store.table(BackupTarget)),
             list(store.table(PlannerFault)),

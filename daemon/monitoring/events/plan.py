@@ -22,9 +22,11 @@ from proto.regions_pb2 import Region
 from proto.releases_pb2 import Release
 from proto.rotation_pb2 import Rotation
 from proto.rules.primary import is_primary
+from proto.storage_pb2 import Trashed
 from raft.schema import CREATED, REMOVED, kind_of_table
 from raft.store import Change, ChangeBatch
 from spec.formatting import plural
+from spec.volumes.trash import entries_of, is_listed, is_named, undo_command, whole_entry
 
 RECOVERED = "recovered"  # the action that ends a warning
 _INTERNAL_ACTORS = ("leader", "node")  # actors that events do not name
@@ -36,6 +38,11 @@ _TASK_ACTIONS = {
     objects.TASK_STATE_EXITED: "exited",
     objects.TASK_STATE_FAILED: "failed",
     objects.TASK_STATE_LOST: "lost",
+}
+_TRASH_ENDS = {
+    Trashed.END_DELETED: ("deleted", "was deleted"),
+    Trashed.END_EXPIRED: ("expired", "has expired"),
+    Trashed.END_EVICTED: ("evicted", "was deleted early, because its space was needed"),
 }
 _ALERT_ACTIONS = {Alert.STATE_FIRING: "firing", Alert.STATE_RESOLVED: "resolved"}
 
@@ -78,8 +85,8 @@ def _message(change: Change) -> list[EventDetails]:
             if after.problem and not before.problem:
                 return [("failed", after.problem, True)]
             return [("issued", f"by {after.issuer}", False)] if after.chain_pem != before.chain_pem else []
-        case "volumes" if isinstance(before, objects.Volume) and isinstance(after, objects.Volume):
-            return [*_volume(before, after), *_backups(before.backup_status, after.backup_status)]
+        case "volumes":
+            return _volume_or_trash(cast(objects.Volume | None, before), cast(objects.Volume | None, after))
         case "backup_targets" if isinstance(before, BackupTarget) and isinstance(after, BackupTarget):
             if words := _backups(before.status, after.status):
                 return words
@@ -88,9 +95,10 @@ def _message(change: Change) -> list[EventDetails]:
         case "regions" if isinstance(before, Region) and isinstance(after, Region) and before.state != after.state:
             word = Region.State.Name(after.state).removeprefix("STATE_").lower()
             return [(word, after.problem, after.state != Region.STATE_ANSWERING)]
-        case "task_files" if before is None or after is None:  # a version changes only when it is sealed again
+        case "task_files":
+            was, is_now = (isinstance(each, objects.TaskFile) and not each.in_trash for each in (before, after))
             version = cast(objects.TaskFile, after or before).version
-            return [(CREATED if before is None else REMOVED, f"version {version}", False)]
+            return [(CREATED if is_now else REMOVED, f"version {version}", False)] if was != is_now else []
     kind = kind_of_table(change.table)
     action = format_change(change)
     return [(action, "", False)] if kind is not None and action in kind.events else []
@@ -139,6 +147,24 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Event
     told = before is None or before.desired != after.desired
     if told and after.desired == objects.DESIRED_STATE_STOPPED and after.desired_message:
         words.append(("stopping", after.desired_message, False))
+    return words
+
+
+def _volume_or_trash(before: objects.Volume | None, after: objects.Volume | None) -> list[EventDetails]:
+    words: list[EventDetails] = []
+    was_named, is_now_named = (each is not None and is_named(each) for each in (before, after))
+    if was_named != is_now_named:
+        words.append((CREATED if is_now_named else REMOVED, "", False))
+    elif before is not None and after is not None and is_listed(before) and is_listed(after):
+        words += [*_volume(before, after), *_backups(before.backup_status, after.backup_status)]
+    known = {each.id: each.record for each in entries_of(before or objects.Volume())}
+    for entry in entries_of(after or objects.Volume()):
+        record, earlier = entry.record, known.get(entry.id, Trashed())
+        if record.end in _TRASH_ENDS and not earlier.end:
+            action, how = _TRASH_ENDS[record.end]
+            words.append((action, f"entry {entry.id} of the trash {how}", record.end == Trashed.END_EVICTED))
+        elif record.HasField("size_bytes") and not earlier.HasField("size_bytes") and not entry.is_going:
+            words.append(("trashed", f"{entry.terms.reason}; to get the data back: {undo_command(entry.id)}", False))
     return words
 
 
@@ -281,12 +307,13 @@ def _image(before: objects.Image | None, after: objects.Image | None) -> list[Ev
 
 def _event(revision: int, change: Change, action: str, message: str, warning: bool) -> objects.Event:
     subject = cast(objects.Task, change.after or change.before)  # any kind: only Meta and app are read
+    is_trashed = isinstance(stored := change.after or change.before, objects.Volume) and not is_listed(stored)
     return objects.Event(
         unix_ms=change.unix_ms or subject.meta.updated_unix_ms,
         kind=kind_name_of(subject),
         action=action,
         subject_id=change.id,
-        subject=name_of(subject),
+        subject=whole_entry(cast(objects.Volume, stored)).origin if is_trashed else name_of(subject),
         message=message,
         tenant=subject.meta.name if change.table == "tenants" else subject.meta.tenant,
         app=app_of(subject),

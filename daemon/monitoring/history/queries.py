@@ -29,6 +29,7 @@ from raft.store import Store
 from raft.view import caller_view
 from spec.formatting import in_tenant
 from spec.volumes.storage import full_name
+from spec.volumes.trash import is_listed
 
 LAST_MS, POINTS, LINES = 3_600_000, 240, 100  # unless the request says otherwise
 REPLY_POINTS_MAX = 200_000
@@ -186,7 +187,7 @@ def _one_target(store: Store, kind: int, target: str) -> tuple[_Target, str]:
 
 def _owners_by_app(store: Store, kind: int) -> dict[tuple[str, str], list[_Target]]:
     """Returns the services or volumes that can have this kind of history, by tenant and app."""
-    owners: Iterable[objects.Service | objects.Volume] = store.table(objects.Volume)
+    owners: Iterable[objects.Service | objects.Volume] = store.table(objects.Volume).where(is_listed)
     if kind != history.HISTORY_KIND_VOLUME:
         routed = kind == history.HISTORY_KIND_ROUTE
         owners = (each for each in store.table(objects.Service) if each.spec.HasField("http") or not routed)

@@ -19,6 +19,7 @@ from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Certificate
 from raft.store import Store
+from spec.volumes.trash import is_listed
 
 TASKS_AT_ONCE_MAX = 500  # are read before the event loop gets a turn
 
@@ -120,7 +121,7 @@ def _of_hosts(store: Store) -> Found:
 
 
 def _of_volumes(store: Store) -> Found:
-    for volume in store.table(objects.Volume):
+    for volume in store.table(objects.Volume).where(is_listed):
         owner = Owner(tenant_of(volume), volume.app)
         yield (
             "cluster_volume_problems",

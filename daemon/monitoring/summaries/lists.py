@@ -30,6 +30,7 @@ from proto.summaries_pb2 import Summary, SummaryPage
 from proto.summaries_pb2 import SummaryQuery as Query
 from raft.store import Store
 from raft.view import unfiltered
+from spec.volumes.trash import is_listed
 
 Match = tuple[str, Callable[[], Summary]]  # a key, and what makes its row if it is on the page
 
@@ -49,7 +50,7 @@ class ListBuilder:
     @cached_property
     def _volumes_by_app(self) -> dict[tuple[str, str], list[objects.Volume]]:
         found: dict[tuple[str, str], list[objects.Volume]] = {}
-        for volume in self.store.table(objects.Volume):
+        for volume in self.store.table(objects.Volume).where(is_listed):
             found.setdefault((tenant_of(volume), volume.app), []).append(volume)
         return found
 
@@ -125,7 +126,7 @@ class ListBuilder:
     async def _volumes(self, query: Query) -> list[Match]:
         found: list[Match] = []
         words, node_id = words_of(query), self._node_id(query)
-        async for volume in Yielder(self._named(objects.Volume, query)):
+        async for volume in Yielder([*filter(is_listed, self._named(objects.Volume, query))]):
             meta = volume.meta
             if node_id not in ("", volume.node_id) or (query.problems and not self._has_problem(volume)):
                 continue

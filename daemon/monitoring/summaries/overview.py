@@ -8,6 +8,7 @@ from daemon.monitoring.summaries.yielding import Yielder
 from daemon.state.services import is_job
 from proto import objects_pb2 as objects
 from proto.summaries_pb2 import Overview
+from spec.volumes.trash import is_listed
 
 PROBLEMS_MAX = 50
 NODE_PROBLEMS_MAX = 20  # where there are others too: a lost rack must not hide the services that it took down
@@ -28,7 +29,7 @@ async def overview_of(lists: ListBuilder) -> Overview:
         counts.tasks_wanted += tally.wanted
         counts.tasks_ready += 0 if is_job(service.spec) else tally.ready
     counts.apps, counts.services = len(store.table(objects.App)), len(lists.services)
-    counts.volumes = len(store.table(objects.Volume))
+    counts.volumes = len(store.table(objects.Volume).where(is_listed))
     found = sorted([each async for each in Yielder(lists.problems.of_overview())], key=_urgency)
     first = [each for each in found if isinstance(each.subject, objects.Node)]
     rest = [each for each in found if not isinstance(each.subject, objects.Node)]

@@ -10,6 +10,7 @@ from proto import objects_pb2 as objects
 from proto.summaries_pb2 import VolumeSummary
 from raft.store import Store
 from spec.volumes.storage import Can, capabilities
+from spec.volumes.trash import listed_snapshots
 
 
 def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[str], str]) -> VolumeSummary:
@@ -24,7 +25,7 @@ def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[st
         full=volume.full,
         copy_count=len(volume.copies),
         copy_nodes={copy.node_id: node_name(copy.node_id) for copy in volume.copies},
-        snapshot_count=len(volume.snapshots),
+        snapshot_count=len(listed_snapshots(volume)),
         moving=volume.HasField("move"),
         removing=volume.removing,
         backup_target=volume.backup.target,
@@ -36,4 +37,4 @@ def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[st
 
 
 def _mounts(service: objects.Service, volume: objects.Volume) -> bool:
-    return volume.meta.name in named_volumes(spec_for(service, volume))
+    return volume.anonymous.service == service.meta.name or volume.meta.name in named_volumes(spec_for(service, volume))

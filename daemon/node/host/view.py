@@ -11,6 +11,7 @@ from daemon.node.host.state_parts import OWN, follow_digests, kind_of, part_of
 from proto.alerts_pb2 import AlertRule
 from proto.host_pb2 import HostItem, HostState
 from proto.objects_pb2 import Cluster, Endpoint, Frontend, Image, Node, Task, TaskStatus, Volume
+from proto.rules.levels import TRASH_LEVEL
 from storage.volumes import LocalVolume
 
 CHANGED_KEYS_MAX = 8_192
@@ -162,6 +163,11 @@ class HostView:
     @property
     def cluster(self) -> Cluster | None:
         return next((item.cluster for item in self._of("cluster")), None)
+
+    @property
+    def has_trash(self) -> bool:
+        """Returns whether the leader stores anonymous volumes and what this host sets aside."""
+        return (self.cluster or Cluster()).feature_level >= TRASH_LEVEL
 
     @property
     def nodes(self) -> list[Node]:

@@ -15,6 +15,7 @@ from proto import objects_pb2 as objects
 from raft.schema import kind_of_table, without_secrets
 from raft.store import Store
 from spec.stored import WORDS
+from spec.volumes.trash import is_listed
 
 Finder = Callable[[Store, str], Iterable[Message]]
 
@@ -32,6 +33,9 @@ def inspect(store: Store, request: control.InspectRequest) -> control.InspectRep
     reply = control.InspectReply()
     getattr(reply, row.plural).extend(map(without_secrets, found))
     fill_specs(reply.tasks)
+    for volume in reply.volumes:
+        for snapshot in [each for each in volume.snapshots if each.HasField("trash")]:
+            volume.snapshots.remove(snapshot)
     return reply
 
 
@@ -39,7 +43,8 @@ def _named(store: Store, table: str, name: str) -> Iterable[Message]:
     """Returns the objects that match by id, NAME, APP/NAME, or the name that other apps' Compose files use."""
     kind = kind_of_table(table)
     assert kind is not None, table
-    return [each for each in store.table(kind.message) if not name or name in _names(each)]
+    listed = (each for each in store.table(kind.message) if not isinstance(each, objects.Volume) or is_listed(each))
+    return [each for each in listed if not name or name in _names(each)]
 
 
 def _names(stored: Any) -> set[str]:
@@ -65,7 +70,7 @@ def _image(store: Store, name: str) -> Iterable[Message]:
 
 def _file(kind: objects.FileKind.ValueType) -> Finder:
     def find(store: Store, name: str) -> Iterable[Message]:
-        found = [file for file in store.table(objects.TaskFile) if file.kind == kind]
+        found = [file for file in store.table(objects.TaskFile) if file.kind == kind and not file.in_trash]
         named = [file for file in found if name in (file.meta.id, file.meta.name)]
         return sorted(named, key=lambda file: file.version)
 

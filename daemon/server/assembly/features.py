@@ -29,6 +29,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     workloads.releases,
     network.networks,
     network.addresses,
+    workloads.trash,
     workloads.secrets,
     workloads.images,
     agent.volumes,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -33,6 +34,7 @@ from daemon.agent.tasks.restore_gate import RestoreGate
 from daemon.agent.tasks.saved_state import SavedTaskState
 from daemon.agent.usage.collector import UsageCollector
 from daemon.agent.volumes.agent import HostVolumes
+from daemon.agent.volumes.anonymous import AnonymousVolumes
 from daemon.agent.volumes.data_guard import DataGuard
 from daemon.agent.volumes.importing import VolumeImports
 from daemon.agent.volumes.removal import VolumeRemover
@@ -229,10 +231,13 @@ class Parts:
         holds = machine.holds()
         disks = machine.disks(holds, reports)
         host = VolumeHost(node_id, view, reports, peers, disks, holds, agent.may_have, self.contact.is_copy)
+        host.statvfs = machine.system.statvfs
+        self.garbage.on_volume_pruned = disks.note_set_aside
+        self.anonymous_volumes = AnonymousVolumes(host, volumes, self._image_volumes)
         self.host_volumes = host_volumes = HostVolumes(host, link.leader, machine.renewal_thread())
         self.data_guard = DataGuard(host_volumes.host, volumes, host_volumes.open, agent.may_still_write)
         self.serving = VolumeServing(host_volumes.host, self.data_guard)
-        self.imports = VolumeImports(volumes, view, self.serving)
+        self.imports = VolumeImports(volumes, host, self.serving)
         self.restore_gate = RestoreGate(view, self.data_guard.open)
         pools = [pool.name for pool in config.storage.pools]
         self.usage = UsageCollector(
@@ -267,7 +272,11 @@ class Parts:
             self.restore_gate.open,
             self.host_volumes.fence_kill,
             self.restore_gate,
+            self.anonymous_volumes,
         )
+
+    async def _image_volumes(self, digest: str) -> Sequence[str]:
+        return (await self.runtime.images.config(digest)).volumes
 
     def _build_voter_parts(self, voter: VoterContext, room: ImageSpace) -> VoterParts:
         state_folder, statvfs = self.config.host.state_folder, self.machine.system.statvfs

@@ -23,6 +23,7 @@ from proto.process.grpc_trio import call
 from raft.errors import NotServed
 from raft.store import Store
 from spec.formatting import plural
+from spec.volumes.trash import is_listed
 
 logger = logging.getLogger(__name__)
 
@@ -147,7 +148,7 @@ async def _ask_leader(parts: Parts, request: leaving.LeaveRequest) -> str:
 
 
 def _check_empty(store: Store) -> None:
-    apps, volumes = len(store.table(objects.App)), len(store.table(objects.Volume))
+    apps, volumes = len(store.table(objects.App)), len(store.table(objects.Volume).where(is_listed))
     if apps or volumes:
         held = f"{plural(apps, 'app')} and {plural(volumes, 'volume')}"
         raise Refused(

@@ -10,11 +10,13 @@ from daemon.state import claims, unused_data
 from daemon.state.backups import is_guarded, series_of
 from daemon.state.draft import Draft
 from daemon.state.tenants import host_refusal
+from daemon.state.trash import entries_of_app
 from daemon.state.volumes import check_unused, clones_of
 from proto.data_backups_pb2 import BackupStatus
 from proto.objects_pb2 import Node, Service, Task, Volume
 from proto.storage_pb2 import UnusedData
 from spec.volumes.storage import IMAGE, LOCAL, driver_of, full_name
+from spec.volumes.trash import undo_command
 
 FIRST_BACKUP_MS = 300_000  # until its service runs again, which a dump needs
 
@@ -28,7 +30,7 @@ def adopt(draft: Draft, volume: Volume, node: Node) -> Volume:
         _begin_series(draft, volume)
     if data.find.volume_id != volume.meta.id:
         volume = _with_id(draft, volume, data.find.volume_id)
-    for name in ("snapshots", "source"):
+    for name in ("snapshots", "source", "replaced"):
         volume.ClearField(name)
     volume.unchanged = False
     volume.search.finds[node.meta.id].CopyFrom(data.find)
@@ -55,6 +57,9 @@ def _choose(draft: Draft, volume: Volume, node: Node) -> UnusedData:
     found += [each for each in unknown if (each.app, each.name) == (volume.app, volume.meta.name)]
     if not found and (aside := unused_data.set_aside(draft.store).get(volume.meta.id)):
         raise _refusal(volume, "; ".join(unused_data.format_set_aside(full_name(volume), aside)))
+    for entry in entries_of_app(draft.store, volume.meta.tenant, volume.app):
+        if not found and (entry.name, entry.volume.node_id) == (volume.meta.name, node.meta.id):
+            raise Refused(f"{node.meta.name} has those data in the trash: `{undo_command(entry.id)}`", Kind.NOT_FOUND)
     if not found:
         raise Refused(f"{node.meta.name} has no unused data of volume {full_name(volume)}", Kind.NOT_FOUND)
     if len(found) > 1:

@@ -11,6 +11,7 @@ from daemon.state.volume_group import Group
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Storage, VolumeConversion
 from spec.volumes.storage import IMAGE, LOCAL, full_name, kind_words, settled, standalone_problems, volume_and_slots
+from spec.volumes.trash import in_trash, listed_snapshots
 
 
 def convert(draft: Draft, named: Volume, asked: Storage) -> None:
@@ -45,14 +46,13 @@ def _why_not(draft: Draft, volume: Volume, asked: Storage, nodes: dict[str, Node
         return "it has copies; deploy it without `copies` first, and wait until they are removed"
     if not volume.node_id:
         return ""
-    if volume.snapshots:
-        names = ", ".join(each.name for each in volume.snapshots)
+    if names := ", ".join(each.name for each in listed_snapshots(volume)):
         return (
             f"its snapshots would be lost ({names}); export them, and remove them with `fairway volume snapshot --rm`"
         )
     if nodes.get(volume.node_id, Node()).state != NODE_STATE_READY:
         return "its host does not answer"
-    if volume.problem or claims.is_lost(volume):
+    if volume.problem or in_trash(volume):
         return volume.problem or "it was set aside by a failover"
     as_stored = draft.scratch()
     return why_busy(as_stored, Group(as_stored, volume, nodes))

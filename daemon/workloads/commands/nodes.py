@@ -10,7 +10,7 @@ from daemon.node.identity.node_names import labels_error
 from daemon.state import site_rules as rules
 from daemon.state.allocator import leases_held_by
 from daemon.state.backups import is_guarded, note_loss
-from daemon.state.claims import has_held_data, is_lost, outlives_host
+from daemon.state.claims import has_held_data, outlives_host
 from daemon.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_node
@@ -27,6 +27,7 @@ from proto.http_pb2 import Certificate
 from proto.rules.paths import public_place, zone_of
 from raft.store import Store
 from spec.formatting import names_text
+from spec.volumes.trash import in_trash, is_named, whole_entry
 
 REASON_CHARACTERS_MAX = 300
 
@@ -112,7 +113,7 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     node = find_node(store, request.node)
     tasks = store.table(objects.Task).by("node", node.meta.id)
     held = store.table(objects.Volume).by("node", node.meta.id)
-    volumes, set_aside = [each for each in held if not is_lost(each)], [each for each in held if is_lost(each)]
+    volumes, set_aside = [each for each in held if not in_trash(each)], [each for each in held if in_trash(each)]
     if not request.force:
         _check_removable(node, [task for task in tasks if not ended(task)], volumes)
         _check_none_set_aside(node, set_aside)
@@ -130,6 +131,10 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
             after.node_id = ""
         if after != store.get(objects.Volume, volume.meta.id):
             draft.update(after)
+    unnamed = [each for each in store.table(objects.Volume) if each.node_id == node.meta.id and not is_named(each)]
+    given_up = [each for each in unnamed if not outlives_host(each)]
+    for volume in given_up:
+        draft.delete(volume)
     for image in store.table(objects.Image):
         if node.meta.id in image.node_ids:
             known = draft.edit(image)
@@ -152,6 +157,8 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     if set_aside:
         message += f" The old data that a failover had set aside there are given up: {_volumes(set_aside)}."
         message += " No task uses those."
+    if names := sorted({whole_entry(each).origin for each in given_up if not (each.removing or each.anonymous.blank)}):
+        message += f" Its trash and anonymous volumes stay on its disks: {names_text(names, 'volumes', 10)}."
     routes = (route for each in routed_services(store) for route in each.spec.http.routes)
     had_keys = node.voter or serves_ingress(node)
     if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):

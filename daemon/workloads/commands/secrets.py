@@ -67,7 +67,7 @@ class AppFiles:
         fresh = [name for name in fresh if not table.by("name", (self.tenant, objects.FILE_KIND_SECRET, name))]
         if not fresh:
             return
-        own = (each for each in table.grouped(_tenant_of, self.tenant) if each.app == self.app)
+        own = (each for each in table.grouped(_tenant_of, self.tenant) if each.app == self.app and not each.in_trash)
         dropped = {
             each.meta.name for each in own if each.generated and (each.kind, each.meta.name) not in self._versions
         }
@@ -110,7 +110,9 @@ class AppFiles:
         newest, present = next(reversed(versions), None), self._present(versions)
         prepared.outlives_app = prepared.generated and self.has_outside_data
         if present is not None and prepared.generated:  # a value that a file had so far stays
-            kept = self.draft.edit(present if present is newest else _created(self.draft, present, newest, self.app))
+            kept = self.draft.edit(
+                present if present is newest else create_version(self.draft, present, newest, self.app)
+            )
             kept.generated, kept.outlives_app = True, kept.outlives_app or prepared.outlives_app
             return kept
         if present is not None and present.generated and not same_content(present, prepared):
@@ -131,7 +133,7 @@ class AppFiles:
                 f"the app's secrets and configs are more than {DEPLOY_BYTES_MAX} bytes of new content at once: make "
                 f"some of them with `fairway {word} create` and say external: true"
             )
-        return _created(self.draft, prepared, newest, self.app)
+        return create_version(self.draft, prepared, newest, self.app)
 
     def _present(self, versions: Sequence[objects.TaskFile]) -> objects.TaskFile | None:
         """Returns the version that the app has, which after a rollback is not the newest. Raises Refused if the name
@@ -183,10 +185,10 @@ def plan_create_file(
         prepared.meta.labels.update(newest.meta.labels)
     if newest is not None:
         prepared.generated, prepared.outlives_app = newest.generated, newest.outlives_app
-    made = _created(draft, prepared, newest, newest.app if newest is not None else "")
+    made = create_version(draft, prepared, newest, newest.app if newest is not None else "")
     reply.file.CopyFrom(redacted(made))
     if newest is not None and not request.keep_services:
-        reply.services.extend(_move_services(draft, made, newest.version))
+        reply.services.extend(move_services(draft, made, newest.version))
     return reply
 
 
@@ -194,7 +196,9 @@ def _tenant_of(file: objects.TaskFile) -> tuple[str]:
     return (file.meta.tenant,)
 
 
-def _created(draft: Draft, prepared: objects.TaskFile, newest: objects.TaskFile | None, app: str) -> objects.TaskFile:
+def create_version(
+    draft: Draft, prepared: objects.TaskFile, newest: objects.TaskFile | None, app: str
+) -> objects.TaskFile:
     tenant, table = prepared.meta.tenant, unfiltered(draft.store).table(objects.TaskFile)
     if len(table.derived(Groups, _tenant_of).ids.get(tenant, ())) >= FILES_MAX:
         raise Refused(f"tenant {tenant} has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
@@ -206,7 +210,7 @@ def _created(draft: Draft, prepared: objects.TaskFile, newest: objects.TaskFile 
     return made
 
 
-def _move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str]:
+def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str]:
     """Switches the services that use a file to its new version, and returns the names of those with new tasks."""
     reason = f"{format_file_kind(file.kind)} {file.meta.name}: version {before} -> {file.version}"
     moved = []
@@ -270,7 +274,7 @@ def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name
         newest: dict[tuple[str, str], objects.TaskFile] = {}
         for file in store.table(objects.TaskFile):
             key = (file.meta.tenant, file.meta.name)
-            if file.kind == kind and (key not in newest or newest[key].version < file.version):
+            if file.kind == kind and not file.in_trash and (key not in newest or newest[key].version < file.version):
                 newest[key] = file
         found = [newest[key] for key in sorted(newest)]
     return [control.FileView(file=redacted(file, content=bool(name)), services=users_of(store, file)) for file in found]

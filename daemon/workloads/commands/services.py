@@ -6,18 +6,21 @@ from collections.abc import Iterable
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.claims import is_lost
+from daemon.state import anonymous_volumes
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_app
 from daemon.state.routes import losing_https
 from daemon.state.services import Part, external_ids, external_name, is_global, is_job
+from daemon.state.trash import Cause, added_entry_id, mark_removed, removal_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.storage_pb2 import Trashed
 from raft.store import Store
 from raft.view import caller_view
 from spec.formatting import names_text
 from spec.placement import REPLICAS_MAX
 from spec.single_task import tasks_max
+from spec.volumes.trash import entry_id, in_trash, is_listed
 
 
 def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects.Service:
@@ -74,9 +77,9 @@ def removal_warnings(store: Store, request: control.RemoveAppRequest) -> list[st
     return [f"without its wildcard, routes of other apps will lose HTTPS: {names_text(hosts, 'names')}"] * bool(hosts)
 
 
-def plan_remove_app(draft: Draft, request: control.RemoveAppRequest) -> list[str]:
+def plan_remove_app(draft: Draft, request: control.RemoveAppRequest, cause: Cause = Trashed.CAUSE_REMOVED) -> list[str]:
     """Marks an app's services as being removed, and returns their names. Volumes are kept, unless the request says
-    otherwise: then they are marked, and deleted when the last service is gone. Raises Refused: NOT_FOUND, or
+    otherwise: then they are marked, and go to the trash when the last service is gone. Raises Refused: NOT_FOUND, or
     NOT_POSSIBLE if other apps use its networks or volumes."""
     store = draft.store
     app = _app_or_its_volumes(store, request)
@@ -90,19 +93,32 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest) -> list[str
         if not service.removing:
             draft.update(mark_removing(service))
     if request.volumes:
-        for volume in store.table(objects.Volume).by("app", key):
-            if not volume.removing and not is_lost(volume):
-                marked = draft.edit(volume)
-                marked.removing = True
+        unowned = (each for each in anonymous_volumes.of_app(draft, *key) if each.anonymous.service not in names)
+        for volume in (*store.table(objects.Volume).by("app", key), *unowned):
+            if not volume.removing and not in_trash(volume):
+                mark_removed(draft, draft.edit(volume), cause, entry_id(removal_of(app), volume.meta.id))
     return names
+
+
+def app_trash_id(draft: Draft, request: control.RemoveAppRequest) -> str:
+    """Returns the id under which the drafted removal puts data into the trash; empty if it has none for it."""
+    app = _app_or_its_volumes(draft.store, request)
+    has_named = any(added_entry_id(draft, each) for each in draft.changed(objects.Volume))
+    return removal_of(app) if has_named or anonymous_volumes.of_app(draft, app.meta.tenant, app.meta.name) else ""
+
+
+def service_trash_id(draft: Draft, service: objects.Service) -> str:
+    app = draft.store.table(objects.App).unique("name", (service.meta.tenant, service.app))
+    return removal_of(app) if app is not None and anonymous_volumes.of_service(draft, service) else ""
 
 
 def _app_or_its_volumes(store: Store, request: control.RemoveAppRequest) -> objects.App:
     """Returns the app, or a stand-in if only its volumes remain, so that they can be removed under its name."""
     if request.volumes and request.app and all(app.meta.name != request.app for app in store.table(objects.App)):
         for volume in caller_view(store).table(objects.Volume):
-            if volume.app == request.app:
-                return objects.App(meta=objects.Meta(name=volume.app, tenant=volume.meta.tenant))
+            if volume.app == request.app and is_listed(volume):
+                meta = objects.Meta(id=volume.meta.id, name=volume.app, tenant=volume.meta.tenant)
+                return objects.App(meta=meta, generation=store.revision)
     return find_app(store, request.app)
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.allocator import LeasePool, leases_held_by
-from daemon.state.claims import is_lost
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_node
 from daemon.state.quota import check_volumes
 from daemon.state.services import Part, external_ids, external_name
 from daemon.state.storage_changes import require_level
+from daemon.state.trash import mark_removed
 from daemon.state.volumes import bind
 from daemon.workloads.commands.volume_schedules import check_schedule
 from proto import objects_pb2 as objects
@@ -18,6 +18,7 @@ from raft.store import Store
 from raft.view import caller_view
 from spec.app import part_name_problem
 from spec.volumes.storage import full_name, settled, standalone_problems
+from spec.volumes.trash import in_trash, is_named
 
 NO_APP = ""
 
@@ -98,10 +99,9 @@ def plan_remove_part(draft: Draft, asked: StandalonePart) -> None:
     if user := external_ids(draft.store).get(part.meta.id):
         raise Refused(f"{_word(asked)} {asked.name} is used by {user}; remove that service first", Kind.NOT_POSSIBLE)
     if isinstance(part, objects.Volume):
-        if is_lost(part):
+        if in_trash(part):
             raise Refused(f"volume {asked.name} was set aside by a failover, and needs --force", Kind.NOT_POSSIBLE)
-        removing = draft.edit(part)
-        removing.removing = True
+        mark_removed(draft, draft.edit(part))
         return
     for lease in leases_held_by(draft.store, part.meta.id):
         draft.delete(lease)
@@ -109,7 +109,7 @@ def plan_remove_part(draft: Draft, asked: StandalonePart) -> None:
 
 
 def _parts(store: Store, asked: StandalonePart) -> list[Part]:
-    return [*store.table(objects.Network)] if asked.network else [*store.table(objects.Volume)]
+    return [*store.table(objects.Network)] if asked.network else [*store.table(objects.Volume).where(is_named)]
 
 
 def _word(asked: StandalonePart) -> str:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
+from daemon.state.anonymous_volumes import clear_holder
 from daemon.state.backups import policy_of
 from daemon.state.claims import needs_claim, storage_of
 from daemon.state.draft import Draft
 from daemon.state.quota import check_volumes
 from daemon.state.storage_changes import require
 from daemon.state.tenants import host_refusal
+from daemon.state.volume_group import is_template, users_of
 from daemon.state.volumes import bind, check_found, check_unused
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
@@ -19,6 +22,7 @@ from raft.store import Store
 from raft.view import caller_view
 from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
 from spec.volumes.storage import Can, full_name
+from spec.volumes.trash import is_listed
 
 
 def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT) -> objects.Volume:
@@ -28,7 +32,15 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
     """
     store = draft.store
     before, volume = volume_to_fill(store, target, draft.now_unix_ms, draft.new_id, tenant)
+    if any(service.spec.HasField("stateful") for service, _ in users_of(draft, volume)) and is_template(draft, volume):
+        of_first_task = deepcopy(target)
+        of_first_task.volume += ".1"
+        return plan_import(draft, of_first_task, tenant)
     name = f"volume {target.app}/{target.volume}"
+    if is_template(draft, volume):
+        raise Refused(f"{name} stands for one volume per host; name one of them, such as {full_name(volume)}.1")
+    if volume.HasField("refill"):
+        raise Refused(f"{name} is being restored from the trash", Kind.NOT_POSSIBLE)
     require(draft, volume, Can.FILES, "be imported into")
     check_found(volume)
     check_unused(volume, store.table(objects.Task))
@@ -38,6 +50,7 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
         raise Refused(f"{name} is on {held.meta.name if held else volume.node_id} already", Kind.NOT_POSSIBLE)
     if not volume.node_id:
         bind(draft, volume, lookup.find_node(store, wanted or host_for(draft, volume)))
+    clear_holder(volume)
     if before is None:
         draft.create(volume)
     elif volume != before:
@@ -48,6 +61,8 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
 def plan_imported(draft: Draft, volume_id: str) -> None:
     """Records that a volume which waited for a restore now has its data."""
     volume = draft.store.get(objects.Volume, volume_id)
+    if volume is not None:
+        clear_holder(draft.edit(volume))
     if volume is not None and (volume.backup_status.awaited or volume.backup_status.loading):
         status = draft.edit(volume).backup_status
         status.awaited = status.loading = False
@@ -75,7 +90,7 @@ def volume_to_fill(
         volume = objects.Volume(
             meta=meta, app=target.app, storage=storage_of(template or volume), backup=policy_of(template or volume)
         )
-    elif before.meta.id not in caller_view(store).table(objects.Volume):
+    elif before.meta.id not in caller_view(store).table(objects.Volume) or not is_listed(before):
         raise Refused(f"there is no volume {full_name(before)!r}", Kind.NOT_FOUND)
     else:
         volume.CopyFrom(before)

@@ -13,7 +13,8 @@ from daemon.state.draft import Draft
 from daemon.state.lookup import find_node, find_volume
 from daemon.state.services import has_own_volumes, slots_of
 from daemon.state.storage_changes import grow, require
-from daemon.state.volume_group import Group, users_of
+from daemon.state.trash import entries_of_app, has_trash, mark_removed, new_record
+from daemon.state.volume_group import Group, is_template, users_of
 from daemon.state.volumes import bind, check_found, check_unused, clones_of
 from daemon.state.voters import few_voters_warning, why_no_majority_without
 from daemon.workloads.commands.adoption import adopt
@@ -23,10 +24,10 @@ from daemon.workloads.commands.volume_schedules import change_schedule
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.rules.levels import DATA_LEVEL, STORAGE_LEVEL
-from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest, VolumeFind, VolumeSnapshot
+from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest, Trashed, VolumeFind, VolumeSnapshot
 from raft.store import Store
 from spec.app import part_name_problem
-from spec.formatting import bytes_text, duration_text
+from spec.formatting import bytes_text, duration_text, names_text
 from spec.volumes.storage import (
     IMAGE,
     SIZE_BYTES_MAX,
@@ -40,6 +41,7 @@ from spec.volumes.storage import (
     snapshot_id,
     state_words,
 )
+from spec.volumes.trash import can_be_kept, in_trash, listed_snapshots
 
 
 def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
@@ -51,6 +53,10 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
         raise _refusal(volume, "is being removed")
     if volume.HasField("conversion") and not request.remove:
         raise _refusal(volume, "is being converted")
+    if volume.HasField("refill"):
+        raise _refusal(volume, "is being restored from the trash")
+    if volume.HasField("anonymous") and request.WhichOneof("change") in ("move", "convert", "adopt"):
+        raise _refusal(volume, "is anonymous; give it a name first with `fairway volume rename`")
     volume.ClearField("failure")
     level = DATA_LEVEL if request.HasField("convert") else STORAGE_LEVEL
     match request.WhichOneof("change"):
@@ -64,7 +70,7 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
         case "remove_snapshot":
             _check_open(draft, volume)
             _check_uncloned(store, volume)
-            find_snapshot(volume, request.remove_snapshot).discard = True
+            _remove_snapshot(draft, volume, find_snapshot(volume, request.remove_snapshot), request.force)
         case "restore":
             _restore(draft, volume, request.restore)
         case "clone":
@@ -106,7 +112,7 @@ def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, Export
 
 
 def find_snapshot(volume: Volume, name: str) -> VolumeSnapshot:
-    known = {each.name: each for each in volume.snapshots if each.handle and not each.discard}
+    known = {each.name: each for each in listed_snapshots(volume) if each.handle and not each.discard}
     if name not in known:
         have = ", ".join(known) or "none"
         raise Refused(f"volume {full_name(volume)} has no snapshot {name!r}; it has {have}", Kind.NOT_FOUND)
@@ -119,11 +125,6 @@ def _refusal(volume: Volume, words: str) -> Refused:
 
 def _nodes(store: Store) -> dict[str, Node]:
     return {node.meta.id: node for node in store.table(Node)}
-
-
-def is_template(draft: Draft, volume: Volume) -> bool:
-    own = any(has_own_volumes(service.spec) for service, _ in users_of(draft, volume))
-    return own and not volume.node_id and not volume.meta.name.rpartition(".")[2].isdecimal()
 
 
 def _check_single(draft: Draft, volume: Volume) -> None:
@@ -154,11 +155,26 @@ def _snapshot(draft: Draft, volume: Volume, name: str) -> None:
     _check_open(draft, volume)
     if problem := part_name_problem(name):
         raise Refused(f"snapshot {problem}")
-    if any(each.name == name for each in volume.snapshots):
+    check_new_snapshot(volume, name)
+    _add_snapshot(draft, volume, name)
+
+
+def check_new_snapshot(volume: Volume, name: str) -> None:
+    if any(each.name == name for each in listed_snapshots(volume)):
         raise Refused(f"volume {full_name(volume)} has a snapshot {name} already", Kind.CONFLICT)
-    if len(volume.snapshots) >= SNAPSHOTS_MAX:
+    if len(listed_snapshots(volume)) >= SNAPSHOTS_MAX:
         raise Refused(f"volume {full_name(volume)} has {SNAPSHOTS_MAX} snapshots; remove one first", Kind.EXHAUSTED)
-    volume.snapshots.add(id=snapshot_id(draft.new_id(), name), name=name, created_unix_ms=draft.now_unix_ms)
+
+
+def _add_snapshot(draft: Draft, volume: Volume, name: str) -> VolumeSnapshot:
+    return volume.snapshots.add(id=snapshot_id(draft.new_id(), name), name=name, created_unix_ms=draft.now_unix_ms)
+
+
+def _remove_snapshot(draft: Draft, volume: Volume, snapshot: VolumeSnapshot, for_good: bool) -> None:
+    if for_good or not (has_trash(draft.store) and can_be_kept(volume)):
+        snapshot.discard = True
+    else:
+        snapshot.trash.CopyFrom(new_record(draft, volume, Trashed.CAUSE_SNAPSHOT_REMOVED))
 
 
 def _restore(draft: Draft, volume: Volume, name: str) -> None:
@@ -166,8 +182,17 @@ def _restore(draft: Draft, volume: Volume, name: str) -> None:
     if Can.ATTACH in capabilities(volume.storage):
         raise _refusal(volume, "cannot be restored in place; clone the snapshot instead")
     check_unused(volume, draft.store.table(objects.Task))
-    volume.restore.snapshot.CopyFrom(find_snapshot(volume, name))
+    begin_roll_back(draft, volume, find_snapshot(volume, name))
+
+
+def begin_roll_back(draft: Draft, volume: Volume, snapshot: VolumeSnapshot, trash_id: str = "") -> None:
+    """Has the volume's host restore the snapshot, after it has taken one of the present data for the trash."""
+    volume.restore.snapshot.CopyFrom(snapshot)
     volume.restore.id = draft.new_id()
+    if has_trash(draft.store):
+        kept = _add_snapshot(draft, volume, "replaced")
+        kept.trash.CopyFrom(new_record(draft, volume, Trashed.CAUSE_REPLACED, trash_id))
+        volume.restore.kept_snapshot_id = kept.id
 
 
 def _clone(draft: Draft, volume: Volume, name: str, snapshot: str) -> Volume:
@@ -258,11 +283,11 @@ def _remove(draft: Draft, volume: Volume, force: bool) -> None:
             raise _refusal(volume, f"is used by {service.app}/{service.meta.name}; remove that service first")
     check_unused(volume, draft.store.table(objects.Task))
     _check_uncloned(draft.store, volume)
-    if claims.is_lost(volume) and not force:
+    if in_trash(volume) and not force:
         raise _refusal(volume, "holds changes that were lost in a failover; --force deletes them for good")
     if volume.removing and force:  # its hosts cannot delete it: what they have stays there
         draft.delete(volume)
-    volume.removing = True
+    mark_removed(draft, volume)
 
 
 def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
@@ -272,6 +297,7 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     yield f"{full_name(volume)}: {kind_words(volume.storage)}; {state_words(volume) or 'ready'}"
     if is_template(draft, volume):
         yield f"Each task has a volume of its own, such as {full_name(volume)}.1."
+    yield from (f"Next step: {each.advice}." for each in volume.problems if each.kind == "went-back")
     yield from explain_backups(volume, now_unix_ms)
     if volume.HasField("search"):
         yield from explain_search(volume, nodes)
@@ -296,13 +322,23 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
         how = "not complete" if lag is None else f"{duration_text(lag)} behind" if lag else "up to date"
         how = "being removed" if copy.discard else how + (f": {copy.problem}" if copy.problem else "")
         yield f"The copy on {names.get(copy.node_id, 'a removed host')} is {how}."
-    if volume.snapshots:
-        yield f"Snapshots: {', '.join(each.name for each in volume.snapshots)}."
+    if snapshots := listed_snapshots(volume):
+        yield f"Snapshots: {', '.join(each.name for each in snapshots)}."
+    if earlier := [
+        each for each in entries_of_app(store, volume.meta.tenant, volume.app) if each.name == volume.meta.name
+    ]:
+        listed = [
+            f"{each.id} ({each.terms.reason}, on {names.get(each.volume.node_id, 'a removed host')})"
+            for each in earlier
+        ]
+        yield f"The trash has other data of it: {names_text(listed, 'entries')}."
     if volume.HasField("failover"):
         yield f"Last failover: {claims.format_failover(volume.failover)}."
     if volume.HasField("failure"):
         yield f"Last failure: {volume.failure.message}."
-    if why := group.why_pinned(by_itself=True):
+    if volume.HasField("anonymous"):
+        yield "It is anonymous: a task that has to start on another host gets an empty one, and this goes to the trash."
+    elif why := group.why_pinned(by_itself=True):
         yield f"Its tasks wait when its host is down or drained: {why}."
     elif fails_over(volume.storage):
         refusals = VolumePlacement(draft, nodes).refusals(group, failover=True)

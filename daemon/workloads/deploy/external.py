@@ -13,6 +13,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import caller_view
 from spec.formatting import names_text
+from spec.volumes.trash import is_named
 
 NAMES_SHOWN_MAX = 10
 AnyPart = TypeVar("AnyPart", objects.Network, objects.Volume)
@@ -31,7 +32,7 @@ def resolve_external(store: Store, tenant: str, app: control.AppSpec) -> None:
     being removed, INVALID if it cannot be shared.
     """
     services = app.services.values()
-    networks, volumes = store.table(objects.Network), store.table(objects.Volume)
+    networks, volumes = store.table(objects.Network), store.table(objects.Volume).where(is_named)
     asked_networks = {
         name: app.networks[name].shared_name or name
         for name in sorted({name for spec in services for name in spec.networks})

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.variable_sealing import NO_CIPHER, VariableCipher
+from daemon.state.anonymous_changes import anonymous_warnings
 from daemon.state.backups import policy_of
 from daemon.state.data_changes import data_warnings, renamed_app, renamed_volumes
 from daemon.state.draft import Draft
@@ -61,12 +62,14 @@ def plan_deploy(
     cipher: VariableCipher = NO_CIPHER,
     pins: Pins = NO_PINS,
     is_copy: bool = False,
+    renews_volumes: bool = False,
 ) -> tuple[control.PlanAppReply, objects.App]:
     """Drafts a deploy, and returns the description of its changes and the app as it will be stored.
 
     `files`: the app's own secrets and configs, ready to be stored. `origin`: where the app's files come from, if
     known. `checked`: the app has passed `check_app`. `images_to_build`: given for `fairway plan`; see `note_images`.
-    `is_copy`: the app is meant to run beside another one of the same files.
+    `is_copy`: the app is meant to run beside another one of the same files. `renews_volumes`: services get new
+    anonymous volumes.
 
     Raises Refused: INVALID for a bad spec, CONFLICT for a port that another app publishes, EXHAUSTED if an address
     pool or the tenant's quota is used up, NOT_POSSIBLE while the app's volumes are being removed.
@@ -93,9 +96,10 @@ def plan_deploy(
     deploy.tenant_and_app()
     plan_networks(draft, deploy.app, deploy.reply)
     deploy.volumes()
-    ServiceChanges(draft, deploy.app, deploy.stored_app, deploy.reply, cipher, find_image).plan()
+    ServiceChanges(draft, deploy.app, deploy.stored_app, deploy.reply, cipher, find_image, renews_volumes).plan()
     deploy.flag_other_project()
     deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services))
+    deploy.reply.warnings.extend(anonymous_warnings(draft))
     deploy.reply.warnings.extend(renamed_volumes(store, deploy.tenant, app))
     deploy.reply.warnings.extend(() if is_copy else renamed_app(store, deploy.tenant, app, origin))
     deploy.reply.warnings.extend([*of_networks, *chosen_ports(asked, app)])

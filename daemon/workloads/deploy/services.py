@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from daemon.leader.orchestration.services.revisions import start_rollout
 from daemon.node.identity.variable_sealing import VariableCipher, is_sealed
+from daemon.state.anonymous_volumes import of_service
 from daemon.state.draft import Draft
 from daemon.state.host_listeners import check_listeners
 from daemon.state.ports import PortLeases, settle_vip
@@ -44,6 +45,7 @@ class ServiceChanges:
     reply: control.PlanAppReply
     cipher: VariableCipher
     find_image: Callable[[str], objects.Image | None] = lambda _: None
+    renews_volumes: bool = False
 
     def __post_init__(self) -> None:
         self.store = self.draft.store
@@ -135,6 +137,9 @@ class ServiceChanges:
         after.image_digest = self.digest(name, before)
         others = completion_changes(before.spec, spec)
         others += image_change(before.spec, before.image_digest, spec, after.image_digest)
+        if renews := self.renews_volumes and bool(of_service(self.draft, before)):
+            after.spec.restarted = before.generation + 1
+            others.append("its anonymous volumes are renewed")
         if not of_spec and not others:
             others = self.further_reasons(before, after)
         if reasons := [*of_spec, *others]:
@@ -148,6 +153,8 @@ class ServiceChanges:
             else:
                 self.start_rollout(before, after, [*(_without_values(before.spec, spec) if of_spec else ()), *others])
             replaced = min(self._count(before.spec), self._count(spec))
+        if renews:
+            after.renewed_generation = after.generation
         settle_vip(self.store, self.draft.leases, self.draft, after)
         self._ports.want(after)
         self._describe(before, spec, replaced, [*reasons, *quiet_reasons])

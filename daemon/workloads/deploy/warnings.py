@@ -87,11 +87,11 @@ def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     wanted = constraints.parse_all(spec.constraints)
     if wanted and not any(constraints.first_refusal(wanted, node) is None for node in nodes):
         yield f"no host matches {' and '.join(str(constraint) for constraint in wanted)}"
-    if unnamed := _without_a_name(spec):
+    before = store.table(objects.Service).unique("name", (app.tenant or DEFAULT_TENANT, app.name, name))
+    if (unnamed := _without_a_name(spec)) and (before is None or _without_a_name(before.spec) != unnamed):
         yield (
             f"what it keeps in {names_text(unnamed, 'volumes')} outlives restarts and updates, and is left behind when "
-            "its task moves to another host: give the volume a name to keep it. That volume starts empty, so first "
-            "save what is there with `fairway cp`"
+            "its task moves to another host: give the volume a name to keep it"
         )
     if spec.policy.HasField("ingress") and any(not route.allow_from for route in spec.http.routes):
         yield "its network policy does not apply to its routes; limit their clients with allow_from"

@@ -36,6 +36,9 @@ NAMES_MAX = 2_000  # of one tenant, for limited callers: every host is told of e
 DIGEST_PREFIX_MIN = 4  # characters by which an image may be named
 
 
+VOLUME_CHARACTERS_MAX = 4096  # of all paths that an image declares as volumes; beyond that, only hosts know them
+
+
 @dataclass(frozen=True)
 class Arrived:
     """Describes an image that the leader has just loaded or pulled."""
@@ -67,6 +70,9 @@ def plan_arrival(
             pulled_unix_ms=each.pulled_unix_ms,
             build=each.build,
         )
+        if sum(map(len, image.volumes)) <= VOLUME_CHARACTERS_MAX:
+            content.volumes.extend(image.volumes)
+            content.volumes_known = True
         stored.append(naming.give(image.name, content))
     naming.finish()
     return stored

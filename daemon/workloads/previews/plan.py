@@ -15,6 +15,7 @@ from daemon.workloads.previews.checks import check_preview
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import RELEASES_LEVEL
+from proto.storage_pb2 import Trashed
 from raft.store import Store
 
 LIFETIME_MS_MIN, LIFETIME_MS_MAX = 60_000, 366 * 86_400_000
@@ -72,6 +73,6 @@ def plan_expiry(draft: Draft, due: Collection[Expiry]) -> None:
 
 
 def _expire(draft: Draft, app: objects.App) -> None:
-    plan_remove_app(draft, control.RemoveAppRequest(app=app.meta.id, volumes=True))
+    plan_remove_app(draft, control.RemoveAppRequest(app=app.meta.id, volumes=True), Trashed.CAUSE_PREVIEW_EXPIRED)
     if not app.expired:
         draft.edit(app).expired = True

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from daemon.node.errors import Kind, Refused
 from daemon.node.identity.variable_sealing import VariableCipher
-from daemon.state.data_changes import left_in_default
+from daemon.state.data_changes import left_in_default, renamed_app
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.workloads.deploy.images import Pins
@@ -19,6 +20,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from proto.rules.levels import RELEASES_LEVEL
+from raft.view import caller_view
 from spec.formatting import names_text
 
 
@@ -64,9 +66,24 @@ def plan_request(
                 release.commit.modified = True
     origin = request.origin if request.HasField("origin") else None  # an older client has none
     is_copy, planned = bool(lifetime_ms) or request.HasField("from_release"), to_build if by.plan_only else None
-    reply, stored = plan_deploy(
-        draft, app, by.files, origin, by.checked, planned, cipher=by.cipher, pins=pins, is_copy=is_copy
-    )
+    try:
+        reply, stored = plan_deploy(
+            draft,
+            app,
+            by.files,
+            origin,
+            by.checked,
+            planned,
+            cipher=by.cipher,
+            pins=pins,
+            is_copy=is_copy,
+            renews_volumes=request.renew_anonymous_volumes,
+        )
+    except Refused as refused:  # a renamed app clashes with its own routes and ports
+        hints = renamed_app(caller_view(store), app.tenant, app, origin)
+        if refused.kind is Kind.CONFLICT and not is_copy and (hint := next(hints, "")):
+            raise Refused(f"{refused.message}. Besides, {hint}", refused.kind) from refused
+        raise
     reply.warnings.extend(warnings)
     check_not_using_previews(store, filter(None, draft.changed(objects.Service).values()))
     renew(draft, stored, lifetime_ms)

@@ -13,6 +13,7 @@ from daemon.leader.orchestration.services.revisions import missing_parts, start_
 from daemon.leader.orchestration.services.secrets import newest_of, versions_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.variable_sealing import VariableCipher
+from daemon.state.anonymous_changes import anonymous_warnings
 from daemon.state.data_changes import data_warnings
 from daemon.state.dependencies import is_awaited
 from daemon.state.draft import Draft
@@ -77,6 +78,7 @@ def plan_rollback(
         reply.warnings.extend(_lost_protections(name, app.services[name], running.get(name)))
     _check(store, app, target, running)
     reply.warnings.extend([*data_warnings(store, app.tenant, app.name, app.services), *quota_warnings(store, app)])
+    reply.warnings.extend(anonymous_warnings(draft))
     if target.state == Release.STATE_FAILED:
         reply.warnings.append(f"release {target.number} had failed: {target.message}")
     after = draft.edit(stored)

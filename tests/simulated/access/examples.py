@@ -33,6 +33,7 @@ from proto.doctor_pb2 import PathObservation
 from proto.host_pb2 import ReadPolicyCountsReply
 from proto.http_pb2 import ReadTrafficReply
 from proto.rules.metadata import REFUSAL_CODE, TENANT
+from proto.storage_pb2 import Trashed
 from tests.simulated.access.accounts import add_tenant, put
 from tests.simulated.backups import add_target
 from tests.simulated.world import simulation
@@ -129,6 +130,9 @@ def examples(app: str, archive: bytes = b"") -> dict[str, tuple[Needs, dict[str,
         "ImportVolume": {"start": {"app": app, "volume": "new"}},
         "ExportVolume": {"volume": data, "live": True},
         "ExplainVolume": {"volume": data},
+        "RenameVolume": {"old_name": f"{app}/spare", "new_name": f"{app}/renamed"},
+        "RestoreTrash": {"ids": [f"{app}-entry"]},
+        "RemoveTrash": {"ids": [f"{app}-entry"]},
         "BackUpVolume": {"volume": data, "target": "offsite"},
         "ListBackups": {"volume": data},
         "RemoveBackups": {"volume": data},
@@ -142,6 +146,7 @@ def examples(app: str, archive: bytes = b"") -> dict[str, tuple[Needs, dict[str,
     of_any_app = {
         "CheckShipped": {"app": app},
         "GetOverview": {},
+        "ListTrash": {},
         "PruneImages": {},
         "ListAlerts": {"resolved": True},
         "ListAudit": {},
@@ -260,6 +265,12 @@ def populate(cluster: Cluster, tenant: str, apps: dict[str, str], first_port: in
         made = BackupSnapshot(id=new_id(), tenant=tenant, volume=f"{volume.app}/data", unix_ms=2**42)
         made.cluster_id = cluster.wait_leader().daemon.parts.identity.cluster_id
         stored.snapshots[made.id] = made, {}
+        spare = objects.Volume(meta=objects.Meta(id=new_id(), name="spare", tenant=tenant), app=volume.app)
+        put(cluster, spare)
+        entry = objects.Volume(meta=objects.Meta(id=new_id(), name="@trash", tenant=tenant), app=volume.app)
+        entry.node_id, entry.kept_until_unix_ms, entry.settings.name = volume.node_id, 2**50, apps[volume.app]
+        entry.trash.CopyFrom(Trashed(id=f"{volume.app}-entry", cause=Trashed.CAUSE_REMOVED, size_bytes=1))
+        put(cluster, entry)
 
 
 def _is_settled(cluster: Cluster, tenant: str, count: int) -> bool:

@@ -9,6 +9,7 @@ import pytest
 
 from tests.simulated.backups import add_target
 from tests.simulated.data_backups.app import database, deployed, read, refused, status, write
+from tests.simulated.trash.app import entries, follow
 from tests.simulated.volumes import Data, compose, image
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.restic import Stored
@@ -49,21 +50,32 @@ def test_a_dump_and_the_other_files_replace_the_volume_unseen(one: Cluster, opti
     )
 
 
-def test_what_a_dump_has_replaced_stays_for_a_week(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("storage.volume_import.REPLACED_FREE_SHARE_MIN", 0)
-    data = backed_up(one)
-    assert "stays for 7 days" in one.fairway(*RESTORE).stderr
+@pytest.mark.parametrize("volume", [{}, image("ext4")], ids=["folder", "image"])
+def test_a_restore_is_undone_also_after_further_restores_and_a_move(cluster: Cluster, volume: Any) -> None:
+    data = backed_up(cluster, volume=volume)
+    first = cluster.fairway(*RESTORE)
     for rows in ("third", "fourth"):
-        one.wait_serving("db/s", 1)
-        write(one, rows=rows)
-        one.fairway(*RESTORE)
-    one.wait_serving("db/s", 1)
-    one.fairway("volume", "backup", "db/data")
-    kept = sorted((data.home.config.storage.volumes_folder / data.id).glob(".data.replaced-*"))
-    assert [(each / "rows").read_text() for each in kept] == ["second", "fourth"]
-    monkeypatch.setattr("storage.volume_import.REPLACED_MS", 0)
-    one.fairway("volume", "backup", "db/data")
-    assert not any(each.exists() for each in kept)
+        cluster.wait_serving("db/s", 1)
+        write(cluster, rows=rows)
+        cluster.fairway(*RESTORE)
+    data.move(other := data.other())
+    assert [each["reason"] for each in entries(cluster)] == ["replaced"] * 3
+    follow(cluster, first)
+    assert [read(cluster, each) for each in ("rows", "files/b")] == ["second", "later"]
+    assert data.home is other
+
+
+@pytest.mark.parametrize("volume", [{}, image("ext4")], ids=["folder", "image"])
+def test_the_restore_of_a_folder_destroys_no_newer_file(one: Cluster, volume: Any) -> None:
+    backed_up(one, volume=volume)
+    one.container(one.serving("db/s")[0]).remove("/data/files/a")
+    one.fairway("volume", "restore", "db/data", "--path", "files")
+    assert [read(one, each) for each in ("files/a", "files/b")] == ["kept", "later"]
+    replaced = one.fairway(*RESTORE, "--path", "files")
+    assert read(one, "files/b") is None
+    write(one, rows="third")
+    follow(one, replaced)
+    assert [read(one, each) for each in ("files/b", "rows")] == ["later", "third"]
 
 
 @pytest.mark.parametrize("restart", ["always", "no"])
@@ -119,7 +131,8 @@ def test_a_dump_without_the_other_files_does_not_replace_them(one: Cluster) -> N
     """As 0.7.0 has made them."""
     backed_up(one)
     task, stored = one.serving("db/s")[0], one.links.repositories["/offsite"]
-    assert not one.fairway(*RESTORE, "--in-place").stderr
+    (warning,) = one.fairway(*RESTORE, "--in-place").stderr.splitlines()
+    assert "the trash cannot keep them" in warning
     stored.snapshots = {key: each for key, each in stored.snapshots.items() if each[0].kind == "dump"}
     assert "has no backup" in refused(one, *RESTORE)
     stored.of("db/data")[0].link = ""

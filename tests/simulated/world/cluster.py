@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -275,9 +275,9 @@ class Cluster:
         path.write_text(text)
         return self.fairway("deploy", str(path), *options, host=host, ok=ok)
 
-    def load_image(self, name: str = IMAGE, version: str = "1") -> None:
+    def load_image(self, name: str = IMAGE, version: str = "1", volumes: Sequence[str] = ()) -> None:
         """By default it serves HTTP on port 8000. containerd/shell.py has the other commands that it can run."""
-        self.fairway("image", "load", str(write_archive(self.folder / "image.tar", name, version)))
+        self.fairway("image", "load", str(write_archive(self.folder / "image.tar", name, version, volumes)))
 
     def _operator_host(self) -> Host:
         running = [host for host in self.hosts if host.daemon_runs and not host.process.frozen and host.daemon]

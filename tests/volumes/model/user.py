@@ -11,7 +11,7 @@ import trio
 
 from daemon.node.errors import Refused
 from daemon.state import lookup
-from daemon.state.claims import has_held_data, is_lost
+from daemon.state.claims import has_held_data
 from daemon.state.data_changes import service_data_warnings
 from daemon.state.draft import Draft
 from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
@@ -20,6 +20,7 @@ from proto import objects_pb2 as objects
 from proto.process import durable
 from proto.storage_pb2 import Storage
 from spec.volumes.storage import BLOCK, MEMORY, settled
+from spec.volumes.trash import in_trash
 from tests.daemon.cluster_model import app_spec, service_spec
 from tests.daemon.plans import run_plan, transaction_of
 from tests.volumes.model.cluster import LEASE_MS, VolumeCluster, volume_cluster
@@ -182,13 +183,13 @@ class User(Expectations):
             )
         ):
             self.cluster.apply(builder)
-        own = (each for each in self.cluster.volumes.values() if each.app == request.app and not is_lost(each))
+        own = (each for each in self.cluster.volumes.values() if each.app == request.app and not in_trash(each))
         self._removed |= {each.meta.id for each in own if request.volumes}
 
     # Volumes.
 
     async def remove_volume(self) -> bool | None:
-        if (name := self._volume(is_lost) or self._volume()) is None:
+        if (name := self._volume(in_trash) or self._volume()) is None:
             return False
         self.cluster.change(name, remove=True, force=True)
         self._removed.add(self.cluster.volumes[name].meta.id)

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from daemon.leader.orchestration.placement.message_size import hosts_without_room
 from daemon.leader.orchestration.placement.scheduler import Barred, Candidate
 from daemon.node.errors import Refused
+from daemon.state.anonymous_volumes import available_to, hand_to, of_slot
 from daemon.state.claims import needs_claim, unavailable_reason
 from daemon.state.companions import format_shared, is_companion, task_to_join
 from daemon.state.cordons import is_temporarily_cordoned
@@ -77,7 +78,10 @@ def candidate_of(
     if reason:
         return reason
     volumes = without_lost_hosts(volumes, nodes)
-    home, before = data_host(draft, task, nodes)
+    anonymous = available_to(draft, task, image)
+    if closed := next(filter(None, (unavailable_reason(each, nodes) for each in anonymous)), ""):
+        return closed
+    home, before = data_host(draft, task, anonymous, nodes)
     if home and is_temporarily_cordoned(nodes[home]):
         return f"waits for {nodes[home].meta.name}, which has its data and is in maintenance"
     if before is not None and not wanted(before):
@@ -122,7 +126,8 @@ def ignores_slots(spec: objects.ServiceSpec) -> bool:
 def begins_afresh(draft: Draft, task: objects.Task) -> bool:
     """Returns whether the task takes over from no other, and no earlier task of its slot is left on a host."""
     in_slot = draft.tasks_of(task.service_id, (task.slot,))
-    return not task.inherits and not task.HasField("move") and all(map(gone, in_slot))
+    takes_over = task.inherits or of_slot(draft, task.meta.tenant, task.app, task.service, task.slot)
+    return not takes_over and not task.HasField("move") and all(map(gone, in_slot))
 
 
 def unplaced(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
@@ -188,6 +193,7 @@ def assign(
     edited.devices.extend(devices)
     edited.shares_with = candidate.shares_with
     edited.inherits = inherited(draft, task, node.meta.id)
+    hand_to(draft, task, candidate.image, node.meta.id)
     edited.image_digest = candidate.image.manifest_digest
     digests = {}
     for position, init in enumerate(spec_of(task).container.init_tasks):

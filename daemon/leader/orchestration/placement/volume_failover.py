@@ -26,6 +26,7 @@ from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, VolumeCopy
 from spec.volumes.storage import INTERVAL_MS_DEFAULT, MEMORY, Can, capabilities, fails_over, is_incremental
+from spec.volumes.trash import in_trash
 
 COPY_WAIT_MS = 600_000  # for a copy that fails or whose host is down, before another one is made
 FAILING_COPIES_MAX = 2  # that are replaced at a time: the fault may be the sender's
@@ -77,7 +78,7 @@ class VolumePlacement:
         if volume.HasField("search") or volume.HasField("conversion") or volume.HasField("move"):
             return True
         claim = volume.claim
-        if volume.problem or claims.is_lost(volume) or claim.revoked or claim.state == Claim.STATE_EXPIRED:
+        if volume.problem or claim.revoked or claim.state == Claim.STATE_EXPIRED:
             return True
         hosts = filter(None, (volume.node_id, *(each.node_id for each in volume.copies)))
         return not all(map(self._is_host_usable, hosts)) or any(each.problem for each in volume.copies)
@@ -95,6 +96,12 @@ class VolumePlacement:
                 if against:
                     found[node.meta.id] = f"{against[0].verb_one}, for {candidate.task.meta.name}"
         return found
+
+    def runs_on(self, group: Group, node_id: str) -> bool:
+        """Returns whether that host would take the group's tasks, if it had their data."""
+        verdicts = (self._scheduler.examine(each, [node_id]) for each in self._candidates(group))
+        is_refused = any(against for verdict in verdicts for _, against in verdict)
+        return not is_refused and not availability_refusals(self._nodes[node_id])
 
     @cached_property
     def _scheduler(self) -> Scheduler:
@@ -126,13 +133,8 @@ class VolumePlacement:
             draft.edit(volume).copies.remove(each)
         if volume.HasField("conversion"):
             stop_users(draft, volume, f"volume {volume.meta.name} is converted")
-        if claims.is_lost(volume):
-            if volume.node_id not in self._nodes:
-                draft.delete(volume)
-            elif volume.created and draft.now_unix_ms >= volume.kept_until_unix_ms and not volume.removing:
-                source = draft.get(Volume, volume.source.volume_id) or Volume()
-                if not source.HasField("search"):  # else these may be its only data
-                    draft.edit(volume).removing = True
+        if in_trash(volume) and volume.node_id not in self._nodes and not claims.complete_copies(volume):
+            draft.delete(volume)
 
     def _change_host(self, volume: Volume, seen: set[str]) -> None:
         if not volume.node_id or volume.meta.id in seen:
@@ -170,7 +172,12 @@ class VolumePlacement:
             self._recover(group)
         elif down or any(each.problem for each in volumes):
             self._undo_move(group)
-        elif drains and not group.why_pinned(by_itself=True) and not why_busy(self._draft, group):
+        elif (
+            drains
+            and not any(map(in_trash, volumes))
+            and not group.why_pinned(by_itself=True)
+            and not why_busy(self._draft, group)
+        ):
             retry_unix_ms = max(each.failure.unix_ms for each in volumes) + MOVE_RETRY_MS
             if self._draft.now_unix_ms < retry_unix_ms:
                 self._draft.wake_at(retry_unix_ms)
@@ -255,6 +262,8 @@ class VolumePlacement:
     def _keep_copies(self, volume: Volume) -> None:
         """Adds and discards copies of a healthy volume. One is discarded only when enough better ones are complete."""
         draft, wanted, home = self._draft, volume.storage.copies, self._nodes.get(volume.node_id)
+        if in_trash(volume) and wanted:  # it keeps those that it has until its host has confirmed its data
+            return
         if not (wanted or volume.copies) or volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move"):
             return
         if volume.removing or volume.problem or home is None or home.state != objects.NODE_STATE_READY:
@@ -311,7 +320,7 @@ def why_busy(draft: Draft, group: Group) -> str:
     """Returns why no move can begin now; empty if one can."""
     for each in group.volumes:
         unsettled = each.HasField("claim") and each.claim.state != Claim.STATE_ACTIVE
-        if unsettled or each.HasField("move") or each.HasField("restore") or each.removing:
+        if unsettled or each.HasField("move") or each.HasField("restore") or each.HasField("refill") or each.removing:
             return f"volume {each.meta.name} is being created, moved, restored or removed"
         if each.HasField("conversion"):
             return f"volume {each.meta.name} is being converted"

@@ -20,13 +20,15 @@ from daemon.state.voters import why_no_majority_without
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
-from proto.storage_pb2 import Claim, VolumeProblem
+from proto.storage_pb2 import Claim, Trashed, VolumeProblem
 from raft.store import Store
-from spec.formatting import bytes_text, duration_text
+from spec.formatting import bytes_text, duration_text, utc_text
 from spec.volumes.storage import DEFAULT_POOL, IMAGE, INTERVAL_MS_DEFAULT, LOCAL, driver_of, full_name, lag_ms
+from spec.volumes.trash import Entry, can_be_kept, in_trash, is_listed, undo_command, whole_entry
 
 NOTE, WARNING, ERROR = VolumeProblem.LEVEL_NOTE, VolumeProblem.LEVEL_WARNING, VolumeProblem.LEVEL_ERROR
 LAG_INTERVALS_MAX = 1.5  # the problem begins above this lag and ends within one interval, so it does not flap
+SETBACK_MS = 86_400_000  # for how long a disk that has gone back in time is a problem of its volumes
 FENCED_MS = 3_600_000  # for how long a kill by the fence is a problem of the volume
 # Sound volumes have these for a moment, as after a deploy or a move. They count only when they last.
 TRANSIENT_KINDS = frozenset({"copies-missing", "copy-lags", "no-takeover"})
@@ -49,8 +51,11 @@ class VolumeContext:
     def suspects(self) -> list[Volume]:
         """Returns the volumes that have a stored problem, or for which a check may find one."""
         store, table = self.draft.store, self.draft.store.table(Volume)
-        found = [*table.where(_is_suspect), *filter(None, map(table.get, (*self.fence_kills, *self.unused)))]
-        found += (each for node in store.table(Node).where(_has_full_pool) for each in table.by("node", node.meta.id))
+        found = [
+            *table.where(_is_suspect),
+            *filter(None, map(table.get, (*self.fence_kills, *self.unused, *self.newer))),
+        ]
+        found += (each for node in store.table(Node).where(_is_troubled) for each in table.by("node", node.meta.id))
         return list({each.meta.id: each for each in found}.values())
 
     def examine_takeovers(self, boundary: FaultBoundary = NO_BOUNDARY) -> None:
@@ -74,13 +79,23 @@ class VolumeContext:
     def unused(self) -> dict[str, list[unused_data.Found]]:
         return unused_data.by_volume(self.draft.store)
 
+    @cached_property
+    def newer(self) -> dict[str, Entry]:
+        """Returns, by volume id, a copy in the trash that was ahead of that volume's present data."""
+        table, found = self.draft.store.table(Volume), {}
+        for copy in sorted(table.where(_is_ahead), key=lambda each: (each.trash.since_unix_ms, each.meta.id)):
+            volume = table.unique("name", (copy.meta.tenant, copy.app, copy.settings.name))
+            if volume is not None and not copy.trash.foreign:
+                found[volume.meta.id] = whole_entry(copy)
+        return found
+
     def name_of(self, node_id: str) -> str:
         return self.nodes[node_id].meta.name if node_id in self.nodes else "a removed host"
 
 
 def problems_of(volume: Volume, around: VolumeContext) -> list[VolumeProblem]:
     """Returns the volume's problems, worst first and at most one of each kind."""
-    if volume.removing:
+    if volume.removing or not is_listed(volume):
         return []
     return sorted((each for check in _CHECKS for each in check(volume, around)), key=lambda each: -each.level)
 
@@ -90,12 +105,24 @@ def _is_copied(volume: Volume) -> bool:
 
 
 def _is_suspect(volume: Volume) -> bool:
-    troubled = volume.problems or volume.problem or volume.grow_problem or volume.full or claims.is_lost(volume)
+    troubled = (
+        volume.problems
+        or volume.problem
+        or volume.grow_problem
+        or volume.full
+        or (in_trash(volume) and is_listed(volume))
+    )
     return bool(troubled or volume.copies or volume.storage.copies or backups.needs_attention(volume.backup_status))
 
 
-def _has_full_pool(node: Node) -> bool:
-    return any(pool.size_bytes and not pool.free_bytes for pool in node.description.storage.pools)
+def _is_ahead(volume: Volume) -> bool:
+    return volume.trash.cause == Trashed.CAUSE_AHEAD and not volume.removing
+
+
+def _is_troubled(node: Node) -> bool:
+    return node.HasField("disk_setback") or any(
+        pool.size_bytes and not pool.free_bytes for pool in node.description.storage.pools
+    )
 
 
 def _was_fenced(task: objects.Task) -> bool:
@@ -114,13 +141,13 @@ def _failures(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     if failing := [each for each in claims.retained_copies(volume) if each.problem]:
         message = f"a copy fails: {failing[0].problem}"
         yield VolumeProblem(kind="copy-fails", level=WARNING, message=message, failure=True)
-    if claims.is_lost(volume):
+    if in_trash(volume):
         yield VolumeProblem(kind="set-aside", level=NOTE, message="set aside by a failover")
 
 
 def _space(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     home = around.nodes.get(volume.node_id)
-    if home is None or claims.is_lost(volume):
+    if home is None or in_trash(volume):
         return
     if volume.full:
         overhead = ", which include snapshots and the file system's overhead" * (driver_of(volume.storage) == IMAGE)
@@ -202,6 +229,29 @@ def _unused(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         yield unused_data.problem_of(volume, found)
 
 
+def _setback(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
+    setback, home = around.nodes.get(volume.node_id, Node()).disk_setback, around.name_of(volume.node_id)
+    is_on_disk = volume.pool in ("", DEFAULT_POOL) and can_be_kept(volume) and not volume.storage.copies
+    is_recent = around.draft.now_unix_ms < setback.noticed_unix_ms + SETBACK_MS
+    if (entry := around.newer.get(volume.meta.id)) is not None:
+        yield VolumeProblem(
+            kind="went-back",
+            level=ERROR,
+            message=f"its data have gone back in time; its copy on {around.name_of(entry.volume.node_id)} had newer "
+            "ones, which are in the trash",
+            advice=f"to use the newer data: `{undo_command(entry.id)}`; to keep the present ones: "
+            f"`fairway trash rm {entry.id}`",
+        )
+    elif is_recent and is_on_disk and volume.meta.created_unix_ms < setback.noticed_unix_ms:
+        yield VolumeProblem(
+            kind="went-back",
+            level=WARNING,
+            message=f"the disk of {home} has gone back in time, from {utc_text(setback.from_unix_ms)} to about "
+            f"{utc_text(setback.to_unix_ms)}",
+            advice=f"a backup may have newer data: `fairway backup ls --volume {full_name(volume)}`",
+        )
+
+
 # `VolumeContext.suspects` must include every volume in which a new check can find a problem.
 _CHECKS: tuple[Callable[[Volume, VolumeContext], Iterator[VolumeProblem]], ...] = (
     _failures,
@@ -210,5 +260,6 @@ _CHECKS: tuple[Callable[[Volume, VolumeContext], Iterator[VolumeProblem]], ...] 
     _takeover,
     _fence,
     _unused,
+    _setback,
     lambda volume, around: backups.volume_problems(volume, around.draft.now_unix_ms),
 )

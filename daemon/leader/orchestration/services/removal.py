@@ -8,15 +8,18 @@ from functools import cache
 from daemon.leader.orchestration.scope import AppName
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
 from daemon.state.allocator import leases_held_by
-from daemon.state.claims import is_lost
+from daemon.state.anonymous_volumes import trash_with_service
+from daemon.state.claims import has_held_data
 from daemon.state.draft import Draft
 from daemon.state.services import external_ids, is_ordered, uses_external
 from daemon.state.task_spec import spec_of, spec_of_any
 from daemon.state.task_steps import mark_lost_tasks, stop_task
 from daemon.state.tasks import assigned, ended, gone, named_volumes
+from daemon.state.trash import put_in_trash
 from daemon.state.volumes import clones_of
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
+from spec.volumes.trash import in_trash
 
 
 def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
@@ -37,7 +40,7 @@ def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, o
         if task.slot >= lowest or not assigned(task):
             stop_task(draft, task, "its service is removed")
         running = running or not _over(draft, task)
-    if running:
+    if running or not trash_with_service(draft, service):
         return
     for task in draft.tasks_of(service.meta.id):
         if draft.full:
@@ -108,7 +111,7 @@ def _app_of_image(image: objects.Image) -> tuple[AppName, ...]:
 
 def _stays(draft: Draft, app: objects.App, volume: objects.Volume) -> bool:
     """Returns whether the volume is still being removed (see `remove_volumes`), or will be when its preview expires."""
-    expires = bool(app.lifetime_ms) and not is_lost(volume)
+    expires = bool(app.lifetime_ms) and not in_trash(volume)
     return (volume.removing or expires) and draft.get(objects.Volume, volume.meta.id) is not None
 
 
@@ -181,10 +184,10 @@ def _over(draft: Draft, task: objects.Task) -> bool:
     return ended(latest) and gone(latest)
 
 
-# Volumes that are removed with their data: once nothing uses one, its host deletes the data and reports that,
-# and then the volume is deleted from the store.
+# Volumes that are removed with their data: once nothing uses one, it goes to the trash. If it cannot be kept, or
+# leaves the trash, its host deletes the data and reports that, and then the volume is deleted from the store.
 #
-# A host that is down does it when it is back. Until then the volume keeps its name, and its app is there.
+# A host that is down does that when it is back. Until then the volume keeps its name.
 
 
 Name = tuple[str, str, str]  # tenant, app, name within the app
@@ -205,7 +208,10 @@ def remove_volumes(draft: Draft) -> None:
             return
         if volume.HasField("claim") and clones_of(draft.store, volume):
             return
-        if volume.copies:
+        if volume.HasField("trash") and not in_trash(volume) and has_held_data(volume) and not volume.discard:
+            if not (volume.HasField("move") or volume.HasField("conversion")):
+                put_in_trash(draft, draft.edit(volume), volume.trash)
+        elif volume.copies:
             for copy in draft.edit(volume).copies:
                 copy.discard = True
         elif volume.node_id:

@@ -5,15 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import cache
 
+from daemon.state import anonymous_volumes
 from daemon.state.draft import Draft
 from daemon.state.files import format_file_mount
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import gone
+from daemon.state.trash import has_trash, keeps_secret
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
+from proto.rules.levels import TRASH_LEVEL
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
 from spec.http.files import all_files
+from spec.volumes.trash import is_listed
 
 
 def versions_of(store: Store, tenant: str, kind: objects.FileKind.ValueType, name: str) -> list[objects.TaskFile]:
@@ -38,7 +42,7 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
 
     def remove(identifier: str) -> None:
         file = store.get(objects.TaskFile, identifier)
-        if file is None or not ((file.app and not file.outlives_app) or _replaced(store, file)):
+        if file is None or file.in_trash or not ((file.app and not file.outlives_app) or _replaced(store, file)):
             return
         if file.generated and _supersedes(store, file):
             return  # the next deploy takes it
@@ -57,6 +61,9 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
             staying.add(identifier)
         elif _may_have_moved(store, file):
             draft.edit(file).outlives_app = True
+        elif keeps_secret(draft, identifier) and has_trash(store):
+            draft.edit(file).in_trash = True
+            draft.require_feature_level(TRASH_LEVEL)
         else:
             draft.delete(file)
 
@@ -87,7 +94,8 @@ def _unlocks_data(draft: Draft, file: objects.TaskFile) -> bool:
     if not file.generated or _replaced(draft.store, file):
         return False
     volumes = draft.store.table(objects.Volume).ids_by("app", (file.meta.tenant, file.app))
-    return any(draft.get(objects.Volume, each) is not None for each in volumes)
+    latest = filter(None, (draft.get(objects.Volume, each) for each in volumes))
+    return any(map(is_listed, latest)) or bool(anonymous_volumes.of_app(draft, file.meta.tenant, file.app))
 
 
 def _mounted(task: objects.Task) -> set[str]:

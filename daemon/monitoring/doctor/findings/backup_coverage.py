@@ -9,17 +9,18 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from daemon.monitoring.doctor.findings.builders import shown_note
-from daemon.state.claims import has_held_data, is_lost
+from daemon.state.claims import has_held_data
 from daemon.state.services import is_job
-from daemon.state.tasks import alive, data_mounts
+from daemon.state.tasks import data_mounts
 from daemon.state.tenants import advice_on, name_in_cluster, tenant_of
 from daemon.state.volumes import key_in_file
 from proto.data_backups_pb2 import BackupTarget
 from proto.doctor_pb2 import Finding
-from proto.objects_pb2 import Mount, Service, Task, Volume
+from proto.objects_pb2 import Mount, Service, Volume
 from spec.formatting import in_tenant
 from spec.volumes.backup_recipes import has_dump, recipe_for
 from spec.volumes.storage import IMAGE, MEMORY, Can, capabilities, full_name
+from spec.volumes.trash import in_trash, is_named
 
 CHECK = "backups"
 FINDINGS_MAX = 200
@@ -29,19 +30,18 @@ App = tuple[str, str]  # tenant and name
 
 
 def coverage_findings(
-    volumes: Sequence[Volume], services: Sequence[Service], tasks: Sequence[Task], targets: Sequence[BackupTarget]
+    volumes: Sequence[Volume], services: Sequence[Service], targets: Sequence[BackupTarget]
 ) -> list[Finding]:
     present = sorted((each for each in services if not each.removing), key=name_in_cluster)
     by_app: dict[App, list[Service]] = defaultdict(list)
     for service in present:
         by_app[tenant_of(service), service.app].append(service)
     held = sorted(filter(_holds_data, volumes), key=name_in_cluster)
-    anonymous = {task.service_id: task for task in tasks if alive(task) and task.status.keeps_data}
     lasting = [each for each in present if not is_job(each.spec)]
     found = [
         *_live_copies(held, lasting, by_app),
-        *_without_schedule(held, by_app, targets),
-        *(_anonymous(each, anonymous[each.meta.id]) for each in lasting if each.meta.id in anonymous),
+        *_without_schedule([*filter(is_named, held)], by_app, targets),
+        *_anonymous(held),
         *(finding for each in present for finding in _external_mounts(each)),
     ]
     if (more := len(found) - FINDINGS_MAX) > 0:
@@ -50,7 +50,7 @@ def coverage_findings(
 
 
 def _holds_data(volume: Volume) -> bool:
-    gone = volume.removing or is_lost(volume)
+    gone = volume.removing or in_trash(volume)
     return has_held_data(volume) and not (gone or volume.unchanged or volume.storage.driver == MEMORY)
 
 
@@ -78,18 +78,18 @@ def _without_schedule(
         yield shown_note(CHECK, f"no scheduled backup has volume{'s' * (len(keys) > 1)} {names}", advice)
 
 
-def _anonymous(service: Service, task: Task) -> Finding:
-    """Returns the note on an anonymous volume. Only the task's host knows the paths that an image declares."""
-    mounts = service.spec.container.mounts
-    paths = [each.target for each in mounts if each.kind == Mount.KIND_VOLUME and not each.source]
-    where = f"at {', '.join(paths)}" if paths else "that its image declares"
-    place = f"{task.app}/{task.meta.name}:{paths[0] if paths else 'PATH'}"
-    advice = (
-        f"if its data matter, save them with `fairway cp -a {place}/. saved`, since the next step deletes them. Then "
-        f"mount a named volume with x-fairway.backup there, deploy, and run `fairway cp -a saved/. {place}`"
-    )
-    message = f"no backup has the anonymous volume of {name_in_cluster(service)} {where}"
-    return shown_note(CHECK, message, advice_on(service, advice))
+def _anonymous(volumes: Sequence[Volume]) -> Iterator[Finding]:
+    """Yields one note for each mount point of a service that has anonymous volumes without a schedule."""
+    unscheduled = (each for each in reversed(volumes) if each.HasField("anonymous") and not each.backup.cron)
+    first = {(tenant_of(each), each.app, each.anonymous.service, each.anonymous.target): each for each in unscheduled}
+    for (tenant, app, service, target), volume in sorted(first.items()):
+        where = f"at {target}" if target else "that its image declares"
+        message = f"no backup has the anonymous volume of {in_tenant(f'{app}/{service}', tenant)} {where}"
+        advice = (
+            "if its data matter, mount a named volume with x-fairway.backup there, deploy, and run "
+            f"`fairway volume rename {full_name(volume)} {app}/NAME --replace`"
+        )
+        yield shown_note(CHECK, message, advice_on(volume, advice))
 
 
 def _external_mounts(service: Service) -> Iterator[Finding]:

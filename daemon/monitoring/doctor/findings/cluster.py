@@ -136,7 +136,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *token_findings(facts.accounts, facts.now_unix_ms),
         *_volumes(facts),
         *backup_findings(facts.backup_targets, facts.now_unix_ms),
-        *coverage_findings(facts.volumes, facts.services, facts.tasks, facts.backup_targets),
+        *coverage_findings(facts.volumes, facts.services, facts.backup_targets),
         *filter(None, (stuck_maintenance(run, facts.now_unix_ms) for run in facts.maintenances)),
     ]
     for finding in found:

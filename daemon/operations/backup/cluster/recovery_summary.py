@@ -8,19 +8,19 @@ from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.backups import Subject, is_guarded, policy_of, status_of
-from daemon.state.claims import is_lost
 from daemon.state.tasks import ended
 from daemon.state.tenants import name_in_cluster
 from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.backup_pb2 import BackupHeader
-from proto.storage_pb2 import Claim, VolumeSearch
+from proto.storage_pb2 import Claim, Trashed, VolumeSearch
 from raft.recovery import StoredMember
 from raft.store import Store
 from spec.formatting import names_text
 from spec.rehearsal import END_COMMAND, HELD_THINGS
 from spec.volumes.storage import IMAGE, LOCAL, driver_of
+from spec.volumes.trash import NEVER_UNIX_MS, in_trash, is_listed, is_named
 
 NAMES_MAX = 10
 _ACCESS_STEPS = (
@@ -103,12 +103,29 @@ def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objec
     """Returns a backup's volume, assigned to `node_id` and marked for a search: its data may have moved or changed."""
     after = deepcopy(volume)
     after.ClearField("restore")  # repeating it would discard all that was written since
-    if driver_of(volume.storage) in (LOCAL, IMAGE) and not volume.removing and not is_lost(volume):
+    after.ClearField("refill")
+    if volume.removing and volume.HasField("trash") and not in_trash(volume):
+        after.trash.cause = Trashed.CAUSE_UNUSED
+    if not is_named(volume):
+        after.node_id = node_id
+        if (
+            in_trash(volume) and not volume.removing
+        ):  # it may have been restored and used since, so it no longer expires
+            after.trash.cause, after.kept_until_unix_ms = Trashed.CAUSE_UNUSED, NEVER_UNIX_MS
+            after.trash.ClearField("size_bytes")
+        if volume.anonymous.blank:
+            after.anonymous.blank = False
+    if (
+        driver_of(volume.storage) in (LOCAL, IMAGE)
+        and is_named(volume)
+        and not volume.removing
+        and not in_trash(volume)
+    ):
         after.node_id, after.problem, after.unchanged = node_id, "", False
         after.search.CopyFrom(VolumeSearch(since_unix_ms=now_unix_ms, restored=True))
         if not volume.conversion.copied:
             after.ClearField("conversion")
-    elif is_lost(volume) and volume.claim.state == Claim.STATE_ACTIVE:
+    elif in_trash(volume) and volume.claim.state == Claim.STATE_ACTIVE:
         after.claim.state = Claim.STATE_GRANTED  # its host opens it again, and reports which snapshots it has by now
     return after
 
@@ -219,7 +236,7 @@ def _contents(store: Store) -> str:
         (len(store.table(objects.App)), "app"),
         (len(store.table(objects.Service)), "service"),
         (running, "task"),
-        (len(store.table(objects.Volume)), "volume"),
+        (len(store.table(objects.Volume).where(is_listed)), "volume"),
     )
     return ", ".join(f"{count} {noun}{'' if count == 1 else 's'}" for count, noun in counts)
 
@@ -237,7 +254,7 @@ def _add_volumes(plan: control.DisasterPlan, store: Store, node_names: Iterable[
     held = sorted(
         f"{name_in_cluster(volume)} on {by_id[volume.node_id]}"
         for volume in store.table(objects.Volume)
-        if by_id.get(volume.node_id) in wanted
+        if by_id.get(volume.node_id) in wanted and is_listed(volume)
     )
     if held:
         plan.lost.append(f"The data of volumes, unless their hosts come back: {_names(held, 'volumes')}.")

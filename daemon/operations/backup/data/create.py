@@ -17,12 +17,11 @@ from daemon.operations.backup.data.retries import enter_phase
 from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
 from proto.data_backups_pb2 import BackupResult, BackupSnapshot
 from proto.objects_pb2 import Volume
-from proto.process import clock
 from proto.storage_pb2 import VolumeSnapshot
 from spec.formatting import bytes_text
 from spec.volumes.backups import DUMP, FILES, LIVE, SNAPSHOT, STOPPED
 from spec.volumes.storage import IMAGE, Can, capabilities, full_name
-from storage import population, volume_import
+from storage import population
 from storage.errors import StorageFailure
 from storage.mount_sources import checked_folder
 from storage.replica import COPY_PREFIX
@@ -117,7 +116,6 @@ class BackupMaker:
         async with self.serving.files(volume.meta.id) as path:
             await trio.to_thread.run_sync(checked_folder, path)
             await trio.to_thread.run_sync(population.finish, path)
-            await trio.to_thread.run_sync(volume_import.remove_expired, path, clock.unix_ms())
             yield path
 
     @contextlib.asynccontextmanager

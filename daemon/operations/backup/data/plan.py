@@ -13,12 +13,13 @@ from daemon.operations.backup.data.replicated import dumped_volume, pass_on_debt
 from daemon.operations.backup.data.verification_plan import plan_recheck
 from daemon.state.backup_retention import has_shrunk, remember
 from daemon.state.backups import Subject, find_target, format_shrinking, policy_of, status_of
-from daemon.state.claims import MESSAGE_CHARACTERS_MAX, has_held_data, is_lost
+from daemon.state.claims import MESSAGE_CHARACTERS_MAX, has_held_data
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_volume
 from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
 from daemon.state.storage_changes import require
 from daemon.state.tenants import tenant_of
+from daemon.state.volumes import is_changing
 from proto.backup_policy_pb2 import BackupPolicy, BackupRetention
 from proto.data_backups_pb2 import (
     BackUpClusterRequest,
@@ -36,6 +37,7 @@ from raft.store import Store
 from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import DUMP, check_policy
 from spec.volumes.storage import Can, full_name, volume_and_slots
+from spec.volumes.trash import in_trash
 
 RUNS_MAX = 256  # concurrent runs started by schedules
 RUNS_OF_SHARE_MAX = 32  # of those, for one tenant and target
@@ -70,17 +72,13 @@ def why_no_data(volume: Volume) -> str:
         return "is being removed"
     if status.awaited or status.loading:
         return "waits for a restore"
-    return "" if has_held_data(volume) and not is_lost(volume) else "has no data yet"
+    return "" if has_held_data(volume) and not in_trash(volume) else "has no data yet"
 
 
 def why_not_now(volume: Volume) -> str:
     if volume.HasField("search"):
         return "is missing its data"
     return CHANGING if is_changing(volume) else ""
-
-
-def is_changing(volume: Volume) -> bool:
-    return volume.HasField("move") or volume.HasField("conversion") or volume.HasField("restore")
 
 
 def _next_due_unix_ms(subject: Subject, after_unix_ms: int) -> int:

@@ -24,8 +24,9 @@ from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupResult, BackupRun
 from proto.objects_pb2 import DESIRED_STATE_RUNNING, HEALTH_HEALTHY, Volume
-from proto.process import clock, durable
+from proto.process import durable
 from proto.volume_data_pb2 import VolumeTarget
+from spec.formatting import plural
 from spec.volumes.backup_recipes import RECIPES, SUBPATH
 from spec.volumes.backups import DUMP
 from storage import file_dumps, server_folders, volume_import
@@ -61,15 +62,45 @@ class Restorer:
     async def _restore(self, work: BackupContext) -> BackupResult:
         run, volume = work.job.run, work.volume
         target = VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=run.replace)
-        if run.staged or run.path:
+        if run.staged:
             async with self.imports.beside(target) as path:
-                return await (self._staged if run.staged else _restore_path)(work, path)
+                await self.imports.make_room(target, run.restore.bytes)
+                result = await self._staged(work, path, target)
+            await self.imports.wait_stored(result.trash_id)
+            return result
+        if run.path:
+            return await self._restore_path(work, target)
         if run.load:
             return await self._load(work, await self._ready_task(work, lambda task_id: True))
-        await self.imports.fill(target, lambda path: _restore_as_files(work, path))
-        return BackupResult()
 
-    async def _staged(self, work: BackupContext, path: Path) -> BackupResult:
+        async def unpack(path: Path) -> None:
+            await self.imports.make_room(target, run.restore.bytes)
+            await _restore_as_files(work, path)
+
+        return BackupResult(trash_id=(await self.imports.fill(target, unpack)).trash_id)
+
+    async def _restore_path(self, work: BackupContext, target: VolumeTarget) -> BackupResult:
+        run = work.job.run
+
+        async def unpack(path: Path) -> None:
+            fresh = await _unpack(work, path, [], run.path)
+            await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
+
+        target.path = run.path
+        try:
+            filled = await self.imports.fill(target, unpack)
+        except Refused as error:
+            if run.restore.kind != DUMP or not isinstance(error.__cause__, NotFound):
+                raise
+            advice = "for a database, restore the whole volume, or get the dump as a file with --as NAME and no --path"
+            raise NotFound(f"{error} beside its dump; {advice}") from None
+        result = BackupResult(trash_id=filled.trash_id)
+        if filled.left_count:
+            left = plural(filled.left_count, "existing file")
+            result.warnings.append(f"only missing files came back; use --replace to overwrite the {left} too")
+        return result
+
+    async def _staged(self, work: BackupContext, path: Path, target: VolumeTarget) -> BackupResult:
         run, result = work.job.run, BackupResult()
         fresh = await _unpack(work, path, work.excluded() if run.load else [])
         loads = run.load and not await _unpack_file_dump(work, fresh)
@@ -90,16 +121,14 @@ class Restorer:
             await trio.sleep(UNCHECKED_DRILL_S if result.unchecked and run.drill_of else SETTLE_S)
             if task_id not in self.gate.held:
                 raise StorageFailure("its service has not stayed healthy on the restored data")
+            if not work.volume.backup_status.loading:
+                result.trash_id = await self.imports.keep_replaced(target, path)
             volume_import.put_in_place(path, replace=True)
             stage.folder = path
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(volume_import.commit, path)
             if run.load and hooks.recipe in RECIPES and (note := RECIPES[hooks.recipe].note):
                 result.warnings.append(note)
-            keeps = not work.volume.backup_status.loading
-            if keeps and (kept := await trio.to_thread.run_sync(volume_import.keep_replaced, path, clock.unix_ms())):
-                days = volume_import.REPLACED_MS // 86_400_000
-                result.warnings.append(f"what the dump has replaced stays for {days} days in {kept} on its host")
         return result
 
     @contextlib.asynccontextmanager
@@ -220,17 +249,3 @@ async def _restore_as_files(work: BackupContext, path: Path) -> None:
     if snapshot.kind == DUMP:
         await trio.to_thread.run_sync(volume_import.add_file, await _download_dump(work, fresh), fresh)
     await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
-
-
-async def _restore_path(work: BackupContext, path: Path) -> BackupResult:
-    run = work.job.run
-    fresh = await _unpack(work, path, [], run.path)
-    await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
-    try:
-        await trio.to_thread.run_sync(volume_import.put_path_in_place, path, run.path, run.replace)
-    except NotFound as error:
-        if run.restore.kind != DUMP:
-            raise
-        advice = "for a database, restore the whole volume, or get the dump as a file with --as NAME and no --path"
-        raise NotFound(f"{error} beside its dump; {advice}") from None
-    return BackupResult()

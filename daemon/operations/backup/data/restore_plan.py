@@ -11,8 +11,9 @@ from daemon.leader.orchestration.placement.filters import availability_refusals
 from daemon.leader.orchestration.placement.scheduler import Candidate
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.jobs import hooks_of
-from daemon.operations.backup.data.plan import CHANGING, is_changing, is_running
+from daemon.operations.backup.data.plan import CHANGING, is_running
 from daemon.operations.backup.data.replicated import check_alone, check_newest
+from daemon.state.anonymous_volumes import clear_holder, holder_of
 from daemon.state.backup_histories import choices, require_one_history
 from daemon.state.backups import series_of
 from daemon.state.claims import has_held_data, needs_claim
@@ -22,12 +23,12 @@ from daemon.state.lookup import find_node
 from daemon.state.services import has_own_volumes, is_global
 from daemon.state.storage_changes import require
 from daemon.state.tenants import host_refusal
-from daemon.state.volume_group import users_of
+from daemon.state.volume_group import is_template, users_of
 from daemon.state.volume_release import is_scaled_away
-from daemon.state.volumes import bind, check_unused
+from daemon.state.volumes import bind, check_unused, is_changing
 from daemon.workloads.commands.standalone import new_volume
 from daemon.workloads.commands.volume_import import volume_to_fill
-from daemon.workloads.commands.volumes import give_up_data, is_template
+from daemon.workloads.commands.volumes import give_up_data
 from proto.data_backups_pb2 import BackupRun, BackupSnapshot, RestoreVolumeRequest, StartedBackups
 from proto.objects_pb2 import NODE_STATE_READY, Image, Node, Service, Task, Volume
 from proto.rules.levels import RECOVERY_LEVEL
@@ -270,6 +271,8 @@ def _begin(
         bind(draft, volume, wanted or _host_for(draft, volume, nodes))
     status.awaited, status.loading = empty and not (loads or run.path), empty and loads
     status.run.CopyFrom(run)
+    if holder_of(draft, volume) is None:
+        clear_holder(volume)
     return run
 
 

@@ -10,10 +10,18 @@ from daemon.server.api.control import views
 from daemon.server.api.control.releases import urls_of
 from daemon.server.api.control.secrets import prepared_files
 from daemon.state import lookup
+from daemon.state.anonymous_changes import anonymous_warnings
 from daemon.state.data_changes import service_data_warnings
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
-from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale, removal_warnings
+from daemon.workloads.commands.services import (
+    app_trash_id,
+    plan_remove_app,
+    plan_remove_service,
+    plan_scale,
+    removal_warnings,
+    service_trash_id,
+)
 from daemon.workloads.deploy.project_files import check_held
 from daemon.workloads.deploy.repeated import original_reply
 from daemon.workloads.releases.listing import unproven_services
@@ -113,7 +121,8 @@ class ControlApps:
     async def remove_app(self, request: control.RemoveAppRequest, call: Call) -> control.RemoveAppReply:
         def plan(draft: Draft) -> control.RemoveAppReply:
             names = plan_remove_app(draft, request)
-            return control.RemoveAppReply(services=names, warnings=removal_warnings(draft.store, request))
+            warnings = removal_warnings(draft.store, request)
+            return control.RemoveAppReply(services=names, warnings=warnings, trash_id=app_trash_id(draft, request))
 
         return await call.commit(plan)
 
@@ -127,7 +136,7 @@ class ControlApps:
     async def scale_service(self, request: control.ScaleServiceRequest, call: Call) -> control.ScaleServiceReply:
         def plan(draft: Draft) -> tuple[objects.Service, list[str]]:
             after = plan_scale(draft, lookup.find_service(draft.store, request.service), request.replicas)
-            return (after, service_data_warnings(draft.store, after))
+            return (after, [*service_data_warnings(draft.store, after), *anonymous_warnings(draft)])
 
         service, warnings = await call.commit(plan)
         stored = call.store.get(objects.Service, service.meta.id) or service
@@ -137,12 +146,15 @@ class ControlApps:
         def plan(draft: Draft) -> tuple[objects.Service, str, list[str]]:
             (after, message) = plan_steer(draft, lookup.find_service(draft.store, request.service), request)
             warnings = promotion_warnings(draft.store, after, request)
-            return (after, message, [*warnings, *service_data_warnings(draft.store, after)])
+            return (after, message, [*warnings, *service_data_warnings(draft.store, after), *anonymous_warnings(draft)])
 
         (service, message, warnings), revision = await call.commit_with_revision(plan)
         stored = call.store.get(objects.Service, service.meta.id) or service
         return control.SteerRolloutReply(service=stored, message=message, revision=revision, warnings=warnings)
 
     async def remove_service(self, request: control.RemoveServiceRequest, call: Call) -> control.RemoveServiceReply:
-        await call.commit(lambda draft: plan_remove_service(draft, lookup.find_service(draft.store, request.service)))
-        return control.RemoveServiceReply()
+        def plan(draft: Draft) -> control.RemoveServiceReply:
+            plan_remove_service(draft, service := lookup.find_service(draft.store, request.service))
+            return control.RemoveServiceReply(trash_id=service_trash_id(draft, service))
+
+        return await call.commit(plan)

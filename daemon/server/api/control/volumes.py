@@ -11,12 +11,15 @@ from daemon.node.errors import Refused
 from daemon.node.rpc.relay import with_first
 from daemon.node.rpc.service import Receive, Send
 from daemon.state import lookup
+from daemon.state.draft import Draft
+from daemon.state.trash import added_entry_id
 from daemon.state.volume_release import is_being_released
 from daemon.workloads.commands.volume_import import plan_import, plan_imported
 from proto import storage_pb2 as storage
 from proto import volume_data_pb2 as messages
 from proto.process import clock
 from proto.rules.roles import Verb
+from spec.volumes.storage import full_name
 
 RELEASE_S_MAX = 15.0  # above the default grace period of a task, and below the time limit of a call
 POLL_S = 0.25
@@ -30,17 +33,19 @@ class ControlVolumes:
         first: messages.ImportVolumeRequest | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of an import must contain the volume")
-        await _wait_released(call, f"{first.start.app}/{first.start.volume}".lstrip("/"))
+        await wait_released(call, f"{first.start.app}/{first.start.volume}".lstrip("/"))
         volume = await call.commit(lambda draft: plan_import(draft, first.start, call.tenant))
         await call.audit(volume)
-        passed = messages.ImportVolumeRequest(start=first.start)
-        passed.start.volume_id = volume.meta.id
+        passed = messages.ImportVolumeRequest()
+        passed.start.app, passed.start.volume = volume.app, volume.meta.name
+        passed.start.volume_id, passed.start.replace = volume.meta.id, first.start.replace
         reply: messages.ImportVolumeReply = await call.forward_to(
             volume.node_id, "ImportVolume", with_first(passed, receive)
         )
         if volume.backup_status.awaited or volume.backup_status.loading:
             await call.commit(lambda draft: plan_imported(draft, volume.meta.id))
         reply.node = call.node_name(volume.node_id)
+        reply.volume = full_name(volume)
         return reply
 
     async def export_volume(self, request: storage.ExportVolumeRequest, call: Call, send: Send) -> None:
@@ -56,9 +61,13 @@ class ControlVolumes:
         if request.HasField("adopt") and not call.access.rights.is_admin:  # the data may be another tenant's
             raise call.access.rights.refusal(Verb.ADMIN)
         if request.WhichOneof("change") in _NEED_NO_TASKS:
-            await _wait_released(call, request.volume)
-        volume_id = await call.commit(lambda draft: plan_change(draft, request))
-        return storage.ChangeVolumeReply(volume_id=volume_id)
+            await wait_released(call, request.volume)
+
+        def plan(draft: Draft) -> storage.ChangeVolumeReply:
+            volume_id = plan_change(draft, request)
+            return storage.ChangeVolumeReply(volume_id=volume_id, trash_id=added_entry_id(draft, volume_id))
+
+        return await call.commit(plan)
 
     async def explain_volume(self, request: storage.ExplainVolumeRequest, call: Call) -> storage.ExplainVolumeReply:
         from daemon.workloads.commands.volumes import explain
@@ -67,7 +76,7 @@ class ControlVolumes:
         return storage.ExplainVolumeReply(lines=explain(store, request.volume, clock.unix_ms()))
 
 
-async def _wait_released(call: Call, named: str) -> None:
+async def wait_released(call: Call, named: str) -> None:
     """Waits for a volume's tasks to stop, which `scale` does not. The plan reports an unknown or still used volume."""
     with trio.move_on_after(RELEASE_S_MAX), contextlib.suppress(Refused):
         while is_being_released(call.store, lookup.find_volume(call.store, named)):  # noqa: ASYNC110 for seconds

@@ -7,7 +7,7 @@ import gzip
 import io
 import re
 import tarfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -28,11 +28,13 @@ _REFERENCE = re.compile(r"containerd\.io/gc\.ref\.(\w+)")
 _ACTION = api.WriteContentRequest.Action
 
 
-def write_archive(path: Path, name: str = IMAGE, version: str = "1") -> Path:
+def write_archive(path: Path, name: str = IMAGE, version: str = "1", volumes: Sequence[str] = ()) -> Path:
     """An image that behaves like the lab's static-web. Another `version` has another digest."""
     files = {"etc/passwd": image_builder.PASSWD, "etc/group": image_builder.GROUP, "www/index.html": version}
     layer = image_builder.layer({name: (text.encode(), 0o644) for name, text in files.items()}, {}, {})
     settings = {"Cmd": ["httpd", "-f", "-p", "8000", "-h", "/www"], "ExposedPorts": {"8000/tcp": {}}}
+    if volumes:
+        settings["Volumes"] = {path: {} for path in volumes}
     return image_builder.oci_layout(path, name, layers=[layer], settings=settings)
 
 

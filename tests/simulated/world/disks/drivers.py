@@ -21,10 +21,11 @@ from proto.storage_pb2 import VolumeSnapshot
 from spec.volumes.storage import BTRFS, is_incremental, is_tracked
 from storage.drivers.driver import Driver
 from storage.drivers.simple import CONTENT, Local
+from storage.erase import superseded as remove_tree
 from storage.errors import NoSpace, StorageFailure
 from storage.mount_sources import checked_source
 from storage.tracking.marks import FINAL
-from storage.trees import remove_tree
+from storage.trash import INNER
 
 if TYPE_CHECKING:
     from tests.simulated.world.disks.host_disks import HostDisks
@@ -170,6 +171,11 @@ class FakeImage(_FakeDriver):
     async def delete_snapshot(self, snapshot: VolumeSnapshot) -> None:
         async with self._io():
             remove_tree(self._points / snapshot.id)
+
+    async def roll_back(self, snapshot: str) -> None:
+        async with self._io():
+            tree = {name: each for name, each in self._read(snapshot).items() if name != INNER}
+            _unpack(tree | _pack(self._image / LIVE, [INNER]), self._image / LIVE)
 
     async def restore(self, point: str) -> None:
         if self._is_btrfs:

@@ -14,9 +14,9 @@ import trio
 from daemon.agent.volumes.disks import mounts_folder
 from proto.storage_pb2 import Pool
 from spec.volumes.storage import DEFAULT_POOL
+from storage.erase import superseded as remove_tree
 from storage.holds import Holds
 from storage.pools import PoolPlace
-from storage.trees import remove_tree
 from tests.simulated.world.disks.drivers import LIVE
 from tests.simulated.world.disks.fence import FakeFence
 from tests.simulated.world.disks.writers import Record, Writers, is_named, read_records

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -11,10 +12,14 @@ import trio
 
 from daemon.agent.reports import Reports
 from daemon.agent.volumes.disks import Disks
+from daemon.agent.volumes.importing import Receive
+from proto.formats.tar_in import Unpacking
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import HostStorage, Pool
 from spec.volumes.storage import IMAGE, IMAGE_BYTES_MIN, LOCAL, MEMORY, driver_of
+from storage import volume_import
 from storage.drivers.driver import Driver
+from storage.errors import InvalidMount
 from storage.holds import Holds
 from storage.memory_files import MemoryFiles
 from storage.mount_plan import BindNeed, RemoteNeed
@@ -110,3 +115,13 @@ class FakeRenewalThread:
                 await self._due.wait()
             if not waiting.cancelled_caught:
                 await trio.sleep(self._random.uniform(*THREAD_CALL_S))
+
+
+async def unpack_whole_stream(path: Path, receive: Receive, _threads: trio.CapacityLimiter) -> Unpacking:
+    """A simulated thread cannot wait for the stream, so the archive is read first."""
+    archive = b""
+    while data := await receive():
+        archive += data
+    if data is None:
+        raise InvalidMount("the archive broke off before its end")
+    return await trio.to_thread.run_sync(volume_import.unpack_beside, path, io.BytesIO(archive))

@@ -6,7 +6,6 @@ import trio
 
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.volume_leases import VolumeLeases
-from daemon.state.claims import is_lost
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_volume
 from daemon.state.tasks import gone
@@ -17,6 +16,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, RenewClaimsRequest, Storage, VolumeReport
+from spec.volumes.trash import in_trash
 from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
 from tests.daemon.plans import transaction_of
 
@@ -100,4 +100,4 @@ class Model(ClusterModel):
         )
 
     def lost(self):
-        return [*filter(is_lost, self.store.table(objects.Volume))]
+        return [*filter(in_trash, self.store.table(objects.Volume))]

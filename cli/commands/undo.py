@@ -1,0 +1,67 @@
+"""Tells the user which data a command keeps in the trash, and which it cannot keep."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import sys
+from collections.abc import Sequence
+
+from cli.commands.inspect import fetch
+from cli.commands.stored import list_nodes
+from cli.connection import Cluster, feature_level_of
+from cli.failure import CommandFailed
+from cli.printing import output
+from cli.printing.hints import with_tenant
+from cli.questions import asks_first, confirm_deleting
+from proto.objects_pb2 import Volume
+from proto.rules.levels import TRASH_LEVEL
+from proto.trash_pb2 import ListTrashRequest, TrashEntry
+from spec.volumes.storage import CSI, DEFAULT_POOL, MEMORY, full_name
+from spec.volumes.trash import KEPT_DAYS, can_be_kept, in_trash, undo_command
+
+NEARLY_FULL_SHARE = 0.15
+
+
+def print_undo(trash_id: str, what: str = "The old data are") -> None:
+    """Prints to standard error, because scripts read what these commands print."""
+    if trash_id:
+        words = f"{what} in the trash for {KEPT_DAYS} days. To undo: {undo_command(trash_id)}"
+        sys.stdout.flush()
+        print(with_tenant(words), file=sys.stderr)
+
+
+def announce_removal(options: argparse.Namespace, cluster: Cluster, operation: str, volumes: Sequence[Volume]) -> None:
+    """Names the data that the trash will not keep, and asks on a terminal. Raises CommandFailed if the answer is no."""
+    if not volumes:
+        return
+    has_trash = feature_level_of(cluster, operation) >= TRASH_LEVEL
+    for volume in volumes if has_trash else ():
+        if volume.node_id and volume.storage.driver in (MEMORY, CSI):
+            output.warn(
+                f"the trash cannot keep the {volume.storage.driver} volume {full_name(volume)}: its data are deleted"
+            )
+    kept = [each for each in volumes if has_trash and can_be_kept(each) and not in_trash(each)]
+    places = {(each.node_id, each.pool or DEFAULT_POOL) for each in kept}
+    for node in list_nodes(cluster) if places else ():
+        for pool in node.description.storage.pools:
+            if (node.meta.id, pool.name) in places and pool.free_bytes < NEARLY_FULL_SHARE * pool.size_bytes:
+                output.warn(f"the disk of {node.meta.name} is nearly full, so its trash may be emptied at once")
+    if asks_first(options):
+        confirm_deleting(operation, volumes, to_trash=len(kept) == len(volumes))
+
+
+def warn_unless_kept(cluster: Cluster, name: str, driver: str, consequence: str) -> None:
+    """Warns if the volume has that driver, for which the trash cannot keep what the command is about to give up."""
+    with contextlib.suppress(CommandFailed):  # the command itself says what is wrong
+        if any(each.storage.driver == driver and each.created for each in fetch(cluster, "volume", name).volumes):
+            output.warn(f"{name} is a {driver} volume, so {consequence} without going to the trash")
+
+
+def list_trash(cluster: Cluster, app: str = "") -> Sequence[TrashEntry]:
+    return cluster.read("list the trash").ListTrash(ListTrashRequest(app=app)).entries
+
+
+def origin_of(entry: TrashEntry) -> str:
+    name = f"{entry.app}/{entry.volume}".removeprefix("/")
+    return f"{name}:{entry.path}" if entry.path else f"{name} ({entry.snapshot})" if entry.snapshot else name

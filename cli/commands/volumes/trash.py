@@ -1,0 +1,107 @@
+"""`trash ls`, `trash restore`, `trash rm` and `volume rename`."""
+
+from __future__ import annotations
+
+import argparse
+import time
+
+from cli.commands.undo import list_trash, origin_of, print_undo
+from cli.commands.volumes.changes import wait_for_volume
+from cli.connection import Cluster, connect
+from cli.durations import option_duration_ms
+from cli.failure import EXIT_OK, CommandFailed
+from cli.printing import output, words
+from cli.printing.plain_text import harmless
+from cli.questions import agrees, asks_first
+from proto.objects_pb2 import Volume
+from proto.trash_pb2 import (
+    SECRET_CHOICE_KEEP,
+    SECRET_CHOICE_RESTORE,
+    SECRET_CHOICE_UNSPECIFIED,
+    RemoveTrashRequest,
+    RenameVolumeRequest,
+    RestoredVolumes,
+    RestoreTrashRequest,
+    TrashEntry,
+)
+from spec.volumes.trash import is_meant
+
+_SECRETS = {None: SECRET_CHOICE_UNSPECIFIED, "restore": SECRET_CHOICE_RESTORE, "keep": SECRET_CHOICE_KEEP}
+
+
+def ls(options: argparse.Namespace) -> int:
+    now = time.time_ns() // 1_000_000
+
+    def row(entry: TrashEntry) -> tuple[str, ...]:
+        return (
+            entry.id,
+            origin_of(entry),
+            entry.reason,
+            entry.node or "-",
+            words.size(entry.size_bytes) if entry.HasField("size_bytes") else "-",
+            words.age(entry.since_unix_ms, now),
+            f"in {words.duration(max(entry.expires_unix_ms - now, 0))}" if entry.expires_unix_ms else "never",
+        )
+
+    headings = ("ID", "ORIGIN", "CAUSE", "HOST", "SIZE", "AGE", "EXPIRES")
+    entries = list_trash(connect(options), options.app)
+    return output.print_list(options, entries, lambda each: each.id, headings, row, lambda each: each.tenant)
+
+
+def restore(options: argparse.Namespace) -> int:
+    cluster, operation = connect(options), "restore from the trash"
+    option_duration_ms("--timeout", options.timeout)  # a wrong one changes nothing
+    request = RestoreTrashRequest(
+        ids=options.ids, into=options.into, into_app=options.into_app, secrets=_SECRETS[options.secrets]
+    )
+    reply = cluster.ask(operation).RestoreTrash(request)
+    return _follow(cluster, options, operation, reply, "Restored {volume} from {source}")
+
+
+def rename(options: argparse.Namespace) -> int:
+    cluster, operation = connect(options), f"rename {options.old}"
+    option_duration_ms("--timeout", options.timeout)
+    request = RenameVolumeRequest(
+        old_name=options.old,
+        new_name=options.new,
+        app=options.app,
+        replace=options.replace,
+        secrets=_SECRETS[options.secrets],
+    )
+    reply = cluster.ask(operation).RenameVolume(request)
+    return _follow(cluster, options, operation, reply, "Renamed {source} to {volume}")
+
+
+def remove(options: argparse.Namespace) -> int:
+    cluster, operation = connect(options), "delete from the trash"
+    if asks_first(options):
+        named = [each for each in list_trash(cluster) if any(is_meant(each.id, text) for text in options.ids)]
+        lines = [harmless(f"{each.id}  {origin_of(each)}") for each in named]
+        if lines and not agrees("\n  ".join(["This cannot be undone:", *lines]) + "\nDelete?"):
+            raise CommandFailed(operation, "nothing was deleted")
+    reply = cluster.ask(operation).RemoveTrash(RemoveTrashRequest(ids=options.ids))
+    if options.output == "json":
+        output.print_json(output.plain(reply))
+    else:
+        print("\n".join(reply.ids))
+    return EXIT_OK
+
+
+def _follow(cluster: Cluster, options: argparse.Namespace, operation: str, reply: RestoredVolumes, line: str) -> int:
+    def is_done(volume: Volume) -> bool:
+        return not (volume.HasField("refill") or volume.HasField("restore"))
+
+    for warning in reply.warnings:
+        output.warn(warning)
+    for each in reply.restored:
+        wait_for_volume(cluster, options, operation, each.volume_id, is_done)
+        if options.output != "json":
+            print(line.format(volume=each.volume, source=each.source))
+    if options.output == "json":
+        output.print_json(output.plain(reply))
+        return EXIT_OK
+    if reply.secrets:
+        print(f"Generated secrets that came along: {', '.join(reply.secrets)}")
+    if reply.trash_id and any(is_meant(each.id, reply.trash_id) for each in list_trash(cluster)):
+        print_undo(reply.trash_id, "The data that this replaced are")
+    return EXIT_OK

@@ -1,0 +1,140 @@
+"""Chooses the folders of a task's anonymous volumes, and reports them so that the leader stores them as volumes.
+
+Those of a job, and a task's own copies of project files, are reported only when the task has ended and written to them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from pathlib import Path
+
+import trio
+
+from daemon.agent.volumes.role import VolumeHost
+from daemon.node.host.view import HostView
+from daemon.state.services import is_job
+from daemon.state.volumes import uses
+from proto.objects_pb2 import Task, Volume
+from proto.storage_pb2 import FoundVolume, TrashReport
+from runtime.errors import RuntimeFailure
+from spec.volumes.anonymous import anonymous_targets, target_key
+from spec.volumes.trash import in_trash
+from storage import erase, initial_files
+from storage.mount_plan import anonymous_id
+from storage.volumes import LocalVolume, LocalVolumes
+
+
+def folder_id(view: HostView, volumes: LocalVolumes, task: Task, target: str) -> str:
+    """Returns the id of a task's anonymous volume. `Task.inherits` covers those that the leader did not know yet."""
+    key = target_key(target)
+    for volume in view.volumes:
+        if (volume.anonymous.task_id, volume.anonymous.key) == (task.meta.id, key) and not in_trash(volume):
+            return volume.meta.id
+    if task.inherits:
+        inherited = anonymous_id(task.inherits, target)
+        stored = view.volume(inherited) or Volume()
+        is_free = inherited not in view.used_volume_ids or (stored.HasField("anonymous") and not is_leaving(stored))
+        if is_free and volumes.path(inherited).exists():
+            return inherited
+    return anonymous_id(task.meta.id, target)
+
+
+def is_leaving(volume: Volume) -> bool:
+    return volume.removing or in_trash(volume)
+
+
+class AnonymousVolumes:
+    """`image_volumes` returns the paths that the image with a digest declares, or raises RuntimeFailure."""
+
+    def __init__(
+        self, host: VolumeHost, volumes: LocalVolumes, image_volumes: Callable[[str], Awaitable[Sequence[str]]]
+    ) -> None:
+        self._host = host
+        self._volumes = volumes
+        self._image_volumes = image_volumes
+        self._written: set[tuple[str, str]] = set()  # ids of a volume and of the task after which it was checked
+
+    async def open(self, task: Task, targets: Iterable[str]) -> dict[str, str]:
+        """Returns the ids by mount point. A volume with only the files of another image starts again."""
+        ids = {target: folder_id(self._host.view, self._volumes, task, target) for target in targets}
+        for target, volume_id in ids.items():
+            await trio.to_thread.run_sync(_drop_outdated, self._volumes.path(volume_id), task.image_digest)
+            if not is_job(task.spec):
+                self._report(FoundVolume(id=volume_id, app=task.app, task_id=task.meta.id, target=target))
+        return ids
+
+    async def close(self, task: Task) -> None:
+        """Reports the folders of a task that has ended, while the leader still has its record."""
+        own = [each for each in await self._unknown_folders() if each.task_id == task.meta.id]
+        for folder in own:
+            target = await self._target(task, folder.id)
+            if (is_job(task.spec) or not target) and await self._drop_unwritten(folder):
+                continue
+            self._report(FoundVolume(id=folder.id, app=task.app, task_id=task.meta.id, target=target))
+        if own or any(uses(task, each) for each in self._host.view.volumes):
+            self._host.disks.folders_changed.set()
+
+    async def unknown(self) -> tuple[list[FoundVolume], bool]:
+        """Returns the folders that the leader should store, and whether no other is still in question."""
+        found, is_complete = [], True
+        for folder in await self._unknown_folders():
+            target = ""
+            if (item := self._host.view.item(f"task/{folder.task_id}")) is not None:
+                target = await self._target(item.task, folder.id)
+                if is_job(item.task.spec) or not target:
+                    is_complete = False
+                    continue
+            elif self._host.has_task(folder.task_id):
+                is_complete = False
+                continue
+            found.append(FoundVolume(id=folder.id, app=folder.app, task_id=folder.task_id, target=target))
+        return found, is_complete
+
+    async def blank(self) -> dict[str, str]:
+        """Returns the unused volumes to which nothing was written, each with its last task."""
+        host = self._host
+        due = {(each.meta.id, each.anonymous.task_id) for each in host.view.volumes if _may_be_blank(each)}
+        self._written &= due
+        found = {}
+        for volume_id, task_id in sorted(due - self._written):
+            if host.has_task(task_id) or host.view.item(f"task/{task_id}") is not None:
+                continue
+            if await trio.to_thread.run_sync(initial_files.is_unwritten, self._volumes.path(volume_id)):
+                found[volume_id] = task_id
+            else:
+                self._written.add((volume_id, task_id))
+        return found
+
+    async def _unknown_folders(self) -> list[LocalVolume]:
+        folders = [each for each in await self._volumes.list(named=False) if each.task_id]
+        known = self._host.view.used_volume_ids if folders else ()
+        return [each for each in folders if each.id not in known]
+
+    async def _target(self, task: Task, volume_id: str) -> str:
+        """Returns the mount point, or "" for a copy of project files."""
+        declared: Sequence[str] = ()
+        with contextlib.suppress(RuntimeFailure):
+            declared = await self._image_volumes(task.image_digest)
+        targets = anonymous_targets(task.spec.container.mounts, declared)
+        return next((each for each in targets if volume_id.endswith(target_key(each))), "")
+
+    async def _drop_unwritten(self, folder: LocalVolume) -> bool:
+        data = self._volumes.path(folder.id)
+        if is_unwritten := await trio.to_thread.run_sync(initial_files.is_unwritten, data):
+            await trio.to_thread.run_sync(erase.unwritten, data.parent)
+        return is_unwritten
+
+    def _report(self, found: FoundVolume) -> None:
+        if self._host.view.has_trash:
+            self._host.reports.trash(TrashReport(found={found.id: found}))
+            self._host.disks.folders_changed.set()
+
+
+def _may_be_blank(volume: Volume) -> bool:
+    return bool(volume.anonymous.task_id) and not volume.anonymous.blank
+
+
+def _drop_outdated(data: Path, image_digest: str) -> None:
+    if initial_files.read(data).source not in ("", image_digest) and initial_files.is_unwritten(data):
+        erase.unwritten(data)

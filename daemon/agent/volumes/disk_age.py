@@ -1,0 +1,45 @@
+"""Marks the time on the disk of the default pool, so that the leader notices when that disk is put back in time."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from pathlib import Path
+
+import trio
+
+from daemon.agent.reports import Reports
+from daemon.node.host.view import HostView
+from proto.process import clock, durable, ticker
+from proto.storage_pb2 import DiskAge
+from spec.volumes.trash import is_named
+
+logger = logging.getLogger(__name__)
+
+MARK = ".age"
+MARK_INTERVAL_S = 300.0  # a disk that goes back by less may not be noticed
+POLL_INTERVAL_S = 10.0
+
+
+async def mark_disk_age(pool: Path, view: HostView, reports: Reports) -> None:
+    """Runs until cancelled. A host without named volumes writes and reports nothing."""
+    age, due_s = DiskAge(), 0.0
+    while True:
+        if trio.current_time() >= due_s and view.has_trash and any(map(is_named, view.volumes)):
+            due_s = trio.current_time() + MARK_INTERVAL_S
+            try:
+                await trio.to_thread.run_sync(_advance, pool / MARK, age, clock.unix_ms())
+                reports.disk_age(age)
+            except OSError as error:
+                logger.warning("%s cannot be written: %s", pool / MARK, error)
+        await ticker.sleep(POLL_INTERVAL_S)
+
+
+def _advance(path: Path, age: DiskAge, now_unix_ms: int) -> None:
+    if not age.first_unix_ms:
+        with contextlib.suppress(FileNotFoundError, ValueError):
+            age.found_unix_ms = int(path.read_text())
+    mark = max(now_unix_ms, age.found_unix_ms + 1, age.last_unix_ms + 1)
+    durable.write(path, f"{mark}\n".encode())
+    age.first_unix_ms = age.first_unix_ms or mark
+    age.last_unix_ms = mark

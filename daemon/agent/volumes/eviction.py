@@ -1,0 +1,102 @@
+"""Makes room in a pool or a volume by having entries of the trash deleted.
+
+The host only asks. The leader decides, so that an entry cannot be evicted and restored at the same time.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from daemon.agent.reports import Reports
+from daemon.agent.volumes import space
+from daemon.agent.volumes.disks import Disks
+from daemon.node.host.disk_calls import DiskCalls
+from daemon.node.host.disk_space import used_and_total_bytes
+from daemon.node.host.view import HostView
+from proto.objects_pb2 import Volume
+from proto.storage_pb2 import TrashReport
+from spec.volumes.storage import DEFAULT_POOL
+from spec.volumes.trash import Entry, Eviction, eviction_order, in_trash, inner_entries, whole_entry
+from storage.drivers.driver import Driver
+
+POLL_S = 0.25
+ENTRY_S_MAX = 60.0  # until one entry is gone; then the work that needs its space is tried regardless
+FREED_S = 1.0  # btrfs frees the space of a snapshot a moment after its deletion
+VOLUME_FREE_SHARE_MIN = 0.1  # that a volume keeps free for its tasks
+FREE_SHARE_MIN = 0.05
+
+Statvfs = Callable[[Path], os.statvfs_result]
+
+
+def lacks_room(status: os.statvfs_result, share_min: float, more_bytes: int = 0) -> bool:
+    """Returns whether less than that share of the bytes or inodes would be free after writing `more_bytes`. Pure."""
+    used, whole = used_and_total_bytes(status)
+    return whole - used - more_bytes < share_min * whole or status.f_favail < share_min * status.f_files
+
+
+def pool_victim(entries: Sequence[Entry], status: os.statvfs_result, high_percent: int) -> Entry | None:
+    """Returns the entry that a pool's disk needs to be rid of. Above the watermark, entries go only if that helps to
+    get below it: a disk that is always that full still has a trash. Pure."""
+    if lacks_room(status, FREE_SHARE_MIN):
+        return next(iter(eviction_order(entries)), None)
+    used, whole = used_and_total_bytes(status)
+    removed = eviction_order(entries, Eviction.FIRST)
+    helps = 0 <= used - whole * high_percent / 100 < sum(each.record.size_bytes for each in removed)
+    return removed[0] if helps else None
+
+
+class Evictor:
+    def __init__(self, view: HostView, reports: Reports, disks: Disks, statvfs: Statvfs) -> None:
+        self._view = view
+        self._reports = reports
+        self._disks = disks
+        self._statvfs = statvfs
+        self._calls = DiskCalls()
+
+    def in_pool(self, pool: str) -> list[Entry]:
+        trashed = filter(in_trash, self._view.volumes)
+        return [whole_entry(each) for each in trashed if (each.pool or DEFAULT_POOL) == (pool or DEFAULT_POOL)]
+
+    async def pool_status(self, pool: str) -> os.statvfs_result | None:
+        place = self._disks.places.get(pool or DEFAULT_POOL)
+        return None if place is None else await self._calls.ask(place.path, partial(self._statvfs, place.path))
+
+    def ask(self, entry: Entry | None) -> None:
+        if entry is not None and not entry.is_going:
+            self._reports.trash(TrashReport(evict={entry.id: True}))
+
+    async def free_pool(self, pool: str, more_bytes: int) -> None:
+        """Returns when the pool has room for that much, or its trash has nothing more to give."""
+        await self._free(partial(self.in_pool, pool), partial(self.pool_status, pool), more_bytes)
+
+    async def free_volume(self, driver: Driver, more_bytes: int) -> None:
+        """Does the same within a mounted volume. The caller must not hold the lock of its role."""
+
+        def entries() -> list[Entry]:
+            return inner_entries(self._view.volume(driver.volume.meta.id) or Volume())
+
+        await self._free(entries, partial(space.measure, driver), more_bytes)
+
+    async def _free(
+        self,
+        entries: Callable[[], list[Entry]],
+        measure: Callable[[], Awaitable[os.statvfs_result | None]],
+        more_bytes: int,
+    ) -> None:
+        restored = {each.refill.entry_id for each in self._view.volumes} if entries() else set()
+        for entry in eviction_order(each for each in entries() if each.id not in restored):
+            status = await measure()
+            if status is None or not lacks_room(status, FREE_SHARE_MIN, more_bytes):
+                return
+            with trio.move_on_after(ENTRY_S_MAX) as waiting:
+                while present := next((each for each in entries() if each.id == entry.id), None):
+                    self.ask(present)
+                    await trio.sleep(POLL_S)
+            if waiting.cancelled_caught:
+                return
+            await trio.sleep(FREED_S)

@@ -1,0 +1,181 @@
+"""Stores what a host reports of its anonymous volumes and its trash. Pure. A host speaks only for its own disks."""
+
+from __future__ import annotations
+
+import re
+from copy import deepcopy
+
+from daemon.state.anonymous_volumes import clear_holder, holder_of, name_if_free, set_holder
+from daemon.state.draft import Draft
+from daemon.state.services import is_job
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import alive
+from daemon.state.tenants import host_refusal
+from daemon.state.trash import edited, end_entry, entries_with_id, has_trash, new_record, put_in_trash
+from proto.objects_pb2 import Meta, Mount, Node, Service, Task, Volume
+from proto.rules.levels import TRASH_LEVEL
+from proto.storage_pb2 import FoundVolume, Trashed, TrashReport, VolumeReport
+from spec.app import DEFAULT_TENANT
+from spec.volumes.anonymous import anonymous_name, normal_target, target_key
+from spec.volumes.storage import DEFAULT_POOL
+from spec.volumes.trash import Entry, eviction_order, in_trash, is_listed, removal_id, whole_entry
+from storage.unused import NAME_CHARACTERS_MAX
+
+FOUND_BYTES_MAX = 64 << 10
+REPLACED_MAX = 256  # that are listed of one volume
+FOREIGN_MAX = 1_000  # entries of one host that belong to no known volume or task; the rest wait on its disk
+PATH_CHARACTERS_MAX = 4096
+_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,63}")
+
+
+def merge_trash(draft: Draft, node_id: str, report: TrashReport) -> bool:
+    """Applies the report, and returns whether all of it has fitted into the draft."""
+    store = draft.store
+    if not has_trash(store) or node_id not in store.table(Node):
+        return True
+    for _, found in sorted(report.found.items()):
+        if draft.full:
+            return False
+        if _ID.fullmatch(found.id) and found.ByteSize() <= FOUND_BYTES_MAX:
+            (_merge_anonymous if found.task_id else _add_entry)(draft, node_id, found)
+    for volume_id, task_id in sorted(report.blank.items()):
+        volume = draft.get(Volume, volume_id) or Volume()
+        if task_id and (volume.node_id, volume.anonymous.task_id) == (node_id, task_id) and not draft.full:
+            volume = draft.edit(volume)
+            volume.anonymous.blank = True
+            volume.removing = volume.removing or in_trash(volume)
+    for key in sorted({*report.sizes, *report.evict}):
+        for entry in entries_with_id(store, key):
+            if entry.volume.node_id != node_id or draft.full:
+                continue
+            if key in report.evict and eviction_order([entry]):
+                end_entry(draft, entry, Trashed.END_EVICTED)
+            elif key in report.sizes and entry.is_whole and not entry.record.HasField("size_bytes"):
+                _confirm(draft, entry, report.sizes[key])
+    return True
+
+
+def merge_replaced(draft: Draft, volume: Volume, node_id: str, report: VolumeReport) -> None:
+    """Takes over, in place, the list of earlier contents that the holder of the volume's claim has reported."""
+    if not report.HasField("replaced") or (volume.node_id, volume.claim.number) != (node_id, report.claim):
+        return
+    known = {each.id: deepcopy(each) for each in volume.replaced.entries}
+    volume.ClearField("replaced")
+    for told in report.replaced.entries[:REPLACED_MAX]:
+        if _ID.fullmatch(told.id):
+            volume.replaced.entries.append(known.get(told.id) or _record(draft, volume, told))
+
+
+def _confirm(draft: Draft, stored: Entry, size_bytes: int) -> None:
+    """Starts the entry's time, now that its host is up and has the data, and gives up its copies."""
+    if (entry := edited(draft, stored)) is None:
+        return
+    volume = entry.volume
+    entry.record.size_bytes = size_bytes
+    if not is_listed(volume):
+        volume.kept_until_unix_ms = entry.expiry_from(draft.now_unix_ms)
+    if volume.storage.copies:
+        volume.storage.copies = volume.storage.interval_ms = volume.storage.lease_ms = 0
+
+
+def _record(draft: Draft, volume: Volume, told: Trashed) -> Trashed:
+    record = new_record(draft, volume, told.cause, told.id if _ID.fullmatch(told.id) else "")
+    record.path = told.path[:PATH_CHARACTERS_MAX]
+    if told.HasField("size_bytes"):
+        record.size_bytes = told.size_bytes
+    return record
+
+
+def _new_volume(draft: Draft, node_id: str, found: FoundVolume, owner: Volume | Task | None) -> Volume | None:
+    if owner is None and len(draft.store.table(Volume).grouped(_host_of_foreign, node_id)) >= FOREIGN_MAX:
+        return None
+    draft.require_feature_level(TRASH_LEVEL)
+    tenant = DEFAULT_TENANT if owner is None else owner.meta.tenant
+    meta = Meta(id=found.id, tenant=tenant, created_unix_ms=draft.now_unix_ms, format=1)
+    meta.name = found.name[:NAME_CHARACTERS_MAX] or "unknown"
+    return draft.create(Volume(meta=meta, app=(owner or found).app[:NAME_CHARACTERS_MAX], node_id=node_id))
+
+
+def _add_entry(draft: Draft, node_id: str, found: FoundVolume) -> None:
+    if found.id in draft.store.table(Volume) or draft.get(Volume, found.id) is not None:
+        return
+    origin = draft.store.get(Volume, found.origin_id)
+    if origin is not None and (
+        origin.trash.foreign or host_refusal(draft.store.get(Node, node_id) or Node(), origin.meta.tenant)
+    ):
+        origin = None
+    if (volume := _new_volume(draft, node_id, found, origin)) is None:
+        return
+    if origin is not None:
+        volume.meta.name = whole_entry(origin).name
+        if origin.HasField("anonymous"):
+            volume.anonymous.CopyFrom(origin.anonymous)
+            clear_holder(volume)
+    if found.storage.ByteSize():
+        volume.storage.CopyFrom(found.storage)
+    elif found.pool not in ("", DEFAULT_POOL):
+        volume.storage.pool = found.pool
+    if found.claim or volume.HasField("storage"):
+        volume.claim.number = found.claim + 1
+        volume.pool, volume.size_bytes, volume.created = found.pool, found.storage.size_bytes, True
+    volume.snapshots.extend(found.snapshots)
+    for each in found.replaced.entries:
+        volume.replaced.entries.append(each)
+    record = _record(draft, volume, found.trash)
+    if entries_with_id(draft.store, record.id):
+        record.id = removal_id(found.id)
+    _put(draft, volume, record, is_foreign=origin is None)
+
+
+def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
+    task = draft.store.get(Task, found.task_id)
+    if task is not None and task.node_id != node_id:
+        task = None
+    if (known := draft.get(Volume, found.id)) is not None:
+        if task is not None and known.node_id == node_id:
+            _note_holder(draft, known, task, found.target)
+        return
+    if found.id in draft.store.table(Volume) or (volume := _new_volume(draft, node_id, found, task)) is None:
+        return
+    if task is None:
+        volume.meta.name = "anonymous"
+        _put(draft, volume, new_record(draft, volume, Trashed.CAUSE_LEFT_BEHIND), is_foreign=True)
+        return
+    owner, spec = volume.anonymous, spec_of(task)
+    owner.service, owner.slot, owner.key = task.service, task.slot, found.id.rpartition("-")[2]
+    mount = next(
+        (each for each in spec.container.mounts if target_key(normal_target(each.target)) == owner.key), Mount()
+    )
+    owner.target = (found.target or mount.target)[:PATH_CHARACTERS_MAX]
+    set_holder(volume, task)
+    volume.meta.name = anonymous_name(owner)
+    if is_job(spec) or mount.kind == Mount.KIND_SHIPPED:
+        put_in_trash(draft, volume, new_record(draft, volume, Trashed.CAUSE_TASK_ENDED))
+    elif task.service_id not in draft.store.table(Service):
+        put_in_trash(draft, volume, new_record(draft, volume, Trashed.CAUSE_SERVICE_REMOVED))
+    else:
+        volume.meta.name += f"-{removal_id(found.id)}"
+        name_if_free(draft, volume)
+
+
+def _note_holder(draft: Draft, volume: Volume, task: Task, target: str) -> None:
+    """Follows a task that has taken a volume over by `Task.inherits`, or has shown its mount point."""
+    owner = volume.anonymous
+    is_of_slot = (volume.meta.tenant, volume.app, owner.service) == (task.meta.tenant, task.app, task.service)
+    if in_trash(volume) or not is_of_slot or not alive(task):
+        return
+    if holder_of(draft, volume) is None:
+        set_holder(draft.edit(volume), task)
+    if not owner.target and target_key(target) == owner.key:
+        draft.edit(volume).anonymous.target = target[:PATH_CHARACTERS_MAX]
+
+
+def _put(draft: Draft, volume: Volume, record: Trashed, is_foreign: bool) -> None:
+    if is_foreign:
+        record.foreign = True
+        del record.secret_ids[:]
+    put_in_trash(draft, volume, record)
+
+
+def _host_of_foreign(volume: Volume) -> list[str]:
+    return [volume.node_id] if volume.trash.foreign else []

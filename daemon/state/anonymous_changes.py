@@ -1,0 +1,122 @@
+"""Says what a drafted change of services means for anonymous volumes, files of images, and data in the trash. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from daemon.state.anonymous_volumes import is_mounted, of_service
+from daemon.state.draft import Draft
+from daemon.state.images import image_of_digest, scopes_for
+from daemon.state.services import has_own_volumes, is_job
+from daemon.state.task_spec import named_mounts
+from daemon.state.tasks import alive, wanted
+from daemon.state.trash import entries_of_app, has_trash
+from proto.objects_pb2 import Image, Mount, Service, Volume
+from proto.storage_pb2 import Trashed
+from spec.formatting import names_text
+from spec.volumes.anonymous import anonymous_targets, normal_target
+from spec.volumes.storage import full_name
+from spec.volumes.trash import undo_command
+
+
+def anonymous_warnings(draft: Draft) -> Iterator[str]:
+    changed = sorted(filter(None, draft.changed(Service).values()), key=lambda each: each.meta.name)
+    for after in changed:
+        before = draft.store.get(Service, after.meta.id)
+        yield from (f"service {after.meta.name}: {words}" for words in _of_service(draft, before, after))
+    yield from _waiting_in_trash(draft, changed)
+
+
+def image_of(draft: Draft, service: Service) -> Image:
+    return image_of_digest(draft.store, scopes_for(draft.store, service), service.image_digest) or Image()
+
+
+def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterator[str]:
+    if before is not None and not has_trash(draft.store):
+        yield from _before_upgrade(draft, before, after)
+    if after.removing:
+        if of_service(draft, after):
+            yield "it is removed, and what it wrote to anonymous volumes goes to the trash; see `fairway trash ls`"
+        return
+    if before is not None and before.generation == after.generation:
+        return
+    known = {*_hidden_parts(draft, before)} if before is not None else set()
+    yield from (each for each in _hidden_parts(draft, after) if each not in known)
+    if before is not None:
+        yield from _unmounted(draft, before, after)
+        yield from _hidden_files(draft, before, after)
+
+
+def _before_upgrade(draft: Draft, before: Service, after: Service) -> Iterator[str]:
+    is_smaller = after.removing or after.spec.replicas < before.spec.replicas
+    may_lose = (is_smaller or after.spec.container.mounts != before.spec.container.mounts) and not is_job(before.spec)
+    if may_lose and any(task.status.keeps_data and wanted(task) for task in draft.tasks_of(before.meta.id)):
+        yield "hosts that are not upgraded yet delete the anonymous volumes that it no longer mounts"
+
+
+def _hidden_parts(draft: Draft, service: Service) -> Iterator[str]:
+    """Names the volumes of the image that lie within a mount which is meant to keep the data."""
+    mounts = {normal_target(each.target): each for each in service.spec.container.mounts}
+    for target in anonymous_targets(mounts.values(), image_of(draft, service).volumes):
+        above = max((each for each in mounts if target.startswith(f"{each}/")), key=len, default="")
+        if above and target not in mounts and mounts[above].source and not mounts[above].read_only:
+            mount = mounts[above]
+            name = f"volume {service.app}/{mount.source}" if mount.kind == Mount.KIND_VOLUME else mount.source
+            yield (
+                f"its image declares a volume at {target}, so what is written there goes to an anonymous volume and "
+                f"not to {name}. To keep it there, mount that at {target} instead of {above}"
+            )
+
+
+def _unmounted(draft: Draft, before: Service, after: Service) -> Iterator[str]:
+    left: dict[str, list[Volume]] = {}
+    for volume in of_service(draft, after):
+        was, stays = (is_mounted(volume.anonymous, each.spec, image_of(draft, each)) for each in (before, after))
+        if was and not stays and not volume.anonymous.blank:
+            left.setdefault(volume.anonymous.target, []).append(volume)
+    for target, volumes in sorted(left.items()):
+        names = sorted(map(full_name, volumes))
+        words = f"the data at {target} stay in {names_text(names, 'volumes')}, which it no longer mounts"
+        for mount in named_mounts(after.spec):
+            if normal_target(mount.target) == target:
+                name = f"{after.app}/{mount.source}{'.1' * has_own_volumes(after.spec)}"
+                name = full_name(external) if (external := _external(draft, after, mount)) else name
+                words += f". To move them into {name}: `fairway volume rename {names[0]} {name} --replace`"
+        yield words
+
+
+def _external(draft: Draft, service: Service, mount: Mount) -> Volume | None:
+    return draft.store.get(Volume, service.spec.external_volumes.get(mount.source, ""))
+
+
+def _hidden_files(draft: Draft, before: Service, after: Service) -> Iterator[str]:
+    """Names the volumes that hide files of a new build behind those of an earlier one."""
+    image = image_of(draft, after)
+    if before.image_digest == after.image_digest or image.pulled_unix_ms:
+        return
+    filled = {target for task in filter(alive, draft.tasks_of(after.meta.id)) for target in task.status.filled_targets}
+    for mount in named_mounts(after.spec):
+        if normal_target(mount.target) in filled:
+            yield (
+                f"volume {mount.source} hides the new image's files at {mount.target} behind those that it began "
+                "with. If they should follow the image, take that mount out, or copy them in when the task starts"
+            )
+    anonymous = sorted(filled.intersection(anonymous_targets(after.spec.container.mounts, image.volumes)))
+    if anonymous and after.renewed_generation != after.generation and not is_job(after.spec):
+        yield (
+            f"{names_text(anonymous, 'paths')} will have the new image's files only if no task has written there; "
+            "`fairway deploy --renew-anon-volumes` renews them regardless"
+        )
+
+
+def _waiting_in_trash(draft: Draft, changed: Sequence[Service]) -> Iterator[str]:
+    """Names the data that a new service had in anonymous volumes before it was removed."""
+    for service in (each for each in changed if each.meta.id not in draft.store.table(Service)):
+        entries = entries_of_app(draft.store, service.meta.tenant, service.app)
+        removed = (each for each in entries if each.record.cause == Trashed.CAUSE_SERVICE_REMOVED)
+        newest = next((each for each in removed if each.volume.anonymous.service == service.meta.name), None)
+        if newest is not None and not of_service(draft, service):
+            yield (
+                f"service {service.meta.name} starts without the data that it had in anonymous volumes; to get them "
+                f"back: `{undo_command(newest.id.partition('-')[0])}`"
+            )

@@ -1,0 +1,150 @@
+"""Passes a slot's anonymous volumes from task to task. Pure.
+
+A host creates the folder and reports it. Unlike a named volume it does not pin its tasks: one that starts on another
+host, or beside its predecessor, gets a new one. The older goes to the trash when that task serves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+
+from daemon.state.draft import Draft
+from daemon.state.services import is_job
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import alive, gone, resumable, serving
+from daemon.state.trash import new_record, put_in_trash, removal_of
+from proto.objects_pb2 import TASK_STATE_LOST, App, Image, Service, ServiceSpec, Task, Volume
+from proto.storage_pb2 import Anonymous, Trashed
+from spec.volumes.anonymous import anonymous_name, anonymous_targets, normal_target, target_key
+from spec.volumes.trash import entry_id, in_trash
+
+
+def of_slot(draft: Draft, tenant: str, app: str, service: str, slot: int) -> list[Volume]:
+    """Returns the slot's anonymous volumes, the oldest first."""
+    return _present(draft, (tenant, app, service, slot))
+
+
+def of_service(draft: Draft, service: Service) -> list[Volume]:
+    return _present(draft, (service.meta.tenant, service.app, service.meta.name))
+
+
+def of_app(draft: Draft, tenant: str, app: str) -> list[Volume]:
+    return _present(draft, (tenant, app))
+
+
+def holder_of(draft: Draft, volume: Volume) -> Task | None:
+    """Returns the task that may still have the volume open."""
+    task = draft.get(Task, volume.anonymous.task_id)
+    return None if task is None or gone(task) else task
+
+
+def is_renewed(draft: Draft, task: Task) -> bool:
+    service = draft.get(Service, task.service_id)
+    return service is not None and 0 < service.renewed_generation == task.generation
+
+
+def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
+    """Returns the volumes that the task would mount on their hosts, once their holders are gone; written ones first."""
+    volumes = of_slot(draft, task.meta.tenant, task.app, task.service, task.slot)
+    if not volumes or is_job(spec_of(task)):
+        return []
+
+    def is_available(volume: Volume) -> bool:
+        owner, holder = volume.anonymous, holder_of(draft, volume)
+        if holder is not None and alive(holder):
+            return False
+        if is_renewed(draft, task) and owner.generation not in (0, task.generation):
+            return False
+        return is_mounted(owner, spec_of(task), image)
+
+    return sorted(filter(is_available, volumes), key=lambda each: each.anonymous.blank)
+
+
+def is_mounted(owner: Anonymous, spec: ServiceSpec, image: Image) -> bool:
+    """Returns whether such tasks have an anonymous volume at its mount point, or may have."""
+    mounts = spec.container.mounts
+    if owner.key in map(target_key, anonymous_targets(mounts, image.volumes)):
+        return True
+    return not image.volumes_known and all(target_key(normal_target(each.target)) != owner.key for each in mounts)
+
+
+def hand_to(draft: Draft, task: Task, image: Image, node_id: str) -> None:
+    """Gives the task the volumes of its slot that are on its host."""
+    keys = set()
+    for volume in available_to(draft, task, image):
+        if volume.node_id == node_id and holder_of(draft, volume) is None and volume.anonymous.key not in keys:
+            keys.add(volume.anonymous.key)
+            set_holder(draft.edit(volume), task)
+
+
+def set_holder(volume: Volume, task: Task) -> None:
+    volume.anonymous.task_id = task.meta.id
+    volume.anonymous.generation = task.generation
+    volume.anonymous.blank = False
+
+
+def clear_holder(volume: Volume) -> None:
+    """Records, in place, that the volume has got other data, which wait for the slot's next task."""
+    if volume.HasField("anonymous"):
+        set_holder(volume, Task())
+
+
+def trash_with_service(draft: Draft, service: Service) -> bool:
+    """Moves the volumes of a removed service to the trash. Returns whether all have fitted into the draft."""
+    app = draft.store.table(App).unique("name", (service.meta.tenant, service.app)) or App()
+    for volume in of_service(draft, service):
+        if draft.full:
+            return False
+        trash_id = entry_id(removal_of(app), volume.meta.id)
+        put_in_trash(draft, draft.edit(volume), new_record(draft, volume, Trashed.CAUSE_SERVICE_REMOVED, trash_id))
+    return True
+
+
+def is_unsettled(volume: Volume) -> bool:
+    """Returns whether `settle` may have to act: the volume is blank, or has found its name taken."""
+    return bool(_owners(volume)) and (volume.anonymous.blank or volume.meta.name != anonymous_name(volume.anonymous))
+
+
+def settle(draft: Draft, volume: Volume) -> None:
+    """Leaves the volume's slot with one volume at its mount point, and deletes a blank one that no task has taken."""
+    owner, app = volume.anonymous, (volume.meta.tenant, volume.app)
+    rivals = [each for each in of_slot(draft, *app, owner.service, owner.slot) if each.anonymous.key == owner.key]
+    current = [each for each in rivals if serving(holder_of(draft, each) or Task())]
+    for other in rivals:
+        holder = holder_of(draft, other)
+        if other.HasField("refill") or other.backup_status.HasField("run"):
+            continue
+        if holder is not None and (holder.status.state != TASK_STATE_LOST or resumable(holder)):
+            continue
+        if current:
+            if other.HasField("backup") and not current[0].HasField("backup"):
+                draft.edit(current[0]).backup.CopyFrom(other.backup)
+            put_in_trash(draft, draft.edit(other), new_record(draft, other, Trashed.CAUSE_LEFT_BEHIND))
+        elif other.anonymous.blank and not other.HasField("backup"):
+            put_in_trash(draft, draft.edit(other), new_record(draft, other, Trashed.CAUSE_LEFT_BEHIND))
+    if _owners(draft.get(Volume, volume.meta.id) or Volume()):
+        name_if_free(draft, draft.edit(volume))
+        draft.forget_unchanged(Volume, volume.meta.id)
+
+
+def name_if_free(draft: Draft, volume: Volume) -> None:
+    """Gives the volume, in place, the name of its slot and mount point, unless another has that."""
+    key = volume.meta.tenant, volume.app, anonymous_name(volume.anonymous)
+    changed = draft.changed(Volume)
+    drafted = ((each.meta.tenant, each.app, each.meta.name) for each in changed.values() if each)
+    stored = draft.store.table(Volume).unique("name", key)
+    if (stored is None or stored.meta.id in changed) and key not in drafted:
+        volume.meta.name = key[2]
+
+
+def _present(draft: Draft, key: Hashable) -> list[Volume]:
+    latest = (draft.get(Volume, each.meta.id) for each in draft.store.table(Volume).grouped(_owners, key))
+    present = (each for each in latest if each is not None and key in _owners(each))
+    return sorted(present, key=lambda each: (each.meta.created_unix_ms, each.meta.id))
+
+
+def _owners(volume: Volume) -> Sequence[Hashable]:
+    if not volume.HasField("anonymous") or volume.removing or in_trash(volume):
+        return ()
+    slot = volume.meta.tenant, volume.app, volume.anonymous.service, volume.anonymous.slot
+    return slot, slot[:3], slot[:2]

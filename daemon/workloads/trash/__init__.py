@@ -1,0 +1,1 @@
+"""Lists, restores and empties the trash, and renames volumes."""

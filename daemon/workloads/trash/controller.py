@@ -1,0 +1,131 @@
+"""Runs the leader's loops that empty the trash, and that copy its entries into volumes."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import grpc
+import trio
+
+from daemon.agent.volumes.role import format_error
+from daemon.leader.context import VoterContext
+from daemon.leader.loops import Loop, for_each
+from daemon.leader.writer import Writer
+from daemon.node.errors import Refused
+from daemon.node.rpc.relay import with_first
+from daemon.state.draft import Draft
+from daemon.state.tasks import gone
+from daemon.state.trash import all_entries, entries_with_id, is_refilling
+from daemon.state.volumes import uses
+from daemon.workloads.previews.plan import OVERDUE_GRACE_MS
+from daemon.workloads.trash.plan import Expiry, expiry_of, has_work, plan_trash
+from proto.objects_pb2 import Task, Volume
+from proto.process import clock
+from proto.process.background_loops import innermost
+from proto.process.fault_boundary import RoundFaultBoundary
+from proto.storage_pb2 import ExportVolumeRequest
+from proto.volume_data_pb2 import ImportVolumeRequest, VolumeTarget
+from raft.store import ChangeBatch
+from spec.volumes.storage import IMAGE
+from spec.volumes.trash import Entry
+
+POLL_INTERVAL_S = 5.0
+STOP_S_MAX = 600.0  # until the tasks of a volume have stopped
+CHUNKS_AHEAD_MAX = 2
+
+
+def trash_loop(writer: Writer) -> Loop:
+    """Times expiry by the monotonic clock, as for previews, so that a wrong date deletes nothing."""
+    boundary = RoundFaultBoundary("trash")
+    ends_s: dict[Expiry, float] = {}
+
+    def plan(draft: Draft) -> None:
+        nonlocal ends_s
+        now_s = clock.monotonic_s()
+        left_ms = {each: each[1] - draft.now_unix_ms for each in map(expiry_of, all_entries(draft.store))}
+        ends_s = {
+            key: ends_s.get(key, now_s + (ms if ms > 0 else OVERDUE_GRACE_MS) / 1000) for key, ms in left_ms.items()
+        }
+        draft.boundary = boundary
+        plan_trash(draft, lambda expiry: ends_s[expiry] <= now_s)
+
+    async def work() -> None:
+        if has_work(writer.store):
+            await writer.commit(plan)
+
+    return Loop("trash", POLL_INTERVAL_S, work, needed=has_work, boundary=boundary)
+
+
+def refill_loop(voter: VoterContext) -> Loop:
+    def wakes(batch: ChangeBatch) -> bool:
+        sides = (
+            each for change in batch.changes if change.table == "volumes" for each in (change.before, change.after)
+        )
+        return any(isinstance(each, Volume) and is_refilling(each) for each in sides)
+
+    async def work() -> float:
+        await for_each(voter.store, Volume, partial(_refill, voter), wakes=wakes, chosen=is_refilling)
+        return math.inf
+
+    return Loop("restores from the trash", 0, work, wakes=wakes)
+
+
+async def _refill(voter: VoterContext, first: Volume) -> None:
+    """Carries out the volume's refills until cancelled. A new leader repeats one, which does no harm."""
+    from daemon.workloads.trash.restore_plan import plan_refill_end  # it needs NumPy, which only a leader loads
+
+    store = voter.store
+    while True:
+        while not is_refilling(volume := store.get(Volume, first.meta.id) or Volume()):
+            await store.changed(store.revision)
+        error = ""
+        try:
+            await _copy(voter, volume)
+        except* (Refused, grpc.aio.AioRpcError) as errors:
+            error = format_error(innermost(errors))
+        end = partial(plan_refill_end, volume_id=volume.meta.id, refill=volume.refill, error=error)
+        await voter.leading().writer.commit(end)
+
+
+async def _copy(voter: VoterContext, volume: Volume) -> None:
+    store, refill = voter.store, volume.refill
+    with trio.move_on_after(STOP_S_MAX):
+        while any(uses(task, volume) and not gone(task) for task in store.table(Task).by("node", volume.node_id)):
+            await store.changed(store.revision)
+    if entries_with_id(store, refill.id):  # it was done under an earlier leader
+        return
+    entries = (
+        each for each in entries_with_id(store, refill.entry_id) if each.volume.meta.tenant == volume.meta.tenant
+    )
+    if (entry := next(entries, None)) is None:
+        raise Refused(f"the trash no longer has the entry {refill.entry_id}")
+    first = ImportVolumeRequest()
+    target = first.start
+    target.CopyFrom(VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=True))
+    target.trash_id, target.path = refill.id, entry.record.path
+    put, get = trio.open_memory_channel[ImportVolumeRequest | None](CHUNKS_AHEAD_MAX)
+    async with trio.open_nursery() as nursery:
+        if entry.volume.meta.id == volume.meta.id and volume.storage.driver == IMAGE and not target.path:
+            target.swap_id = entry.id
+            put.send_nowait(None)
+        else:
+            nursery.start_soon(_export, voter, entry, put.send)
+        await voter.forward_to(volume.node_id, "ImportVolume", with_first(first, get.receive))
+        nursery.cancel_scope.cancel()
+
+
+async def _export(
+    voter: VoterContext, entry: Entry, send: Callable[[ImportVolumeRequest | None], Awaitable[None]]
+) -> None:
+    asked = ExportVolumeRequest(volume=entry.volume.meta.id)
+    if entry.snapshot is not None:
+        asked.snapshot = entry.snapshot.id
+    elif not entry.is_whole:
+        asked.trash_id = entry.id
+    await voter.forward_to(
+        entry.volume.node_id, "ExportVolume", asked, lambda reply: send(ImportVolumeRequest(data=reply.data))
+    )
+    await send(ImportVolumeRequest(end=True))
+    await send(None)

@@ -1,0 +1,103 @@
+"""Lists the trash for operators, and finds the entries that they name. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from daemon.node.errors import Kind, Refused
+from daemon.node.ids import id_of
+from daemon.state import unused_data
+from daemon.state.draft import Draft
+from daemon.state.tenants import tenant_of
+from daemon.state.trash import all_entries, settings_of
+from proto.objects_pb2 import Meta, Node, TaskFile, Volume
+from proto.rules.levels import TRASH_LEVEL
+from proto.storage_pb2 import Claim, Trashed, VolumeSource
+from proto.trash_pb2 import TrashEntry
+from raft.store import Store
+from raft.view import caller_view, unfiltered, would_show
+from spec.volumes.trash import NEVER_UNIX_MS, Entry, is_meant, removal_id, whole_entry
+
+
+def visible_entries(store: Store, is_admin: bool) -> list[Entry]:
+    """Returns each entry once, the newest first. `is_admin`: the caller is an admin of the cluster."""
+    found: dict[str, Entry] = {}
+    for entry in [*all_entries(caller_view(store)), *(_unused_entries(store) if is_admin else ())]:
+        if not entry.is_going and (is_admin or not entry.volume.trash.foreign):
+            found.setdefault(entry.id, entry)
+    return [*found.values()]
+
+
+def find_entries(store: Store, ids: Sequence[str], is_admin: bool) -> list[Entry]:
+    """Returns the entries with these ids, or of these removals. Raises Refused."""
+    if not ids:
+        raise Refused("name an entry of `fairway trash ls`")
+    entries = visible_entries(store, is_admin)
+    found: dict[str, Entry] = {}
+    for text in ids:
+        named = {each.id: each for each in entries if is_meant(each.id, text)}
+        if not named:
+            of_name = [each for each in entries if text in (each.origin, each.volume.app)]
+            hint = f"; the newest entry of that name is {of_name[0].id}" if of_name else ""
+            raise Refused(f"the trash has no entry {text[:100]!r}{hint}; see `fairway trash ls`", Kind.NOT_FOUND)
+        found |= named
+    return [*found.values()]
+
+
+def secrets_of(store: Store, entry: Entry) -> list[TaskFile]:
+    files = filter(None, (store.get(TaskFile, each) for each in entry.record.secret_ids))
+    return [each for each in files if each.meta.tenant == entry.volume.meta.tenant]
+
+
+def describe(store: Store, entry: Entry) -> TrashEntry:
+    volume, record = entry.volume, entry.record
+    return TrashEntry(
+        id=entry.id,
+        tenant=tenant_of(volume),
+        app=volume.app,
+        volume=entry.name,
+        path=record.path,
+        snapshot=entry.snapshot.name if entry.snapshot and record.cause == Trashed.CAUSE_SNAPSHOT_REMOVED else "",
+        cause=record.cause,
+        reason=entry.terms.reason,
+        node=(unfiltered(store).get(Node, volume.node_id) or Node()).meta.name,
+        size_bytes=record.size_bytes if record.HasField("size_bytes") else None,
+        since_unix_ms=entry.since_unix_ms,
+        expires_unix_ms=entry.expires_unix_ms if entry.terms.kept_days else 0,
+        secrets=[each.meta.name for each in secrets_of(store, entry)],
+    )
+
+
+def store_unused(draft: Draft, entries: Iterable[Entry]) -> None:
+    """Stores those of the entries that are unused folders so far. Their hosts then rename the folders."""
+    for entry in entries:
+        if draft.get(Volume, entry.volume.meta.id) is None:
+            draft.require_feature_level(TRASH_LEVEL)
+            draft.create(entry.volume)
+
+
+def _unused_entries(store: Store) -> Iterator[Entry]:
+    """Yields the folders that no volume uses. They keep their ids, by which a search or `volume adopt` finds them."""
+    for node, data in unused_data.all_unused(store):
+        find, meant = data.find, unused_data.meant_for(store, data)
+        volume_id = id_of(f"{node.meta.id}/{data.path}/{find.claim}")
+        while (
+            taken := unfiltered(store).get(Volume, volume_id)
+        ) is not None and taken.source.volume_id != find.volume_id:
+            volume_id = id_of(volume_id)
+        volume = Volume(
+            meta=Meta(id=volume_id, name=f"@trash-{volume_id}", tenant=tenant_of(meant or Volume()), format=1),
+            app=(meant or data).app,
+            node_id=node.meta.id,
+            pool=find.pool,
+            storage=find.storage if find.storage.ByteSize() else None,
+            size_bytes=find.storage.size_bytes,
+            claim=Claim(number=find.claim + 1),
+            source=VolumeSource(volume_id=find.volume_id),
+            kept_until_unix_ms=NEVER_UNIX_MS,
+            trash=Trashed(id=removal_id(volume_id), cause=Trashed.CAUSE_UNUSED, foreign=True),
+        )
+        volume.settings.CopyFrom(settings_of(volume))
+        volume.settings.name = meant.meta.name if meant is not None else data.name or "unknown"
+        if taken is None and would_show(store, volume):
+            yield whole_entry(volume)

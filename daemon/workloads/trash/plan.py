@@ -1,0 +1,157 @@
+"""Ends entries of the trash: on request, when they expire, and when a quota, a pool or a bound needs the room. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TypeVar
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.anonymous_volumes import is_unsettled, settle
+from daemon.state.claims import grant, has_held_data, is_leased
+from daemon.state.disk_use import written_bytes
+from daemon.state.draft import Draft
+from daemon.state.quota import quota_of
+from daemon.state.tenants import isolated_tenant, tenant_of
+from daemon.state.trash import all_entries, end_entry, entries_with_id, has_entries, is_being_read, keeps_secret
+from daemon.state.usage import TenantObjects, sized_bytes
+from daemon.workloads.trash.listing import find_entries, store_unused
+from proto.objects_pb2 import Meta, Node, TaskFile, Volume
+from proto.storage_pb2 import Claim, Trashed
+from raft.store import Store
+from spec.volumes.storage import reservations
+from spec.volumes.trash import DAY_MS, Entry, eviction_order, in_trash, inner_entries, is_evictable, is_listed
+
+TENANT_ENTRIES_MAX = 1_000
+VOLUME_ENTRIES_MAX = 32  # within one volume
+ENDED_TASKS_MAX = 10  # entries of one mount point from an app's ended tasks
+UNCONFIRMED_MS = 30 * DAY_MS  # longer, for an entry whose host has been away or has not found the data
+
+K = TypeVar("K")
+Expiry = tuple[str, int]  # the id of an entry, and its time
+
+
+def plan_remove_entries(draft: Draft, ids: Sequence[str], is_admin: bool) -> list[str]:
+    """Deletes entries for good, and returns their ids. Raises Refused."""
+    entries = find_entries(draft.store, ids, is_admin)
+    store_unused(draft, entries)
+    named = {each.id for each in entries}
+    for entry in entries:
+        if is_being_read(draft.store, entry):
+            raise Refused(f"entry {entry.id} is being restored", Kind.NOT_POSSIBLE)
+        if entry.is_whole:
+            within = (each for each in inner_entries(entry.volume) if not each.is_going)
+            named |= {each.id for each in within if len(entries_with_id(draft.store, each.id)) == 1}
+        for each in [entry, *entries_with_id(draft.store, entry.id)]:
+            end_entry(draft, each, Trashed.END_DELETED)
+    return sorted(named)
+
+
+def expiry_of(entry: Entry) -> Expiry:
+    is_confirmed = not entry.is_whole or entry.record.HasField("size_bytes") or is_listed(entry.volume)
+    return entry.id, entry.expires_unix_ms + (0 if is_confirmed else UNCONFIRMED_MS)
+
+
+def has_work(store: Store) -> bool:
+    volumes = store.table(Volume)
+    return bool(volumes.where(has_entries) or volumes.where(is_unsettled) or store.table(TaskFile).where(_is_trashed))
+
+
+def plan_trash(draft: Draft, is_due: Callable[[Expiry], bool]) -> None:
+    """Takes all steps that the trash and anonymous volumes need."""
+    store = draft.store
+    entries = [each for each in all_entries(store) if not each.is_going]
+    evicted = {
+        each.id for each in (*_over_bounds(entries), *_over_quotas(store, entries), *_over_pools(store, entries))
+    }
+
+    def step(entry: Entry) -> None:
+        if is_due(expiry_of(entry)) and not _may_be_needed(store, entry):
+            end_entry(draft, entry, Trashed.END_EXPIRED)
+        elif entry.id in evicted:
+            end_entry(draft, entry, Trashed.END_EVICTED)
+        elif entry.is_whole:
+            _drop_lease(draft, entry.volume)
+
+    for entry in entries:
+        if not draft.full:
+            draft.isolate(entry.volume.meta.id, step, entry)
+    for volume in store.table(Volume).where(in_trash):
+        if volume.node_id not in store.table(Node) and not volume.copies and not draft.full:
+            draft.delete(volume)
+    for volume in store.table(Volume).where(is_unsettled):
+        if not draft.full:
+            draft.isolate(volume.meta.id, settle, draft, volume)
+    for file in store.table(TaskFile).where(_is_trashed):
+        if not draft.full and not keeps_secret(draft, file.meta.id):
+            draft.delete(file)
+
+
+def _is_trashed(file: TaskFile) -> bool:
+    return file.in_trash
+
+
+def _may_be_needed(store: Store, entry: Entry) -> bool:
+    """Returns whether its host has yet to set it aside, or its volume's own data are missing."""
+    volume = entry.volume
+    origin = store.table(Volume).unique("name", (volume.meta.tenant, volume.app, entry.name)) or Volume()
+    return not has_held_data(volume) or origin.HasField("search")
+
+
+def _drop_lease(draft: Draft, volume: Volume) -> None:
+    """Ends the renewals for a volume that no other host can take over any more."""
+    if is_leased(volume) and not (volume.copies or volume.storage.copies) and volume.claim.state == Claim.STATE_ACTIVE:
+        volume = draft.edit(volume)
+        volume.claim.lease_ms = 0
+        grant(volume, Node(meta=Meta(id=volume.node_id)), volume.pool)
+
+
+def _by(entries: Iterable[Entry], key_of: Callable[[Volume], K]) -> dict[K, list[Entry]]:
+    """Groups the evictable entries, each group in the order of eviction."""
+    groups: dict[K, list[Entry]] = {}
+    for entry in eviction_order(entries):
+        groups.setdefault(key_of(entry.volume), []).append(entry)
+    return groups
+
+
+def _over_bounds(entries: Sequence[Entry]) -> Iterator[Entry]:
+    runs = (each for each in entries if each.record.cause == Trashed.CAUSE_TASK_ENDED)
+    for group in _by(runs, lambda each: (each.meta.tenant, each.app, each.anonymous.key)).values():
+        yield from group[:-ENDED_TASKS_MAX]
+    for group in _by((each for each in entries if not each.is_whole), lambda each: each.meta.id).values():
+        yield from group[:-VOLUME_ENTRIES_MAX]
+    for group in _by(entries, tenant_of).values():
+        yield from group[:-TENANT_ENTRIES_MAX]
+
+
+def _over_quotas(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
+    """Yields what does not fit into the part of a quota that the tenant leaves free."""
+    owned = TenantObjects(store, "")
+    for tenant, group in _by((each for each in entries if each.is_whole), tenant_of).items():
+        quota, isolated = quota_of(store, tenant), isolated_tenant(store, tenant)
+        if quota.HasField("disk_bytes"):
+            counted = [each for each in group if isolated or each.volume.storage.size_bytes]
+            yield from _beyond(counted, quota.disk_bytes - sized_bytes(owned.of(tenant)) - written_bytes(isolated))
+        if isolated and quota.HasField("written_bytes"):
+            unsized = [each for each in group if not each.volume.storage.size_bytes]
+            yield from _beyond(unsized, quota.written_bytes - written_bytes(isolated))
+
+
+def _over_pools(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
+    """Yields the images whose share of a pool was given to other volumes. Hosts watch the free space themselves."""
+    images = (each for each in entries if each.is_whole and each.volume.storage.size_bytes)
+    for (node_id, name), group in _by(images, lambda each: (each.node_id, each.pool)).items():
+        reserved = store.table(Volume).grouped(_firm_reservations, (node_id, name))
+        for pool in (store.get(Node, node_id) or Node()).description.storage.pools:
+            if pool.name == name and pool.size_bytes:
+                yield from _beyond(group, pool.size_bytes - sum(each.storage.size_bytes for each in reserved))
+
+
+def _firm_reservations(volume: Volume) -> set[tuple[str, str]]:
+    return set() if is_evictable(volume) else {*reservations(volume)}
+
+
+def _beyond(entries: Sequence[Entry], room_bytes: int) -> Iterator[Entry]:
+    for entry in reversed(entries):
+        room_bytes -= entry.volume.storage.size_bytes or entry.record.size_bytes
+        if room_bytes < 0:
+            yield entry

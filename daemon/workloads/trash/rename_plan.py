@@ -1,0 +1,91 @@
+"""Gives a volume, or all data of an app, another name. Pure; raises Refused."""
+
+from __future__ import annotations
+
+from daemon.node.errors import Kind, Refused
+from daemon.state import anonymous_volumes
+from daemon.state.claims import has_held_data
+from daemon.state.draft import Draft
+from daemon.state.lookup import find_volume
+from daemon.state.trash import entries_of_app, generated_secrets, mark_removed, new_record
+from daemon.state.volume_group import users_of
+from daemon.state.volumes import check_unused
+from daemon.workloads.trash.restore_plan import Transfer, is_busy, plan_transfers
+from daemon.workloads.trash.secrets import Reseal
+from proto.objects_pb2 import Service, Task, Volume
+from proto.storage_pb2 import Trashed
+from proto.trash_pb2 import SECRET_CHOICE_RESTORE, RenameVolumeRequest, RestoredVolumes
+from raft.view import caller_view
+from spec.volumes.storage import MEMORY, full_name, volume_and_slots
+from spec.volumes.trash import Entry, in_trash, is_meant, whole_entry
+
+
+def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> RestoredVolumes:
+    if request.old_name == request.new_name or not (request.old_name and request.new_name):
+        raise Refused("the old and the new name must differ")
+    transfers = _of_app(draft, request) if request.app else _of_volume(draft, request)
+    for transfer in [*transfers]:
+        source, target = transfer.source.volume, draft.store.table(Volume).unique("name", transfer.key)
+        if is_busy(source):
+            raise Refused(f"volume {full_name(source)} is busy; try again", Kind.NOT_POSSIBLE)
+        check_unused(source, draft.store.table(Task).by("node", source.node_id))
+        if target is None:
+            continue
+        if target.meta.id == source.meta.id:
+            raise Refused("the old and the new name must differ")
+        if not has_held_data(source) or source.storage.driver == MEMORY:
+            if not request.app:
+                raise Refused(f"volume {full_name(source)} has no data to give to {transfer.full_name}", Kind.CONFLICT)
+            transfers.remove(transfer)
+            mark_removed(draft, draft.edit(source))
+        elif has_held_data(target) and not request.replace:
+            words = f"volume {transfer.full_name} exists; with --replace its data go to the trash"
+            raise Refused(words, Kind.CONFLICT)
+    reply = plan_transfers(draft, transfers, SECRET_CHOICE_RESTORE if request.app else request.secrets, reseal)
+    for transfer, restored in zip(transfers, reply.restored, strict=True):
+        restored.source = transfer.source.origin
+        if transfer.source.volume.backup_status.HasField("good"):
+            reply.warnings.append(f"the backups so far keep the name {restored.source}")
+    return reply
+
+
+def _as_entry(draft: Draft, volume: Volume) -> Entry:
+    if in_trash(volume):
+        return whole_entry(volume)
+    return Entry(volume, new_record(draft, volume, Trashed.CAUSE_REMOVED), is_whole=True)
+
+
+def _of_volume(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
+    volume = find_volume(draft.store, request.old_name, exact=True)
+    for service, _ in users_of(draft, volume):
+        words = f"volume {full_name(volume)} is used by {service.app}/{service.meta.name}"
+        raise Refused(f"{words}; run `fairway down` first, or deploy without that volume", Kind.NOT_POSSIBLE)
+    app, _, name = request.new_name.rpartition("/")
+    family = volume_and_slots(volume, draft.store.table(Volume).by("app", (volume.meta.tenant, volume.app)))
+    return [
+        Transfer(_as_entry(draft, each), app, name + each.meta.name.removeprefix(volume.meta.name)) for each in family
+    ]
+
+
+def _of_app(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
+    store, old, new = draft.store, request.old_name, request.new_name
+    tenants = {each.meta.tenant for each in caller_view(store).table(Volume) if each.app == old}
+    if len(tenants) > 1:
+        raise Refused(f"several tenants have an app {old}; choose one with --tenant")
+    app = next(iter(tenants), ""), old
+    if store.table(Service).by("app", app):
+        raise Refused(
+            f"app {old} is running; stop it first with `fairway rm {old}`, which keeps its data", Kind.NOT_POSSIBLE
+        )
+    volumes = [*store.table(Volume).by("app", app), *anonymous_volumes.of_app(draft, *app)]
+    sources = {each.meta.name: _as_entry(draft, each) for each in volumes if not in_trash(each)}
+    removed = [each for each in entries_of_app(store, *app) if each.record.cause == Trashed.CAUSE_SERVICE_REMOVED]
+    for entry in removed:  # the anonymous volumes that it had when it was stopped
+        if is_meant(entry.id, removed[0].id.partition("-")[0]):
+            sources.setdefault(entry.name, entry)
+    if not sources:
+        raise Refused(f"there are no volumes of an app {old!r}", Kind.NOT_FOUND)
+    for file in generated_secrets(store, *app):
+        if not file.meta.name.startswith(f"{old}_"):  # its Compose file has named it
+            draft.edit(file).app = new
+    return [Transfer(entry, new, name) for name, entry in sorted(sources.items())]

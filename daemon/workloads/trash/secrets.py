@@ -1,0 +1,90 @@
+"""Gives an app the generated secrets that restored or renamed data ask for. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from copy import deepcopy
+
+from daemon.leader.orchestration.services.secrets import newest_of
+from daemon.node.errors import Kind, Refused
+from daemon.node.identity.file_sealing import FINGERPRINT_BYTES, same_content
+from daemon.state.claims import has_held_data
+from daemon.state.draft import Draft
+from daemon.state.volumes import key_in_file
+from daemon.workloads.commands.secrets import create_version, move_services
+from proto.files_pb2 import FILE_KIND_SECRET
+from proto.objects_pb2 import Service, TaskFile, Volume
+from proto.trash_pb2 import SECRET_CHOICE_RESTORE, SecretChoice
+from spec.formatting import names_text
+from spec.http.files import all_files
+from spec.volumes.storage import full_name
+
+Reseal = Callable[[TaskFile, str], TaskFile]  # returns the secret's value, sealed for another name
+
+
+def stage_secrets(
+    draft: Draft,
+    files: Iterable[TaskFile],
+    targets: Sequence[Volume],
+    choice: SecretChoice.ValueType,
+    reseal: Reseal,
+) -> list[TaskFile]:
+    """Returns new, unstored versions of those secrets that the app of `targets` lacks or must get back.
+
+    Raises Refused if the app's other data may depend on a present value, and the operator has not chosen."""
+    tenant, app = targets[0].meta.tenant, targets[0].app
+    staged: dict[str, TaskFile] = {}
+    for file in files if app else ():
+        own_name = file.meta.name.removeprefix(f"{file.app}_")
+        name = file.meta.name if own_name == file.meta.name else f"{app}_{own_name}"
+        present = newest_of(draft.store, tenant, FILE_KIND_SECRET, name)
+        if name in staged or (present is not None and not (present.generated and present.app == app)):
+            continue
+        fresh = reseal(file, name)
+        if present is None or (not same_content(present, fresh) and _replaces(draft, present, targets, choice)):
+            fresh.app, fresh.generated, fresh.outlives_app = app, True, file.outlives_app
+            fresh.meta.labels.update(file.meta.labels)
+            staged[name] = fresh
+    return [*staged.values()]
+
+
+def hold_secret(draft: Draft, file: TaskFile) -> str:
+    """Stores a staged secret without giving it to its app yet, and returns its id."""
+    held = deepcopy(file)
+    held.meta.id, held.in_trash, held.fingerprint = draft.new_id(), True, file.fingerprint[:FINGERPRINT_BYTES]
+    return draft.create(held).meta.id
+
+
+def release_secret(draft: Draft, file: TaskFile) -> None:
+    """Makes a staged secret the newest version of its name, which its services get through new tasks."""
+    present = newest_of(draft.store, file.meta.tenant, file.kind, file.meta.name)
+    if present is None or (present.app == file.app and not same_content(present, file)):
+        made = create_version(draft, file, present, file.app)
+        made.in_trash = False
+        if present is not None:
+            move_services(draft, made, present.version)
+
+
+def _replaces(draft: Draft, present: TaskFile, targets: Sequence[Volume], choice: SecretChoice.ValueType) -> bool:
+    if choice:
+        return choice == SECRET_CHOICE_RESTORE
+    app = present.meta.tenant, present.app
+    services = draft.store.table(Service).by("app", app)
+    users = [each for each in services if any(mount.name == present.meta.name for mount in all_files(each.spec))]
+
+    def may_depend(volume: Volume) -> bool:
+        is_own = any(each.meta.name == volume.anonymous.service for each in users)
+        return not services or is_own or bool(key_in_file(volume, users))
+
+    if not any(map(may_depend, targets)):
+        return False
+    names = {each.meta.name for each in targets}
+    others = (each for each in draft.store.table(Volume).by("app", app) if each.meta.name not in names)
+    if depending := sorted(full_name(each) for each in others if has_held_data(each) and may_depend(each)):
+        raise Refused(
+            f"these data are from when secret {present.meta.name} had another value, and "
+            f"{names_text(depending, 'volumes')} may need the present one. If these data hold that password, as a "
+            "database does, add `--secrets restore`; otherwise `--secrets keep`",
+            Kind.NOT_POSSIBLE,
+        )
+    return True

@@ -1,0 +1,36 @@
+"""Names anonymous volumes, and says where a task has them."""
+
+from __future__ import annotations
+
+import hashlib
+import posixpath
+import re
+from collections.abc import Iterable
+
+from proto.objects_pb2 import Mount
+from proto.storage_pb2 import Anonymous
+
+_TARGET_CHARACTERS_MAX = 60
+
+
+def normal_target(target: str) -> str:
+    return posixpath.normpath("/" + target.lstrip("/"))
+
+
+def target_key(target: str) -> str:
+    """Returns the digest of a mount point, with which the id of a new anonymous volume ends."""
+    return hashlib.sha256(target.encode()).hexdigest()[:12]
+
+
+def anonymous_targets(mounts: Iterable[Mount], image_volumes: Iterable[str]) -> list[str]:
+    """Returns the mount points of a task's anonymous volumes: those of its spec, and uncovered ones of its image."""
+    is_anonymous = dict.fromkeys(map(normal_target, image_volumes), True)
+    for mount in mounts:
+        is_anonymous[normal_target(mount.target)] = mount.kind == Mount.KIND_VOLUME and not mount.source
+    return sorted(target for target in is_anonymous if is_anonymous[target])
+
+
+def anonymous_name(owner: Anonymous) -> str:
+    """Returns a name such as `db.1@var-lib-db`, which no Compose file can give a volume."""
+    place = re.sub(r"[^A-Za-z0-9_]+", "-", owner.target)[-_TARGET_CHARACTERS_MAX:].strip("-")
+    return f"{owner.service}.{owner.slot}@{place or owner.key}"

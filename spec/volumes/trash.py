@@ -1,0 +1,161 @@
+"""Defines the entries of the trash: what they hold, how long they stay, and which go first when space is needed.
+
+An entry is a whole volume under a hidden name, a snapshot, or an earlier content within a volume's own file system.
+"""
+
+from __future__ import annotations
+
+import enum
+import hashlib
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from proto.objects_pb2 import Volume
+from proto.storage_pb2 import Trashed, VolumeSnapshot
+from spec.volumes.storage import IMAGE, LOCAL, driver_of
+
+DAY_MS = 86_400_000
+KEPT_DAYS = 7
+NEVER_UNIX_MS = 1 << 52
+REMOVAL_CHARACTERS, PART_CHARACTERS = 8, 6  # of an entry's id, before and after its dash
+
+
+class Eviction(enum.IntEnum):
+    FIRST = 0  # removed on purpose
+    LAST = 1  # only when the disk is about to fill up
+    NEVER = 2
+
+
+@dataclass(frozen=True)
+class Terms:
+    reason: str
+    kept_days: int = KEPT_DAYS  # 0: until an operator deletes it
+    eviction: Eviction = Eviction.FIRST
+
+
+TERMS = {
+    Trashed.CAUSE_REMOVED: Terms("removed"),
+    Trashed.CAUSE_PREVIEW_EXPIRED: Terms("preview expired"),
+    Trashed.CAUSE_REPLACED: Terms("replaced"),
+    Trashed.CAUSE_SNAPSHOT_REMOVED: Terms("snapshot removed"),
+    Trashed.CAUSE_CONVERTED: Terms("converted"),
+    Trashed.CAUSE_PRUNED: Terms("pruned"),
+    Trashed.CAUSE_TASK_ENDED: Terms("task ended"),
+    Trashed.CAUSE_SERVICE_REMOVED: Terms("service removed", eviction=Eviction.LAST),
+    Trashed.CAUSE_LEFT_BEHIND: Terms("left behind", eviction=Eviction.LAST),
+    Trashed.CAUSE_FAILOVER: Terms("failover", 30, Eviction.NEVER),
+    Trashed.CAUSE_DIVERGED: Terms("diverged", 0, Eviction.NEVER),
+    Trashed.CAUSE_AHEAD: Terms("newer than its volume", 0, Eviction.NEVER),
+    Trashed.CAUSE_UNUSED: Terms("unused", 0, Eviction.NEVER),
+}
+
+
+@dataclass(frozen=True)
+class Entry:
+    """Points at one entry. `record` is a part of `volume`, which holds the data."""
+
+    volume: Volume
+    record: Trashed
+    is_whole: bool = False
+    snapshot: VolumeSnapshot | None = None
+
+    @property
+    def id(self) -> str:
+        return self.record.id or removal_id(self.volume.meta.id)
+
+    @property
+    def terms(self) -> Terms:
+        return TERMS.get(self.record.cause, TERMS[Trashed.CAUSE_UNUSED])
+
+    @property
+    def name(self) -> str:
+        """Returns the name within the app that the data had."""
+        return self.volume.settings.name or self.volume.meta.name.partition("@lost-")[0]
+
+    @property
+    def origin(self) -> str:
+        return f"{self.volume.app}/{self.name}".removeprefix("/")
+
+    @property
+    def since_unix_ms(self) -> int:
+        return self.record.since_unix_ms or self.volume.meta.created_unix_ms
+
+    @property
+    def expires_unix_ms(self) -> int:
+        return self.volume.kept_until_unix_ms if self.is_whole else self.expiry_from(self.since_unix_ms)
+
+    @property
+    def is_going(self) -> bool:
+        return bool(self.record.end) or (in_trash(self.volume) and self.volume.removing)
+
+    def expiry_from(self, unix_ms: int) -> int:
+        return unix_ms + self.terms.kept_days * DAY_MS if self.terms.kept_days else NEVER_UNIX_MS
+
+
+def removal_id(unique: str) -> str:
+    return hashlib.sha256(unique.encode()).hexdigest()[:REMOVAL_CHARACTERS]
+
+
+def entry_id(removal: str, volume_id: str) -> str:
+    """Returns the id of one volume's entry in a removal of several."""
+    return f"{removal}-{removal_id(volume_id)[:PART_CHARACTERS]}"
+
+
+def in_trash(volume: Volume) -> bool:
+    return bool(volume.kept_until_unix_ms)
+
+
+def is_listed(volume: Volume) -> bool:
+    """Returns whether the `volume` commands know it. What a failover has set aside keeps its name NAME@lost-TIME."""
+    return not in_trash(volume) or volume.trash.cause == Trashed.CAUSE_FAILOVER
+
+
+def is_named(volume: Volume) -> bool:
+    """Returns whether it is listed and not anonymous. Only such volumes count for quotas, and hold hosts and apps."""
+    return is_listed(volume) and not volume.HasField("anonymous")
+
+
+def can_be_kept(volume: Volume) -> bool:
+    """Returns whether its data lie in a pool, where they can outlast it."""
+    return driver_of(volume.storage) in (LOCAL, IMAGE) and not volume.driver_options
+
+
+def listed_snapshots(volume: Volume) -> list[VolumeSnapshot]:
+    return [each for each in volume.snapshots if not each.HasField("trash")]
+
+
+def whole_entry(volume: Volume) -> Entry:
+    return Entry(volume, volume.trash, is_whole=True)
+
+
+def inner_entries(volume: Volume) -> list[Entry]:
+    """Returns the entries that take space within the volume."""
+    snapshots = (each for each in volume.snapshots if each.HasField("trash") and each.handle)
+    return [
+        *(Entry(volume, each) for each in volume.replaced.entries),
+        *(Entry(volume, each.trash, snapshot=each) for each in snapshots),
+    ]
+
+
+def entries_of(volume: Volume) -> list[Entry]:
+    return [whole_entry(volume), *inner_entries(volume)] if in_trash(volume) else inner_entries(volume)
+
+
+def eviction_order(entries: Iterable[Entry], up_to: Eviction = Eviction.LAST) -> list[Entry]:
+    """Returns the entries that may make room, the first to go first."""
+    evictable = (each for each in entries if each.terms.eviction <= up_to)
+    return sorted(evictable, key=lambda each: (not each.is_going, each.terms.eviction, each.since_unix_ms, each.id))
+
+
+def is_evictable(volume: Volume) -> bool:
+    """Returns whether the volume's space counts as free, because it leaves the trash when that is needed."""
+    return in_trash(volume) and whole_entry(volume).terms.eviction < Eviction.NEVER
+
+
+def undo_command(trash_id: str) -> str:
+    return f"fairway trash restore {trash_id}"
+
+
+def is_meant(trash_id: str, text: str) -> bool:
+    """Returns whether the text names that entry, or the removal that it is part of."""
+    return text in (trash_id, trash_id.partition("-")[0])

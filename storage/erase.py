@@ -1,0 +1,93 @@
+"""Removes the data of volumes for good. No other module does, and `./run check` holds that.
+
+Each function stands for one reason why nothing is lost. Data that fit none of them go to the trash (storage/trash.py).
+All but `subvolumes` block.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import stat
+import struct
+import subprocess
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from proto.process import durable
+from storage.mounting import run
+
+REMOVING = ".removing-"
+_SCRATCH = (REMOVING, ".data.importing", ".data.fill", ".incoming", ".received", ".convert", "incoming")
+_GET_FLAGS, _SET_FLAGS, _IMMUTABLE_OR_APPEND = 0x80086601, 0x40086602, 0x30  # <linux/fs.h>
+_SET_SUBVOLUME_FLAGS = 0x4008941A  # <linux/btrfs.h>
+
+
+def scratch(path: Path) -> None:
+    """Removes what Fairway has staged for an import, a transfer or a conversion."""
+    assert any(part.startswith(_SCRATCH) for part in path.parts), f"{path} is not scratch space"
+    _remove_tree(path)
+
+
+def superseded(path: Path) -> None:
+    """Removes a point, or a copy's content, whose data the volume has in the same or a later state."""
+    _remove_tree(path)
+
+
+def discarded(folder: Path) -> None:
+    """Removes a volume, a copy or an entry of the trash that the cluster has given up, all or nothing."""
+    removing = folder.with_name(f"{REMOVING}{folder.name}")
+    if folder.exists():
+        _remove_tree(removing)
+        durable.rename(folder, removing)
+    _remove_tree(removing)
+
+
+def unwritten(folder: Path) -> None:
+    """Removes a folder that has only the files of an image or a project."""
+    discarded(folder)
+
+
+def unwritten_file(folder: int, name: bytes) -> None:
+    """Removes a file of a project that no task has changed."""
+    os.unlink(name, dir_fd=folder)
+
+
+def record(path: Path) -> None:
+    """Removes one of Fairway's own files beside the data."""
+    path.unlink(missing_ok=True)
+
+
+async def subvolumes(paths: Sequence[Path]) -> None:
+    """Removes btrfs subvolumes that are superseded or discarded."""
+    await run(["btrfs", "subvolume", "delete", *paths])
+
+
+def _remove_tree(path: Path) -> None:
+    """Removes what it can of a folder, or whatever else is there. Links are not followed."""
+    with suppress(OSError):
+        path.unlink()
+    with suppress(RecursionError):
+        shutil.rmtree(path, ignore_errors=True)
+    if path.is_dir() and not path.is_symlink():  # tasks can make files that resist, and folders of any depth
+        with suppress(OSError, RecursionError):
+            for _, _, names, folder in os.fwalk(path):
+                _unprotect(folder, names)
+        subprocess.run(["rm", "-rf", "--", path], check=False, stderr=subprocess.DEVNULL)
+
+
+def _unprotect(folder: int, names: Iterable[str]) -> None:
+    """Makes a read-only btrfs subvolume writable, and clears the flags of chattr(1) that forbid a removal."""
+    with suppress(OSError):
+        fcntl.ioctl(folder, _SET_SUBVOLUME_FLAGS, bytes(8))
+    for name in (".", *names):
+        with suppress(OSError):
+            if stat.S_IFMT(os.stat(name, dir_fd=folder, follow_symlinks=False).st_mode) in (stat.S_IFDIR, stat.S_IFREG):
+                file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=folder)
+                try:
+                    (flags,) = struct.unpack("I", fcntl.ioctl(file, _GET_FLAGS, bytes(4)))
+                    fcntl.ioctl(file, _SET_FLAGS, struct.pack("I", flags & ~_IMMUTABLE_OR_APPEND))
+                finally:
+                    os.close(file)

@@ -1,0 +1,41 @@
+"""Records, beside a volume's data, the newest point that each other host was sent.
+
+The record is written before the point is sent, and goes back in time with the disk. So a copy that has a later point is
+ahead of these data, and must not be overwritten. Blocks; raises OSError.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import threading
+from pathlib import Path
+
+from proto.process import durable
+
+SENT = "sent.json"
+_ANY_HOST = ""
+
+
+class SentPoints:
+    def __init__(self, folder: Path, first_point: str) -> None:
+        """`first_point` is later than all that hosts may have got before the data had a record."""
+        self._path = folder / SENT
+        self._lock = threading.Lock()
+        self._points = {_ANY_HOST: first_point}
+        try:
+            self._points.update(json.loads(self._path.read_text()))
+        except (FileNotFoundError, ValueError, TypeError):
+            with contextlib.suppress(OSError):  # the first transfer writes it too
+                self._write(self._points)
+
+    def newest(self, node_id: str) -> str:
+        return self._points.get(node_id, self._points[_ANY_HOST])
+
+    def note(self, node_id: str, point: str) -> None:
+        with self._lock:
+            self._write(self._points | {node_id: max(point, self.newest(node_id))})
+
+    def _write(self, points: dict[str, str]) -> None:
+        durable.write(self._path, json.dumps(points).encode())
+        self._points = points
