@@ -28,12 +28,12 @@ from storage.volumes import LocalVolume, LocalVolumes
 def folder_id(view: HostView, volumes: LocalVolumes, task: Task, target: str) -> str:
     """Returns the id of a task's anonymous volume. `Task.inherits` covers those that the leader did not know yet."""
     key = target_key(target)
-    for volume in view.volumes:
+    inherited = anonymous_id(task.inherits or task.meta.id, target)
+    stored = view.volume(inherited) or Volume()
+    for volume in [stored] if stored.anonymous.task_id == task.meta.id and not in_trash(stored) else view.volumes:
         if (volume.anonymous.task_id, volume.anonymous.key) == (task.meta.id, key) and not in_trash(volume):
             return volume.meta.id
     if task.inherits:
-        inherited = anonymous_id(task.inherits, target)
-        stored = view.volume(inherited) or Volume()
         is_free = inherited not in view.used_volume_ids or (stored.HasField("anonymous") and not is_leaving(stored))
         if is_free and volumes.path(inherited).exists():
             return inherited
@@ -97,8 +97,10 @@ class AnonymousVolumes:
         due = {(each.meta.id, each.anonymous.task_id) for each in host.view.volumes if _may_be_blank(each)}
         self._written &= due
         found = {}
+        inherited = {task.inherits for task in host.view.tasks}
         for volume_id, task_id in sorted(due - self._written):
-            if host.has_task(task_id) or host.view.item(f"task/{task_id}") is not None:
+            is_held = host.has_task(task_id) or host.view.item(f"task/{task_id}") is not None
+            if is_held or volume_id.partition("-")[0] in inherited:
                 continue
             if await trio.to_thread.run_sync(initial_files.is_unwritten, self._volumes.path(volume_id)):
                 found[volume_id] = task_id

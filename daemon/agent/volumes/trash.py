@@ -115,7 +115,7 @@ class HostTrash:
             await self._watch_pool(pool)
         for volume in holders:
             role = host.roles.get(volume.meta.id)
-            if isinstance(role, Primary) and role.hold.tasks and not in_trash(volume):
+            if isinstance(role, Primary) and (role.hold.tasks or host.pins[role.id]) and not in_trash(volume):
                 status = await space.measure(role.driver)
                 if status is not None and lacks_room(status, VOLUME_FREE_SHARE_MIN):
                     host.evictor.ask(eviction_order(inner_entries(volume))[0])

@@ -46,7 +46,7 @@ def find_entries(store: Store, ids: Sequence[str], is_admin: bool) -> list[Entry
 
 def secrets_of(store: Store, entry: Entry) -> list[TaskFile]:
     files = filter(None, (store.get(TaskFile, each) for each in entry.record.secret_ids))
-    return [each for each in files if each.meta.tenant == entry.volume.meta.tenant]
+    return [each for each in files if each.generated and each.meta.tenant == entry.volume.meta.tenant]
 
 
 def describe(store: Store, entry: Entry) -> TrashEntry:
