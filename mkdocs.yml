@@ -44,10 +44,12 @@ nav:
       - guides/backups.md
       - guides/releases.md
       - guides/environments.md
+      - guides/rename.md
       - guides/ci.md
       - guides/monitoring.md
       - guides/hosts.md
       - guides/team.md
+      - guides/undo.md
       - guides/restore.md
       - guides/migrate.md
       - guides/troubleshooting.md
@@ -75,6 +77,7 @@ nav:
           - reference/devices.md
       - Data:
           - reference/volumes.md
+          - reference/trash.md
           - reference/storage.md
           - reference/failover.md
           - reference/postgres-ha.md

@@ -16,7 +16,7 @@ GROUPS = {
     "Apps": "deploy plan render build ls show scale restart history rollback down rm service import",
     "Tasks and jobs": "ps logs exec run trigger attach debug cp port-forward top signal task",
     "Images and secrets": "image registry secret config",
-    "Volumes and backups": "volume backup df prune",
+    "Volumes and backups": "volume trash backup df prune",
     "Network and HTTP": "route issuer network region",
     "Monitoring": "status why doctor ui alert webhook events stats metrics inspect chaos",
     "Hosts and the cluster": "init join leave reconnect host maintenance rebalance upgrade signer cluster raft",
