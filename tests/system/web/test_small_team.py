@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
+import tarfile
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.system.cluster import Cluster, run_in_task
+from tests.system.conftest import unique_name
 from tests.system.web.browser import PHONE, User, signed_in
 from tests.system.web.finding import button, confirm, follow, host_row, item, row, style_of, tab
 
@@ -153,8 +156,36 @@ def test_a_volume_shows_its_copy_and_takes_a_snapshot(admin: User, cluster: Clus
         expect(snapshot).to_contain_text(re.compile("just now|ago"))
         assert [each["name"] for each in stored("snapshots")] == ["before-upgrade"]
         admin.assert_accessible()
+
+        cluster.fairway("volume", "snapshot", "--rm", "files/data", "before-upgrade")
+        expect(snapshot).to_have_count(0)
+        expect(row(admin.go("/trash"), "files/data (before-upgrade)")).to_contain_text("snapshot removed")
     finally:
         cluster.remove("files")
+
+
+def test_the_trash_has_a_removed_volume_and_the_command_that_restores_it(
+    viewer: User, cluster: Cluster, tmp_path: Path
+) -> None:
+    name = unique_name()
+    cluster.fairway("volume", "create", name, "--host", "host-2")
+    try:
+        with tarfile.open(archive := tmp_path / "data.tar", "w") as packed:
+            packed.add(__file__, "rows")
+        cluster.fairway("volume", "import", name, str(archive))
+        follow(page := viewer.open("/"), "Trash")
+        cluster.fairway("volume", "rm", name)
+        cells = [name, "removed", "host-2", AMOUNT, "just now|ago", "in [67] days", "fairway trash restore"]
+        expect(row(page, name).get_by_role("cell")).to_have_text([*map(re.compile, cells)])
+        viewer.assert_accessible()
+        follow(row(viewer.go(f"/events?search={name}"), "Volume trashed"), name)
+        expect(page.get_by_role("heading", level=1)).to_have_text("Trash")
+
+        cluster.fairway(*row(page, name).locator("code").inner_text().split()[1:])
+        expect(row(page, name)).to_have_count(0)
+        expect(row(viewer.go("/volumes"), name)).to_contain_text("host-2")
+    finally:
+        cluster.fairway("volume", "rm", name, ok=False)
 
 
 def test_a_deploy_and_a_removal_are_one_line_each(viewer: User, cluster: Cluster) -> None:

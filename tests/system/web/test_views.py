@@ -371,7 +371,7 @@ def assert_all_views_accessible(user: User, cluster: Cluster) -> None:
     volume = cluster.json("volume", "inspect", "store/data")[0]["meta"]["id"]
     objects = ["/hosts/host-1", "/apps/default/store", f"/tasks/{task}", f"/volumes/{volume}"]
     tabs = [f"{WEB}?tab={name}" for name in ("overview", "logs", "metrics", "routes", "revisions")]
-    others = ["/hosts?tab=metrics", "/audit", "/services/default/store/gpu?tab=why", "/doctor"]
+    others = ["/hosts?tab=metrics", "/trash", "/audit", "/services/default/store/gpu?tab=why", "/doctor"]
     user.open("/")
     user.assert_accessible()
     for path in [*(f"/{name}" for name in lists), *objects, *tabs, *others]:

@@ -28,6 +28,7 @@ import { Urls } from "./urls";
 import { Cpu, HostCpu, HostMemory, LastBackup, ServiceMemory, VolumeUse } from "./usage";
 
 const URLS_IN_ROW_MAX = 2;
+const TRASH_ACTIONS = ["trashed", "expired", "evicted", "deleted"];
 const PROBLEMS = { "Only problems": { problems: true } };
 
 export function fullName({ app, name }: { app: string; name: string }): string {
@@ -95,7 +96,7 @@ export function subjectUrl({ kind, action, subject, subjectId, tenant, app }: Ev
   if (action === "removed" || !subjectId) return undefined;
   if (kind === "node") return links.host(subjectId);
   if (kind === "task") return links.task(subjectId);
-  if (kind === "volume") return links.volume(subjectId);
+  if (kind === "volume") return TRASH_ACTIONS.includes(action) ? "/trash" : links.volume(subjectId);
   if (kind === "maintenance") return links.maintenance(subjectId);
   if (kind === "service" && app) return links.service(tenant, app, subject.slice(subject.lastIndexOf("/") + 1));
   return kind === "app" && app ? links.app(tenant, app) : undefined;

@@ -17,6 +17,7 @@ import { OverviewView } from "./overview";
 import { RolloutsView } from "./rollouts";
 import { ServiceView } from "./service";
 import { TaskView } from "./task";
+import { TrashView } from "./trash";
 import { VolumesView, VolumeView } from "./volume";
 
 export interface Section {
@@ -53,6 +54,7 @@ export const SECTIONS: Section[] = [
   { title: "Rollouts", path: "/rollouts", icon: "rollout", shortcut: "u", view: () => <RolloutsView /> },
   { ...listed("Routes", ROUTES), icon: "route", shortcut: "r" },
   { title: "Volumes", path: "/volumes", view: () => <VolumesView />, icon: "volume", shortcut: "v" },
+  { title: "Trash", path: "/trash", view: (tenant) => <TrashView tenant={tenant} />, icon: "trash", shortcut: "b" },
   { title: "Hosts", path: "/hosts", view: () => <HostsView />, icon: "host", shortcut: "h", group: "Cluster" },
   {
     title: "Maintenance",

@@ -75,6 +75,7 @@ function Volume({ volume }: { volume: Row<"volume"> }) {
     { title: "Host", cell: ({ nodeId }) => hostLink(its.copyNodes[nodeId] ?? "") || "a removed host" },
     { title: "Data", cell: copyState },
   ];
+  const snapshots = stored?.snapshots.filter(({ trash }) => !trash) ?? [];
   const failure = stored?.growProblem || stored?.failure?.message;
   return (
     <Page
@@ -98,9 +99,9 @@ function Volume({ volume }: { volume: Row<"volume"> }) {
                   <Table rows={stored.copies} columns={copies} rowKey={(each) => each.id} />
                 </Card>
               )}
-              {!!stored?.snapshots.length && (
+              {snapshots.length > 0 && (
                 <Card title="Snapshots" flush>
-                  <Table rows={stored.snapshots} columns={SNAPSHOTS} rowKey={(each) => each.id} />
+                  <Table rows={snapshots} columns={SNAPSHOTS} rowKey={(each) => each.id} />
                 </Card>
               )}
             </>
