@@ -1,4 +1,4 @@
-"""A pytest plugin that selects the tests of a run by tier, feature and quarter, and says what it has left out."""
+"""A pytest plugin that selects the tests of a run by tier, feature and part, and says what it has left out."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests import quarters, tiers
+from tests import release_parts, tiers
 from tests.features import FEATURES, TESTS, features_of
 
 # The default tier runs these whole, also on real parts. They may use only the programs that ./run installs for it.
@@ -63,12 +63,12 @@ NOT_DEFAULT = (
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--feature", action="append", choices=list(FEATURES), help="only the tests of this feature")
-    parser.addoption("--quarter", type=int, choices=quarters.QUARTERS, help="with `./run test release`: only this part")
+    parser.addoption("--part", type=int, choices=release_parts.PARTS, help="with `./run test release`: only this part")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if config.getoption("quarter") and tiers.TIER != "release":
-        raise pytest.UsageError("only the release tier has quarters: ./run test release --quarter N")
+    if config.getoption("part") and tiers.TIER != "release":
+        raise pytest.UsageError("only the release tier has parts: ./run test release --part N")
 
 
 def pytest_report_header() -> str:
@@ -91,10 +91,10 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
-    """Selects before -k and -m do, so that they do not change the tier or the quarter of a test."""
+    """Selects before -k and -m do, so that they do not change the tier or the part of a test."""
     selected = select(items, tiers.named_files(config))
-    if quarter := config.getoption("quarter"):
-        selected = quarters.of_quarter(selected, quarter)
+    if part := config.getoption("part"):
+        selected = release_parts.of_part(selected, part)
     kept = set(selected)
     config.hook.pytest_deselected(items=[item for item in items if item not in kept])
     items[:] = selected

@@ -16,7 +16,7 @@ from bench.programs import ROOT
 
 pytestmark = pytest.mark.lab
 
-SECONDS = {"database": 300, "recovery": 200, "volume": 200}
+SECONDS = {"database": 300, "recovery": 200, "volume": 400}
 USUAL_SECONDS = 50
 
 

@@ -1,4 +1,4 @@
-""".ci/run with a stand-in for ./run: which quarter it runs, its exit status and its last line."""
+""".ci/run with a stand-in for ./run: which part it runs, its exit status and its last line."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ echo "==== $name $result in 1.00s ===="
 
 
 @pytest.mark.parametrize(
-    ("commits", "quarter", "failing", "last"),
+    ("commits", "part", "failing", "last"),
     [
         (40, 1, "", "test passed"),
         (41, 2, "check", "test passed"),
         (42, 3, "test", "test failed"),
-        (43, 4, "release", "release failed"),
-        (44, 1, "rest", "rest failed"),
+        (47, 8, "release", "release failed"),
+        (48, 1, "rest", "rest failed"),
     ],
 )
-def test_the_commit_selects_the_quarter_and_every_failure_counts(
-    tmp_path: Path, commits: int, quarter: int, failing: str, last: str
+def test_the_commit_selects_the_part_and_every_failure_counts(
+    tmp_path: Path, commits: int, part: int, failing: str, last: str
 ) -> None:
     (tmp_path / ".ci").mkdir()
     shutil.copy(PIPELINE, tmp_path / ".ci")
@@ -42,6 +42,6 @@ def test_the_commit_selects_the_quarter_and_every_failure_counts(
     assert (tmp_path / "calls").read_text().splitlines()[-3:] == [
         "test --costliest 20",
         "test rest --costliest 20",
-        f"test release --quarter {quarter} --costliest 20",
+        f"test release --part {part} --costliest 20",
     ]
     assert (done.returncode, done.stdout.splitlines()[-1]) == (bool(failing), f"==== {last} in 1.00s ====")

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from lab.cluster import Lab
-from tests import quarters, scheduling, selection, tiers
+from tests import release_parts, scheduling, selection, tiers
 
 TESTS = Path(__file__).parents[1]
 
@@ -83,13 +83,15 @@ def fake_test(name: str, *marks: pytest.MarkDecorator, fixture_scope: str = "fun
     return item
 
 
-def test_each_test_is_in_one_quarter_and_the_quarters_are_even() -> None:
-    long = fake_test("long::test", pytest.mark.release(seconds=4 * (quarters.LAB_START_S + quarters.LAB_TEST_S)))
+def test_each_test_is_in_one_part_and_the_parts_are_even() -> None:
+    long = fake_test(
+        "long::test", pytest.mark.release(seconds=4 * (release_parts.LAB_START_S + release_parts.LAB_TEST_S))
+    )
     together = [fake_test(f"shared::{number}", pytest.mark.lab, fixture_scope="module") for number in range(8)]
-    single = [fake_test(f"labs::{number}", pytest.mark.lab) for number in range(8)]
-    parts = [quarters.of_quarter([*single, *together, long], quarter) for quarter in quarters.QUARTERS]
+    single = [fake_test(f"labs::{number}", pytest.mark.lab) for number in range(24)]
+    parts = [release_parts.of_part([*single, *together, long], part) for part in release_parts.PARTS]
     assert parts[:2] == [[long], together]
-    assert len(parts[2]) == len(parts[3]) == 4 and {*parts[2], *parts[3]} == set(single)
+    assert [len(each) for each in parts[2:]] == [4] * 6 and set().union(*parts[2:]) == set(single)
 
 
 def test_the_longest_module_begins_first() -> None:

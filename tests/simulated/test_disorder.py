@@ -20,7 +20,7 @@ from tests.simulated.judge.record import Rule
 
 OF_TRUTH = {Rule.HARM_REPORTED, Rule.NOT_CALLED_WELL, Rule.RIGHT_SUBJECT}  # health/test_truth.py exercises these
 QUICK_SEEDS = range(6)
-RELEASE_SEEDS = [range(first, first + 50) for first in range(6, 206, 50)]  # in four parts, to fit into the quarters
+RELEASE_SEEDS = [range(first, first + 50) for first in range(6, 206, 50)]  # split, to spread over the parts
 
 
 @pytest.mark.parametrize("seed", QUICK_SEEDS)
@@ -28,7 +28,7 @@ def test_seed_passes(seed: int) -> None:
     assert run(seed).problem == ""
 
 
-@pytest.mark.release(seconds=200)
+@pytest.mark.release(seconds=350)
 @pytest.mark.parametrize("seeds", RELEASE_SEEDS, ids=lambda seeds: f"{seeds[0]}..{seeds[-1]}")
 def test_many_seeds_pass_and_exercise_every_rule_and_fault(seeds: range) -> None:
     results = [run(seed) for seed in seeds]

@@ -14,7 +14,7 @@ from tests.volumes.postgres_ha import Shop, four_hosts
 pytestmark = pytest.mark.lab
 
 
-@pytest.mark.release(seconds=480)
+@pytest.mark.release(seconds=900)
 def test_no_commit_is_lost_and_a_dropped_table_comes_back(tmp_path: Path) -> None:
     with four_hosts(tmp_path) as cluster, object_store(cluster):
         shop = Shop(cluster)
