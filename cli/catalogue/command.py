@@ -102,7 +102,7 @@ WIDE = option(
 QUIET = flag("-q", "--quiet", help="print only names or IDs")
 SUMMARY = flag("--summary", help="count by state, and list only what needs attention")
 ALL_TENANTS = flag("-A", "--all-tenants", help="include all tenants that you can see")
-YES = flag("-y", "--yes", help="do not ask on a terminal before volumes are deleted")
+YES = flag("-y", "--yes", help="do not ask on a terminal before data are removed")
 DETACH = flag("-d", "--detach", help="return immediately instead of waiting for the result")
 TIMEOUT = option("--timeout", metavar="DURATION", default="10m", help="stop waiting after this long (default 10m)")
 LABEL = repeated("--label", metavar="NAME=VALUE", help="set a label on this host; may be repeated")

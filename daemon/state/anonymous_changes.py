@@ -51,7 +51,7 @@ def _before_upgrade(draft: Draft, before: Service, after: Service) -> Iterator[s
     is_smaller = after.removing or after.spec.replicas < before.spec.replicas
     may_lose = (is_smaller or after.spec.container.mounts != before.spec.container.mounts) and not is_job(before.spec)
     if may_lose and any(task.status.keeps_data and wanted(task) for task in draft.tasks_of(before.meta.id)):
-        yield "hosts that are not upgraded yet delete the anonymous volumes that it no longer mounts"
+        yield "hosts that are not upgraded yet delete the data in the anonymous volumes that it no longer mounts"
 
 
 def _hidden_parts(draft: Draft, service: Service) -> Iterator[str]:

@@ -83,7 +83,7 @@ def test_a_volume_lives_until_it_is_removed(tmp_path: Path) -> None:
         prepared = await volumes.prepare("task1", "shop", needs, {"data": "v1"})
         assert [mount.wants_image_content for mount in prepared] == [False, True]
         assert len(await volumes.list()) == 2
-        await volumes.remove_anonymous("task1")
+        await volumes.remove(mount_plan.anonymous_id("task1", "/scratch"))
         assert [volume.name for volume in await volumes.list()] == ["data"]
         await volumes.remove("v1")
         await volumes.remove("v1")
@@ -251,7 +251,7 @@ def test_folders_are_made_where_operators_allow_it_and_harmless_files_need_no_le
         if "nfs" not in Path("/proc/filesystems").read_text().split():
             with pytest.raises(errors.StorageFailure, match="this host's kernel has no nfs"):
                 await prepared(remote)
-        await volumes.remove_anonymous("task1")
+        await volumes.release("task1")
         assert await volumes.list() == []
 
     trio.run(body)

@@ -147,7 +147,8 @@ class _Restoring:
             self._check_idle(target, source)
         if _returns_snapshot(transfer):
             return self._return_snapshot(source)
-        if source.is_whole and not source.record.path and (target is None or self._can_swap(source.volume, target)):
+        is_complete = source.is_whole and not source.record.path and not _would_lose_secrets(transfer)
+        if is_complete and (target is None or self._can_swap(source.volume, target)):
             return self._swap(transfer, target)
         volume = draft.edit(target) if target is not None else self._create(transfer)
         volume.ClearField("failure")
@@ -307,6 +308,13 @@ def is_busy(volume: Volume) -> bool:
 
 def _stays_anonymous(transfer: Transfer) -> bool:
     return transfer.source.volume.HasField("anonymous") and bool(transfer.app) and transfer.name == transfer.source.name
+
+
+def _would_lose_secrets(transfer: Transfer) -> bool:
+    """Returns whether the entry must stay in the trash, because its secrets may not follow it to the target."""
+    source = transfer.source
+    is_elsewhere = not transfer.app or transfer.name != source.name
+    return in_trash(source.volume) and bool(source.record.secret_ids) and is_elsewhere
 
 
 def _returns_snapshot(transfer: Transfer) -> bool:

@@ -223,6 +223,7 @@ def test_scale_and_rm(server: ControlServer, fairway: Fairway) -> None:
     assert fairway("scale", "shop/web=3").out == "shop/web: 3 tasks wanted\n"
     server.on("RemoveApp", control_pb2.RemoveAppReply(services=["web"]))
     server.on("RemoveService", control_pb2.RemoveServiceReply())
+    server.on("Inspect", control_pb2.InspectReply())
     assert fairway("rm", "shop", "--volumes").code == 0
     assert server.asked("RemoveApp")[0].volumes
     assert fairway("rm", "shop/web").code == 0

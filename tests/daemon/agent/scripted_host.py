@@ -37,6 +37,9 @@ class ScriptedHost:
             raise TaskFailure(self.failure)
         return 42
 
+    def filled_targets(self, task: objects.Task) -> list[str]:
+        return []
+
     def keeps_data(self, task: objects.Task) -> bool:
         return True
 

@@ -174,6 +174,7 @@ def test_an_expired_preview_can_be_looked_at(one):
     deploy(one, "--expires", "1h")
     one.fairway("trash", "restore", entry["id"], "--into", "look")
     assert (entry["reason"], exported(one, "look", "rows")) == ("preview expired", "mine")
+    assert [each["secrets"] for each in entries(one)] == [["db_password"]]
 
 
 def test_a_volume_in_memory_is_announced_as_lost(one):

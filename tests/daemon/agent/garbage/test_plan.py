@@ -170,8 +170,8 @@ def test_data_of_volumes_goes_only_by_hand() -> None:
         (LocalVolume("busy", "shop", "", "t2"), Folder("busy", 5, NOW - DAY_MS)),
     ]
     items = items_plan.volume_items(volumes, 1, {"known"}, {"t2"}.__contains__, sure=True)
-    assert names(garbage_plan.plan(systems(99), items, NOW, HIGH, LOW)) == ["anon"]
-    assert names(garbage_plan.plan(systems(10), items, NOW, HIGH, LOW, {"volume"})) == ["lost", "anon"]
+    assert names(garbage_plan.plan(systems(99), items, NOW, HIGH, LOW)) == []
+    assert names(garbage_plan.plan(systems(10), items, NOW, HIGH, LOW, {"volume"})) == ["lost"]
     unsure = items_plan.volume_items(volumes, 1, {"known"}, {"t2"}.__contains__, sure=False)
     assert names(garbage_plan.plan(systems(99), unsure, NOW, HIGH, LOW, {"volume"})) == []
 

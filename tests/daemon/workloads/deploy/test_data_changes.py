@@ -62,8 +62,8 @@ CHANGES = {
     "key and target": (app(), app("db", "/db"), "/data changes from volume shop/data to no volume"),
     "name": (app(), app(volume={"shared_name": "fresh"}), "renamed from shop_data to fresh and keeps its data"),
     "to anonymous": (app(), app(""), "from volume shop/data to an anonymous volume, which starts empty"),
-    "from anonymous": (app(""), app(), "to volume shop/data, which starts empty; the old data are deleted"),
-    "anonymous, renamed service": (app(""), app("", service="pg"), "the data in its anonymous volumes are deleted"),
+    "from anonymous": (app(""), app(), "hosts that are not upgraded yet delete the data"),
+    "anonymous, renamed service": (app(""), app("", service="pg"), "hosts that are not upgraded yet delete the data"),
     "to bind": (app(), app(mount=BIND), "from volume shop/data to /srv/db of the host"),
     "from bind": (app(mount=BIND), app(), "from /srv/db of the host to volume shop/data, which starts empty"),
     "to network": (app(), app(volume={"driver_options": NFS}), "from volume shop/data to network volume :/films"),
@@ -123,16 +123,20 @@ def test_a_file_that_changed_while_the_app_was_down(before, after, names):
     assert said(model.deploy(after)) == words.format(*names)
 
 
-@pytest.mark.parametrize(("down", "folder", "told"), [(False, "here", True), (False, "there", False), (True, "", True)])
-def test_an_app_under_another_name(down, folder, told):
-    model, renamed = running(app()), app()
+@pytest.mark.parametrize(
+    ("down", "folder", "service", "told"),
+    [(False, "here", "pg", True), (False, "there", "pg", False), (False, "there", "db", True), (True, "", "db", True)],
+)
+def test_an_app_under_another_name(down, folder, service, told):
+    model, renamed = running(app()), app(service=service)
     model.deploy(app(), objects.Origin(folders=["here"]))
     if down:
         model.apply(transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop")))
         model.settle()
     renamed.name = "store"
     words = "app store starts with the empty volume store/data; if it was called shop before, "
-    words += "its data are in volume shop/data"
+    words += "its data are in volume shop/data. To bring them and its generated secrets along: "
+    words += "`fairway rm shop`, then " * (not down) + "`fairway volume rename --app shop store --replace`"
     assert said(model.deploy(renamed, objects.Origin(folders=[folder]))) == words * told
 
 
@@ -163,7 +167,7 @@ def test_a_rollback_names_both_volumes():
     ("first", "words"),
     [
         (app(replicas=2, **STATEFUL), "no task mounts volume shop/data.2 any more; the data are kept"),
-        (app("", replicas=2), "the data in the anonymous volumes of db.2 will be deleted"),
+        (app("", replicas=2), "hosts that are not upgraded yet delete the data"),
     ],
 )
 def test_scaling_down_says_what_becomes_of_the_data(first, words):

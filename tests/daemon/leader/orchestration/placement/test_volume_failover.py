@@ -8,6 +8,7 @@ from daemon.node.errors import Refused
 from daemon.state.draft import Draft
 from daemon.workloads.commands.services import plan_remove_app
 from daemon.workloads.commands.volumes import explain
+from daemon.workloads.trash.plan import plan_trash
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.storage_pb2 import Storage, VolumeReport
@@ -108,11 +109,17 @@ def test_one_failing_volume_takes_the_others_along_and_the_old_data_stay_for_30_
     model.apply(
         transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop", volumes=True))
     )
-    model.now_unix_ms += 29 * DAY_MS
-    model.run(12)
+
+    def pass_days(count):
+        model.now_unix_ms += count * DAY_MS
+        draft = Draft(model.store, model.now_unix_ms, str)
+        if len(changes := transaction_of(plan_trash, draft, lambda expiry: expiry[1] <= model.now_unix_ms)):
+            model.apply(changes)
+        model.run(12)
+
+    pass_days(29)
     assert len(model.lost()) == len(model.store.table(objects.Volume)) == 2
-    model.now_unix_ms += DAY_MS
-    model.run(4)
+    pass_days(1)
     assert not model.lost()
 
 
