@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from daemon.state.anonymous_changes import anonymous_warnings
 from daemon.state.data_changes import service_data_warnings
 from daemon.state.draft import Draft
 from daemon.workloads.commands.services import plan_remove_app, plan_scale
@@ -172,8 +173,9 @@ def test_a_rollback_names_both_volumes():
 )
 def test_scaling_down_says_what_becomes_of_the_data(first, words):
     model = running(first)
-    after, _ = run_plan(plan_scale, Draft(model.store, 0, str), model.service("db"), 1)
-    assert service_data_warnings(model.store, after) == [f"service db: {words}"]
+    after = plan_scale(draft := Draft(model.store, 0, str), model.service("db"), 1)
+    (warning,) = *service_data_warnings(model.store, after), *anonymous_warnings(draft)
+    assert warning.startswith(f"service db: {words}")
 
 
 def test_the_volumes_of_an_app_that_is_down_can_be_removed():
