@@ -91,6 +91,7 @@ class ImageSettings:
     working_dir: str = "/"
     stop_signal: str = "SIGTERM"
     architecture: str = "amd64"
+    volumes: tuple[str, ...] = ()
 
 
 def archive(settings: ImageSettings, root: RootFilesystem) -> bytes:
@@ -108,6 +109,7 @@ def archive(settings: ImageSettings, root: RootFilesystem) -> bytes:
                 "ExposedPorts": {port: {} for port in settings.exposed},
                 "WorkingDir": settings.working_dir,
                 "StopSignal": settings.stop_signal,
+                **({"Volumes": {path: {} for path in settings.volumes}} if settings.volumes else {}),
             },
             "rootfs": {"type": "layers", "diff_ids": [_digest(layer)]},
             "history": [{"created": _CREATED, "created_by": "fairway lab, from Debian packages"}],
