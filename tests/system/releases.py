@@ -100,9 +100,10 @@ class Released(Site):
 
 
 @contextlib.contextmanager
-def released(version: str, hosts: int, folders: pytest.TempPathFactory) -> Iterator[Released]:
+def released(version: str, hosts: int, folders: pytest.TempPathFactory, **options: Any) -> Iterator[Released]:
+    """Yields a cluster of that version. The options are those of `make_lab`."""
     build = source_tree(COMMITS[version], folders.getbasetemp())
-    with make_lab(hosts, build=build) as lab:
+    with make_lab(hosts, build=build, **options) as lab:
         yield Released(lab, folders.mktemp("project"), build)
         keep_logs(lab)
 

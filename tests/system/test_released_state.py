@@ -14,7 +14,7 @@ from daemon.leader.volume_leases import RESTART_LEASE_MS
 from proto.rules.levels import FEATURE_LEVEL
 from tests.system.backups import PASSPHRASE, join
 from tests.system.cluster import run_in_task, steady_load
-from tests.system.releases import COPIED, Released, released
+from tests.system.releases import COMMITS, COPIED, Released, released
 from tests.system.versions import let_lead, rows
 
 pytestmark = pytest.mark.lab
@@ -76,7 +76,7 @@ MARKER = "a-blue-marker"  # as in APP
 TABLES = ("apps", "services", "volumes", "networks", "task_files", "tenants", "leases")
 TABLES_SINCE_0_3 = ("certificates", "maintenances", "schedules", "webhooks")
 FIRST_VERSIONS = ["0.1.0", pytest.param("0.2.0", marks=pytest.mark.release)]
-VERSIONS_SINCE_0_3 = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.2")
+VERSIONS_SINCE_0_3 = [each for each in COMMITS if each not in ("0.1.0", "0.2.0")]
 LAST_WITHOUT_LEASE_EXTENSION = "0.3.0"
 LAST_WITHOUT_ACCOUNTS = "0.4.0"
 NEED_LEVEL_6 = (

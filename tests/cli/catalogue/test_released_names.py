@@ -42,7 +42,7 @@ for command in COMMANDS:
 MERGED_FUNCTIONS = {"ls_states": "ls"}
 
 
-@pytest.mark.parametrize("version", ["0.7.0", "0.12.2"])
+@pytest.mark.parametrize("version", ["0.7.0", "0.12.2", "0.13.1"])
 def test_every_command_and_option_is_accepted(version, tmp_path_factory):
     tree = source_tree(COMMITS[version], tmp_path_factory.getbasetemp())
     environment = os.environ | {"PYTHONPATH": str(tree)}
