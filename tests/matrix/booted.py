@@ -19,6 +19,7 @@ from tests.matrix.versions import versions
 from tests.matrix.walk import COPY, INSTALL, OUR_PORT, Servers
 from tests.system.cluster import Cluster, steady_load
 
+POOL = Path("/var/lib/fairway/volumes")
 APT = "DEBIAN_FRONTEND=noninteractive apt-get -y --no-install-recommends"
 STEP_SECONDS_MAX = 600
 DRAIN_SECONDS_MAX = 40  # longer than the unit's limits for stop and watchdog
@@ -281,11 +282,18 @@ def crash(hosts: Booted) -> None:
 def purge(hosts: Booted) -> None:
     hosts.shell("host-2", f"{APT} remove fairway && {APT} install {builds.package('next-level')}")
     hosts.wait_whole()
+    hosts.shell("host-1", "fairway volume create kept --host host-3")
+    hosts.shell("host-1", "tar -C /etc -cf /root/kept.tar passwd && fairway volume import kept /root/kept.tar")
     for host in hosts.hosts:
-        hosts.shell(host, f"{APT} purge fairway")
+        has_volumes = bool(hosts.shell(host, f"ls {POOL} 2>/dev/null; true"))  # those in the trash count too
+        assert (f"are kept in {POOL}." in hosts.shell(host, f"{APT} purge fairway 2>&1")) == has_volumes
+        if host == "host-3":
+            hosts.shell(host, f"grep -q ^root: {POOL}/*/data/passwd")
+        if has_volumes:
+            hosts.shell(host, f"rm -r {POOL} && rmdir {POOL.parent}")
         traces = hosts.traces(host)
         assert not (left := traces["files"] + traces["containers"] + traces["nftables"]), left
-    print("  remove keeps the host's place in the cluster; purge leaves no file, container or rule")
+    print("  remove keeps the host's place in the cluster; purge leaves volumes, and no other file, container or rule")
 
 
 STEPS = (install, fence, restart, keep_limits, go_back, upgrade, raise_level, shut_down, crash, reboot, purge)
