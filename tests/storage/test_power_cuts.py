@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import itertools
 import os
@@ -14,7 +15,8 @@ from cli.commands.volumes.data import _written
 from lab import disk as disks
 from proto.objects_pb2 import Mount, Volume
 from proto.process import durable
-from storage import following, mount_plan, volume_import
+from proto.storage_pb2 import FoundVolume
+from storage import following, mount_plan, trash, volume_import
 from storage.drivers.simple import Local
 from storage.population import populate
 from storage.project_files import ProjectFiles
@@ -23,6 +25,7 @@ from storage.volumes import LocalVolumes
 from tests.storage.archives import archive
 from tests.storage.layers import DIGESTS, USER, layer
 from tests.storage.replication import ONE, send
+from tests.tiers import scaled
 
 pytestmark = pytest.mark.root
 
@@ -57,6 +60,68 @@ def test_an_import_and_the_record_of_its_volume(disk):
         disk.cut()
         assert texts(data) == files
     assert [each.name for each in trio.run(volumes.list)] == ["data"]
+
+
+class PowerCut(BaseException):
+    pass
+
+
+def replace_until_cut(data, relative, step_count):
+    """Imports sub/row, and stops before the sync or rename with this number. Returns whether it has ended first."""
+    volume_import.unpack_beside(data, io.BytesIO(archive(("sub/row", b"new", 0o644))))
+    steps = itertools.count()
+
+    def counted(function):
+        def step(*arguments, **options):
+            if next(steps) >= step_count:
+                raise PowerCut
+            return function(*arguments, **options)
+
+        return step
+
+    with pytest.MonkeyPatch.context() as patch, contextlib.suppress(PowerCut):
+        for module, name in ((os, "fsync"), (os, "rename"), (os, "replace"), (volume_import, "rename_with")):
+            patch.setattr(module, name, counted(getattr(module, name)))
+        assert volume_import.keep_replaced(data, FoundVolume(id="entry", trash={"id": "a", "path": relative}))
+        if relative:
+            volume_import.put_path_in_place(data, relative, replace=True)
+        else:
+            volume_import.put_in_place(data, replace=True)
+        volume_import.commit(data)
+        volume_import.clean_up(data)
+        return True
+    return False
+
+
+@pytest.mark.parametrize("exchanges", scaled([True], [True, False]))
+@pytest.mark.parametrize("in_pool", scaled([True], [True, False]))
+@pytest.mark.parametrize("relative", scaled([""], ["", "sub"]))
+def test_replaced_data_survive_a_cut_at_each_step_of_an_import(disk, monkeypatch, relative, in_pool, exchanges):
+    old, new = {"sub/row": "old"}, {"sub/row": "new"}
+    if not exchanges:
+        monkeypatch.setattr(volume_import, "rename_with", lambda *_: False)
+    for step_count in itertools.count():
+        volumes = LocalVolumes(top := disk.path / str(step_count))
+        data = trio.run(volumes.ensure, "v1", "shop", "data") if in_pool else top / "data"
+        durable.make_folder(data / "sub")
+        durable.write(data / "sub/row", b"old")
+        has_ended = replace_until_cut(data, relative, step_count)
+        disk.cut()
+        if in_pool:
+            volumes.forget_imports()
+            trio.run(volumes.list)
+            entries = [*filter(trash.pool_note, top.iterdir())]
+        else:
+            volume_import.clean_up(data)
+            entries = [folder for folder, _ in trash.inner(top).values()]
+        found = [texts(data), *(texts(each / "data") for each in entries)]
+        if has_ended:
+            assert found == [new, old]
+            break
+        if relative and not exchanges and not found[0]:  # between two renames, only the trash has the folder
+            assert found[1]["sub/row"] == "old"
+        else:
+            assert found in ([old], [new, old]), step_count
 
 
 def test_first_files_and_project_files(disk, tmp_path):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 import math
+import shutil
 import subprocess
 import uuid
 
@@ -26,6 +27,7 @@ from storage.errors import StorageFailure
 from storage.holds import Hold
 from storage.pools import PoolPlace
 from storage.replica import Missing, Replica
+from storage.trash import INNER
 from tests.simulated.contracts.signatures import assert_same_signatures
 from tests.simulated.world.containerd.container import Container
 from tests.simulated.world.containerd.server import FIRST_PID
@@ -223,6 +225,29 @@ def test_a_snapshot_is_read_restored_and_deleted(rig):
         rig.unmount_as_fence(driver)
         with pytest.raises(FAILURES):
             await driver.mark(ONE)
+
+    rig.run(main)
+
+
+def test_a_roll_back_restores_the_data_and_leaves_the_trash_as_it_is(rig):
+    async def main():
+        replica = await rig.primary("a", "btrfs", "one")
+        driver, trash = replica.driver, replica.driver.data.with_name(INNER)
+        trash.mkdir()
+        (trash / "deleted").touch()
+        await driver.snapshot(SNAPSHOT)
+        (trash / "deleted").unlink()
+        (trash / "later").write_text("kept")
+        (driver.data / "file").write_text("two")
+        with pytest.raises(FAILURES):
+            await driver.roll_back("snapshot-missing")
+        assert content(replica) == "two"
+        await driver.roll_back(SNAPSHOT)
+        assert content(replica) == "one"
+        assert {each.name: each.read_text() for each in trash.iterdir()} == {"later": "kept"}
+        shutil.rmtree(trash)
+        await driver.roll_back(SNAPSHOT)
+        assert (content(replica), trash.exists()) == ("one", False)
 
     rig.run(main)
 
