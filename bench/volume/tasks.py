@@ -51,10 +51,20 @@ class VolumeTask:
         return self._side.fairway("exec", f"{self._app}/tasks", "--", *command)
 
     def remove(self) -> None:
-        """Returns when the volume is gone too."""
+        """Returns when the volume is gone from the disk too, so that its deletion disturbs no later measurement."""
+        pool = self._side.lab.paths.host_state("host-1") / "fairway/volumes"
+        listed = json.loads(self._side.fairway("volume", "ls", "-o", "json"))
+        ids = [row["meta"]["id"] for row in listed if row["app"] == self._app]
         self._side.fairway("rm", self._app, "--volumes")
 
         def gone() -> bool:
             return all(row["app"] != self._app for row in json.loads(self._side.fairway("volume", "ls", "-o", "json")))
 
         wait(gone, f"the volume of {self._app} is gone", WAIT_SECONDS_MAX, POLL_SECONDS)
+        for entry in self._side.fairway("trash", "ls", "-q", self._app).split():
+            self._side.fairway("trash", "rm", entry)
+
+        def deleted() -> bool:
+            return not any(any(pool.glob(f"*{each}")) for each in ids)
+
+        wait(deleted, f"the data of {self._app} are deleted", WAIT_SECONDS_MAX, POLL_SECONDS)

@@ -16,6 +16,7 @@ from cli.compose import project
 from proto import control_pb2 as control
 from proto import control_pb2_grpc as control_grpc
 from proto import objects_pb2 as objects
+from proto.trash_pb2 import ListTrashRequest, RemoveTrashRequest
 
 CALL_SECONDS_MAX = 10.0
 RETRY_SECONDS_MAX = 60.0  # a change of leaders ends within it
@@ -72,6 +73,15 @@ class Operator:
         except grpc.RpcError as error:
             if code_of(error) is not grpc.StatusCode.NOT_FOUND:
                 raise
+
+    def empty_trash(self, app: str) -> None:
+        """Deletes the entries of an app."""
+        for entry in self.call("ListTrash", ListTrashRequest(app=app)).entries:
+            try:
+                self.call("RemoveTrash", RemoveTrashRequest(ids=[entry.id]))
+            except grpc.RpcError as error:
+                if code_of(error) is not grpc.StatusCode.NOT_FOUND:
+                    raise
 
     def apps(self) -> set[str]:
         reply = self._call(lambda: self._control.ListApps(control.ListAppsRequest(), timeout=CALL_SECONDS_MAX))

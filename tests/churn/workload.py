@@ -153,6 +153,8 @@ class Workload:
         for app in apps:
             self._operator.remove(app)
         self._operator.wait_removed(apps, STEP_SECONDS_MAX)
+        for app in apps:
+            self._operator.empty_trash(app)
 
     def round(self, enough: Callable[[], bool]) -> None:
         """One round of everything; ends after the wave in which it was `enough`. Then `settle`."""
@@ -171,6 +173,7 @@ class Workload:
         for each in CROWD:
             self._operator.scale(f"{self._crowd}/{each}", CROWD_BASE)
         self._operator.wait_removed({self._guest}, STEP_SECONDS_MAX)
+        self._operator.empty_trash(self._guest)
         self._guest = ""
         if self._round % 2 == 1:
             self._deploy_site(extra=False)

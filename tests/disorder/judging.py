@@ -85,7 +85,7 @@ def _parts(
     needed = {(name.partition("/")[0], (actual.get(name) or each).network) for name, each in wanted.items()}
     yield from _both("network", {"/".join(each) for each in needed}, {"/".join(each) for each in networks})
     for volume in stored.all(objects.Volume):
-        orphaned = volume.app not in names and not in_trash(volume)  # what a failover has set aside outlives its app
+        orphaned = volume.app not in names and not in_trash(volume)  # an entry of the trash outlives its app
         if volume.app.startswith(prefix) and (volume.removing or orphaned):
             yield f"volume {volume.app}/{volume.meta.name} is there, though its app was removed with its volumes"
     for file in stored.all(objects.TaskFile):

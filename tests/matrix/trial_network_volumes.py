@@ -103,7 +103,7 @@ async def mounted(volumes: LocalVolumes, kind: str, device: str, options: str) -
         assert isinstance(made, BindMount)
         yield made
     finally:
-        await volumes.remove_anonymous(task_id)
+        await volumes.release(task_id)
 
 
 @pytest.mark.parametrize(

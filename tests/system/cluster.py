@@ -132,7 +132,7 @@ class Cluster:
         return self.fairway("deploy", str(path), "--timeout", "60s", "--settle", "0s", host=host, ok=ok)
 
     def remove(self, app: str) -> None:
-        """Removes an app and its volumes and waits until nothing of it is left; fine where it is not there."""
+        """Removes an app, if it is there, and waits until it is gone. Its volumes go to the trash."""
         self.let_go(app)
         self.settle()
 
@@ -154,6 +154,17 @@ class Cluster:
         if self._leaving:
             self.wait(lambda: not self._leaving & {_meta(row)["name"] for row in self.json("ls")}, "apps are gone")
             self._leaving.clear()
+
+    def empty_trash(self) -> None:
+        """Deletes the entries of all tenants. Their hosts free the space a moment later."""
+
+        def is_empty() -> bool:
+            entries = self.json("trash", "ls", "--all-tenants")
+            for each in entries:
+                self.fairway("trash", "rm", each["id"], "--tenant", each["tenant"])
+            return not entries
+
+        self.wait(is_empty, "the trash is empty")
 
     def listing(self) -> dict[str, list[str]]:
         """Everything that an operator can list, by id: what a refused request must leave as it was."""

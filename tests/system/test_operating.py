@@ -52,6 +52,11 @@ volumes: {{data: {{}}}}
 """)
     cluster.wait(lambda: "port/tcp/8091" in leases(cluster), "its port is leased")
     cluster.remove(app)
+    cluster.wait(
+        lambda: [each["volume"] for each in cluster.json("trash", "ls", app)] == ["data"],
+        "the trash has the named volume, and not the unwritten anonymous one",
+    )
+    cluster.empty_trash()
     for host in cluster.lab.hosts():
         cluster.wait(lambda host=host: left_on(cluster, host) == "", f"nothing is left on {host}")  # type: ignore[misc]
     cluster.wait(lambda: leases(cluster) == "", "no lease is left")

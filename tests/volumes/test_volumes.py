@@ -260,13 +260,15 @@ def test_a_task_outlasts_a_slow_control_plane_and_is_told_why_it_does_not(site):
     assert "failed" not in site.fairway("volume", "why", "slow/data.1").stdout
 
 
-def test_removed_volumes_leave_nothing(site):
+def test_removed_volumes_leave_nothing_but_the_trash(site):
     site.wait(lambda: not site.volumes(), "all volumes are gone")
-    assert not list(site.folder.parent.glob("disk/*/*"))
     for host in site.lab.hosts():
-        assert not list(site.lab.paths.host_state(host).glob("fairway/volumes/[!.]*"))
         look = ["sh", "-c", "cat /proc/mounts; ps -eo args"]
         site.wait(
             lambda host=host, look=look: "fairway-volumes" not in site.lab.run_in(host, look).stdout,
             "no mount, no fence",
         )
+    site.empty_trash()
+    site.wait(lambda: not list(site.folder.parent.glob("disk/*/*")), "the fast pools are empty")
+    for state in map(site.lab.paths.host_state, site.lab.hosts()):
+        site.wait(lambda state=state: not list(state.glob("fairway/volumes/[!.]*")), "the default pool is empty")
