@@ -45,7 +45,7 @@ services:
 secrets:
   db-password: {{x-fairway: {{generate: true}}}}
 volumes:
-  data: {{x-fairway: {{backup: {{to: offsite}}}}}}
+  data: {volume}
 """
 PSQL = 'PGPASSWORD=$(cat /run/secrets/db-password) PGCONNECT_TIMEOUT=10 psql -h db -U postgres -wXqAtc "$0"'
 
@@ -53,12 +53,13 @@ PSQL = 'PGPASSWORD=$(cat /run/secrets/db-password) PGCONNECT_TIMEOUT=10 psql -h 
 class Shop:
     """An app that logs in to its database over the network."""
 
-    def __init__(self, cluster: Cluster, name: str) -> None:
+    def __init__(self, cluster: Cluster, name: str, has_backups: bool = True) -> None:
         self._cluster = cluster
         self._name = name
+        self._volume = "{x-fairway: {backup: {to: offsite}}}" if has_backups else "{}"
 
     def deploy(self, target: str = DATA) -> CompletedProcess[str]:
-        return self._cluster.deploy(APP.format(name=self._name, target=target))
+        return self._cluster.deploy(APP.format(name=self._name, target=target, volume=self._volume))
 
     def down(self, *options: str) -> CompletedProcess[str]:
         return self._cluster.fairway("down", "-f", str(self._cluster.folder / "compose.yaml"), *options)
@@ -110,7 +111,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def test_the_printed_undo_of_down_gives_the_app_its_rows_and_password(cluster: Cluster) -> None:
-    shop = Shop(cluster, "removed")
+    shop = Shop(cluster, "removed", has_backups=False)  # with backups, its password would outlast it anyway
     shop.deploy()
     shop.add("monday")
     removed = shop.down("-v")
