@@ -140,6 +140,7 @@ class Group:
             storage=volume.storage,
             size_bytes=volume.storage.size_bytes,
             snapshots=[each for each in volume.snapshots if each.handle],
+            replaced=volume.replaced if volume.replaced.entries else None,
             claim=Claim(number=volume.claim.number + 1),
             source=VolumeSource(volume_id=volume.meta.id),
             trash=new_record(draft, volume, Trashed.CAUSE_FAILOVER),

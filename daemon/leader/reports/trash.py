@@ -63,7 +63,15 @@ def merge_replaced(draft: Draft, volume: Volume, node_id: str, report: VolumeRep
     volume.ClearField("replaced")
     for told in report.replaced.entries[:REPLACED_MAX]:
         if _ID.fullmatch(told.id):
-            volume.replaced.entries.append(known.get(told.id) or _record(draft, volume, told))
+            volume.replaced.entries.append(known.get(told.id) or _inner_record(draft, volume, told))
+
+
+def _inner_record(draft: Draft, volume: Volume, told: Trashed) -> Trashed:
+    """Keeps the time and the secrets of an entry that another copy of the same image has too."""
+    for twin in entries_with_id(draft.store, told.id):
+        if twin.volume.meta.tenant == volume.meta.tenant and not (twin.is_going or volume.trash.foreign):
+            return twin.record
+    return _record(draft, volume, told)
 
 
 def _confirm(draft: Draft, stored: Entry, size_bytes: int) -> None:
