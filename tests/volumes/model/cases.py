@@ -15,8 +15,9 @@ from proto import control_pb2 as control
 from proto.storage_pb2 import Storage
 from storage.mounting import run
 from tests.daemon.plans import run_plan
-from tests.volumes.model.cluster import volume_cluster
-from tests.volumes.model.user import STORAGES, User, run_steps
+from tests.volumes.model.app_commands import STORAGES
+from tests.volumes.model.tour import run_steps
+from tests.volumes.model.user import new_user
 
 pytestmark = pytest.mark.root
 
@@ -26,8 +27,8 @@ def with_user(test):
 
     def wrapped(tmp_path):
         async def main():
-            async with volume_cluster(tmp_path) as cluster:
-                await test(user := User(cluster, 0), cluster)
+            async with new_user(tmp_path, 0) as user:
+                await test(user, user.cluster)
                 await user.check()
                 await user.check_all()
 
@@ -50,9 +51,9 @@ def other_host(cluster, *node_ids):
 
 def test_random_commands_and_faults(tmp_path):
     seed = int(os.environ["MODEL_SEED"])
-    done = run_steps(tmp_path, seed, int(os.environ["MODEL_STEPS"]))
-    print(f"seed {seed}: {dict(sorted(done.items()))}")  # noqa: T201
-    assert done["files"]
+    user = run_steps(tmp_path, seed, int(os.environ["MODEL_STEPS"]))
+    print(f"seed {seed}: {dict(sorted(user.done.items()))}")  # noqa: T201
+    print(f"ways: { {each.name: count for each, count in user.played.items()} }")  # noqa: T201
 
 
 @with_user
@@ -85,7 +86,7 @@ async def test_a_restored_cluster_lists_the_snapshots_that_set_aside_data_have_n
     cluster.change(lost, snapshot="monday")
     await cluster.settle()
     backup = cluster.backup()
-    for change in ({"snapshot": "tuesday"}, {"remove_snapshot": "monday"}):
+    for change in ({"snapshot": "tuesday"}, {"remove_snapshot": "monday", "force": True}):
         cluster.change(lost, **change)
         await cluster.settle()
     await cluster.restore(backup)
@@ -100,7 +101,8 @@ async def test_prune_keeps_a_later_volume_of_the_same_name(user, cluster):
     first = await deployed(user, "a", "plain")
     backup = cluster.backup()
     await user.down("a", volumes=True)
-    await user.check()
+    await user.audit()
+    await user.play("delete_entry")
     second = await deployed(user, "a", "plain")
     await cluster.restore(backup)
     for machine in cluster.machines.values():

@@ -5,45 +5,57 @@ from __future__ import annotations
 import contextlib
 import io
 import math
+import os
 import tarfile
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from daemon.agent.volumes import agent as keeper
-from daemon.agent.volumes import data_guard, primary, replication, role
+from daemon.agent.volumes import data_guard, disk_age, primary, replication, role, trash
 from daemon.leader.distribution.host_state import HostStates
+from daemon.leader.orchestration.placement.volume_problems import VolumeContext, problems_of
 from daemon.leader.orchestration.work_queue import WorkQueue
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.volume_leases import VolumeLeases
+from daemon.monitoring.events.plan import events_of
 from daemon.node.errors import Refused
 from daemon.node.ids import new_id
 from daemon.operations.backup.cluster.recovery_summary import as_restored
+from daemon.operations.backup.data import restore
 from daemon.state import claims
 from daemon.state.draft import Draft
-from daemon.state.services import slots_of, volume_of
+from daemon.state.services import is_job, slots_of, volume_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, gone, named_volumes, serving
 from daemon.workloads.commands.volume_import import plan_import
 from daemon.workloads.commands.volumes import explain, plan_change, plan_export
+from daemon.workloads.trash.controller import refill_loop
+from daemon.workloads.trash.listing import visible_entries
+from daemon.workloads.trash.plan import plan_trash
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostState
 from proto.process import clock
 from proto.rules.levels import FEATURE_LEVEL
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest
-from proto.volume_data_pb2 import VolumeTarget
+from proto.volume_data_pb2 import ImportVolumeReply, VolumeTarget
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.volumes.storage import full_name
+from spec.volumes.trash import Entry, is_listed
+from storage.drivers import btrfs
 from tests.daemon.cluster_model import ClusterModel
-from tests.daemon.plans import run_plan, transaction_of
-from tests.volumes.model.machine import Machine
+from tests.daemon.plans import run_plan
+from tests.volumes.model.machine import DECLARING_DIGEST, Machine
 
-ROUND_S = 0.004
-SETTLE_S_MAX = 60.0
+ROUND_S, IDLE_ROUND_S = 0.002, 0.01
+IDLE_PLAN_MS = 100
+SETTLE_S_MAX = 20.0
+DECLARING_IMAGE = "docker.io/library/database:1"
 LEASE_MS = 3_600_000
 _QUICK = {
     role: "RETRY_S",
@@ -51,11 +63,16 @@ _QUICK = {
     data_guard: "RETRY_S SEARCH_S",
     primary: "POLL_INTERVAL_S",
     replication: "BACK_OFF_S",
+    trash: "PAUSE_S",
+    disk_age: "POLL_INTERVAL_S",
+    restore: "SETTLE_S",
 }
 Files = dict[str, str]  # name -> content
 
 
 class VolumeCluster(ClusterModel):
+    access = SimpleNamespace(rights=SimpleNamespace(is_admin=True))  # handlers take the cluster for their call
+
     def __init__(self, machines: list[Machine], nursery: trio.Nursery) -> None:
         super().__init__(len(machines))
         self.machines = {each.node_id: each for each in machines}
@@ -68,6 +85,14 @@ class VolumeCluster(ClusterModel):
         cluster.CopyFrom(self.store.get(objects.Cluster, "cluster"))
         cluster.feature_level = FEATURE_LEVEL
         self.apply(TransactionBuilder().update(cluster))
+        image = objects.Image(
+            manifest_digest=DECLARING_DIGEST, architecture="amd64", volumes=["/data"], volumes_known=True
+        )
+        image.meta.id, image.meta.name = "declaring", DECLARING_IMAGE
+        self.apply(TransactionBuilder().create(image))
+        self.ends: dict[str, objects.Event] = {}  # by the id of an entry of the trash
+        self.leader_fails_too = False  # with a host whose power goes by itself
+        self._term = trio.CancelScope()
         self._elect()
 
     def new_id(self) -> str:
@@ -77,9 +102,37 @@ class VolumeCluster(ClusterModel):
         """Makes anew what a leader keeps for one time in office."""
         self.work_queue = WorkQueue(self.store, slice_weight_max=math.inf)
         self._leases = VolumeLeases(self, lambda: self.now_unix_ms / 1000, self._last_heard_s)
+        self._planned_revision = self._plan_at_unix_ms = 0
+        self._term.cancel()
+        self._term = trio.CancelScope()
+        self._nursery.start_soon(self._refill, self._term)
 
-    async def commit(self, plan) -> None:
-        self.apply(transaction_of(plan, Draft(self.store, self.now_unix_ms, str)))
+    async def _refill(self, term: trio.CancelScope) -> None:
+        leading = SimpleNamespace(writer=self)
+        loop = refill_loop(SimpleNamespace(store=self.store, forward_to=self._forward_to, leading=lambda: leading))
+        with term:
+            while True:
+                revision = self.store.revision
+                await loop.work()
+                await self.store.changed(revision)
+
+    async def _forward_to(self, node_id: str, method: str, asked, send=None):
+        if method == "ImportVolume":
+            return await self._call(node_id, lambda machine: machine.api.import_volume(asked, None))
+        return await self._call(node_id, lambda machine: machine.api.export_volume(asked, None, send))
+
+    def run(self, plan, *arguments, **options):
+        """Applies a plan, and returns its result."""
+        result, builder = run_plan(plan, Draft(self.store, self.now_unix_ms, self.new_id), *arguments, **options)
+        if len(builder):
+            self.apply(builder)
+        return result
+
+    async def commit(self, plan):
+        return self.run(plan)
+
+    async def current_store(self) -> Store:
+        return self.store
 
     @property
     def up(self) -> list[Machine]:
@@ -87,9 +140,21 @@ class VolumeCluster(ClusterModel):
 
     @property
     def volumes(self) -> dict[str, objects.Volume]:
-        return {full_name(each): each for each in sorted(self.store.table(objects.Volume), key=full_name)}
+        return {
+            full_name(each): each for each in sorted(self.store.table(objects.Volume).where(is_listed), key=full_name)
+        }
+
+    @property
+    def entries(self) -> dict[str, Entry]:
+        """Returns what `trash ls` lists, the newest first."""
+        return {each.id: each for each in visible_entries(self.store, is_admin=True)}
+
+    def problems(self, volume: objects.Volume) -> set[str]:
+        return {each.kind for each in problems_of(volume, VolumeContext(self.store, self.now_unix_ms, {}))}
 
     def volume_of(self, task: objects.Task) -> objects.Volume | None:
+        if not named_volumes(spec_of(task)):
+            return (data := self.data_of(task)) and self.store.get(objects.Volume, data.parent.name)
         return volume_of(self.store, task.meta.tenant, task.app, spec_of(task), named_volumes(spec_of(task))[0])
 
     def data_of(self, task: objects.Task) -> Path | None:
@@ -108,30 +173,35 @@ class VolumeCluster(ClusterModel):
         self.change_node(machine.name, state=objects.NODE_STATE_DOWN, state_since_unix_ms=self.now_unix_ms)
 
     async def relay(self, channel, method, asked, **_options):
-        """What a primary asks of the host of a copy. The call runs on that host, and ends with it."""
-        (caller, callee), result, done = channel, [], trio.Event()
-        machine, scope = self.machines[callee], trio.CancelScope()
-        if not machine.on:
-            raise Refused("the other host is off")
+        """Passes on what a primary asks of the host of a copy."""
+        (caller, callee), name = channel, "write_copy" if callable(asked) else "list_points"
+        return await self._call(callee, lambda machine: getattr(machine.serving, name)(asked, caller))
+
+    async def _call(self, node_id: str, call):
+        """Runs a call on a host. Raises Refused, also if the host is cut meanwhile."""
+        machine, scope, done = self.machines[node_id], trio.CancelScope(), trio.Event()
+        result = silence = Refused("its host does not answer")
 
         async def serve() -> None:
-            handler = machine.serving.write_copy if callable(asked) else machine.serving.list_points
+            nonlocal result
             try:
                 with scope:
-                    result.append(await handler(asked, caller))
+                    result = await call(machine)
             except Refused as error:
-                result.append(error)
+                result = error
             finally:
+                result = result if machine.on else silence
                 done.set()
 
-        machine.nursery.start_soon(serve)
-        try:
-            await done.wait()
-        finally:
-            scope.cancel()
-        if not result or isinstance(result[0], Refused):
-            raise result[0] if result else Refused("the other host no longer answers")
-        return result[0]
+        if machine.on:
+            machine.nursery.start_soon(serve)
+            try:
+                await done.wait()
+            finally:
+                scope.cancel()
+        if isinstance(result, Refused):
+            raise result
+        return result
 
     def backup(self) -> tuple[list, int]:
         return list(self.store.objects()), self.store.revision
@@ -142,7 +212,7 @@ class VolumeCluster(ClusterModel):
             await machine.cut()
         self.store = Store()
         self.store.restore(backup[0], (), backup[1])
-        for volume in self.volumes.values():
+        for volume in [*self.store.table(objects.Volume)]:
             self.apply(TransactionBuilder().update(as_restored(volume, self.now_unix_ms, volume.node_id)))
         for machine in self.machines.values():
             self.change_node(machine.name, state=objects.NODE_STATE_DOWN)
@@ -153,25 +223,37 @@ class VolumeCluster(ClusterModel):
     async def round(self) -> bool:
         """Hears the hosts, plans, and tells them. Whether the leader has nothing to do or to wait for."""
         revision = self.store.revision
+        for machine in self.machines.values():
+            if machine.has_failed:
+                if self.leader_fails_too:
+                    self._term.cancel()
+                await self.cut(machine)
+                await self.boot(machine)
+                if self.leader_fails_too:
+                    self._elect()
         for machine in self.up:
             first = machine.node_id not in self._heard
             report = machine.reports.first("") if first else machine.reports.next()
-            if len(
-                builder := transaction_of(
-                    plan_reports, Draft(self.store, self.now_unix_ms, str), [(machine.node_id, report)]
-                )
-            ):
-                self.apply(builder)
+            if report.ByteSize():
+                self.run(plan_reports, [(machine.node_id, report)])
             machine.renewer.renew(partial(self._leases.renew, machine.node_id))
             self._last_heard_s[machine.node_id] = self.now_unix_ms / 1000
         await self._leases.work()
-        wake_at_unix_ms = self.plan().wake_at_unix_ms
-        self.now_unix_ms = max(self.now_unix_ms + 1, min(wake_at_unix_ms or 0, self.now_unix_ms + 5_000))
+        if self._planned_revision != self.store.revision or self.now_unix_ms >= self._plan_at_unix_ms:
+            self._planned_revision = self.store.revision
+            self.run(plan_trash, lambda expiry: expiry[1] <= self.now_unix_ms)
+            wake_at_unix_ms = min(self.plan().wake_at_unix_ms or 0, self.now_unix_ms + 5_000)
+            self._plan_at_unix_ms = wake_at_unix_ms or self.now_unix_ms + IDLE_PLAN_MS
+            self.now_unix_ms = max(self.now_unix_ms, wake_at_unix_ms)
+        self.now_unix_ms = max(self.now_unix_ms + 1, clock.unix_ms())  # hosts date their copies by the real clock
+        for event in (each for batch in self.batches for each in events_of(batch)):
+            if event.kind == "volume" and event.action in ("deleted", "expired", "evicted"):
+                self.ends[event.message.split()[1]] = event
         self.batches.clear()
         if self._told_revision != self.store.revision or any(each.node_id not in self._heard for each in self.up):
             self._tell()
         await trio.sleep(ROUND_S)
-        return revision == self.store.revision
+        return revision == self.store.revision and not any(each.has_failed for each in self.machines.values())
 
     def _tell(self) -> None:
         states, self._told_revision = HostStates(self.store), self.store.revision
@@ -188,7 +270,7 @@ class VolumeCluster(ClusterModel):
         """Until `busy` names nothing."""
         with trio.move_on_after(SETTLE_S_MAX):
             while not await self.round() or busy():
-                pass
+                await trio.sleep(IDLE_ROUND_S * (self._planned_revision == self.store.revision))
             return
         tasks = [(each.app, each.meta.name, each.node_id, each.status.message) for each in self.tasks()]
         why = [[*explain(self.store, name, self.now_unix_ms)] for name in self.volumes]
@@ -206,15 +288,17 @@ class VolumeCluster(ClusterModel):
     def _busy(self):
         nodes, up = {node.meta.id: node for node in self.store.table(objects.Node)}, {each.node_id for each in self.up}
         yield from (f"{each} has not described its pools" for each in up if not nodes[each].description.storage.pools)
-        for name, volume in self.volumes.items():
+        for volume in self.store.table(objects.Volume):
             if why := self._why_busy(volume, up):
-                yield f"{name} {why}"
+                yield f"{full_name(volume)} {why}"
         for service in self.store.table(objects.Service):
             tasks = self.store.table(objects.Task).by("service", service.meta.id)
             if any(not alive(task) and not gone(task) and task.node_id in up for task in tasks):
                 yield f"a task of {service.app} is stopping"
             if service.removing:
                 yield f"{service.app} is being removed"
+            if is_job(service.spec):
+                continue
             updated = (task for task in tasks if alive(task) and task.generation == service.generation)
             held_up = any(map(self._may_wait, updated))  # then the update leaves the other slots as they are
             for slot in slots_of(service, nodes, tasks):
@@ -224,9 +308,10 @@ class VolumeCluster(ClusterModel):
                 starting = any(task.node_id in up and not self._runs(task) for task in own)
                 if not settled and (starting or len(up) == len(nodes)):
                     yield f"{service.app}/{service.meta.name}.{slot} does not run"
+        yield from (f"{each.name} has more to report" for each in self.up if each.has_news())
 
     def _runs(self, task: objects.Task) -> bool:
-        return serving(task) and self.data_of(task) is not None
+        return serving(task) and self.data_of(task) is not None and self.volume_of(task) is not None
 
     def _may_wait(self, task: objects.Task) -> bool:
         """It says why, and only an operator can help."""
@@ -244,10 +329,12 @@ class VolumeCluster(ClusterModel):
             return ""
         if volume.HasField("claim") and volume.claim.state != Claim.STATE_ACTIVE:
             return "is not active"
-        if any(volume.HasField(each) for each in ("move", "restore", "conversion")):
+        if any(volume.HasField(each) for each in ("move", "restore", "conversion", "refill")):
             return "changes"
         if any(each.discard or not each.handle for each in volume.snapshots):
             return "has a snapshot under way"
+        if any(each.end for each in volume.replaced.entries):
+            return "has an entry that is being deleted"
         if everyone and not len(claims.complete_copies(volume)) == len(volume.copies) == volume.storage.copies:
             return "lacks copies, or has too many"
         return ""
@@ -255,33 +342,38 @@ class VolumeCluster(ClusterModel):
     # Commands.
 
     def change(self, name: str, **change) -> None:
-        request = ChangeVolumeRequest(volume=name, **change)
-        self.apply(transaction_of(plan_change, Draft(self.store, self.now_unix_ms, self.new_id), request))
+        self.run(plan_change, ChangeVolumeRequest(volume=name, **change))
 
     def why(self, name: str) -> str:
         return "\n".join(explain(self.store, name, self.now_unix_ms))
 
-    async def on_host(self, node_id: str, call):
-        """Makes a call of a host while the leader goes on. Raises Refused, also if the host is cut meanwhile."""
-        machine, result, done = self.machines[node_id], [Refused("its host no longer answers")], trio.Event()
+    async def meanwhile(self, call, *arguments):
+        """Awaits a call while the leader goes on. Raises Refused."""
+        result = []
 
-        async def serve() -> None:
+        async def wait() -> None:
             try:
-                result[0] = await call(machine)
+                result.append(await call(*arguments))
             except Refused as error:
-                result[0] = error
-            finally:
-                done.set()
+                result.append(error)
 
-        if machine.on:
-            machine.nursery.start_soon(serve)
-            await self.until(lambda: not done.is_set())
+        self._nursery.start_soon(wait)
+        await self.until(lambda: not result)
         if isinstance(result[0], Refused):
             raise result[0]
         return result[0]
 
+    async def on_host(self, node_id: str, call):
+        return await self.meanwhile(self._call, node_id, call)
+
     async def export(self, name: str, **options) -> Files:
-        node_id, asked = plan_export(self.store, ExportVolumeRequest(volume=name, **options))
+        return await self._export(*plan_export(self.store, ExportVolumeRequest(volume=name, **options)))
+
+    async def read(self, volume: objects.Volume, **part: str) -> Files:
+        """Asks the host directly, as the leader does for an entry of the trash."""
+        return await self._export(volume.node_id, ExportVolumeRequest(volume=volume.meta.id, **part))
+
+    async def _export(self, node_id: str, asked: ExportVolumeRequest) -> Files:
         archive = io.BytesIO()
 
         async def send(reply) -> None:
@@ -292,13 +384,11 @@ class VolumeCluster(ClusterModel):
         with tarfile.open(fileobj=archive) as opened:
             return {Path(each.name).name: opened.extractfile(each).read().decode() for each in opened if each.isfile()}
 
-    async def fill(self, name: str, files: Files) -> None:
+    async def fill(self, name: str, files: Files) -> ImportVolumeReply:
         """`volume import --replace`."""
         app, _, own = name.partition("/")
         target, archive = VolumeTarget(app=app, volume=own, replace=True), io.BytesIO()
-        volume, builder = run_plan(plan_import, Draft(self.store, self.now_unix_ms, self.new_id), target)
-        if len(builder):
-            self.apply(builder)
+        volume = self.run(plan_import, target)
         with tarfile.open(fileobj=archive, mode="w") as opened:
             for file, content in files.items():
                 info = tarfile.TarInfo(file)
@@ -310,7 +400,29 @@ class VolumeCluster(ClusterModel):
             return archive.read()
 
         target.volume_id = volume.meta.id
-        await self.on_host(volume.node_id, lambda machine: machine.imports.run(target, receive))
+        return await self.on_host(volume.node_id, lambda machine: machine.imports.run(target, receive))
+
+
+def _count_moments(patch: pytest.MonkeyPatch, machines: list[Machine]) -> None:
+    """Lets the power go before and after each fsync, and after each command of the btrfs driver."""
+    real_fsync, real_run = os.fsync, btrfs.run
+
+    def pass_moment(path: object) -> None:
+        for machine in machines:
+            machine.pass_moment(str(path))
+
+    def fsync(descriptor: int) -> None:
+        pass_moment(path := Path(f"/proc/self/fd/{descriptor}").readlink())
+        real_fsync(descriptor)
+        pass_moment(path)
+
+    async def run(command):
+        output = await real_run(command)
+        pass_moment(command[-1])
+        return output
+
+    patch.setattr(os, "fsync", fsync)
+    patch.setattr(btrfs, "run", run)
 
 
 @contextlib.asynccontextmanager
@@ -320,6 +432,7 @@ async def volume_cluster(folder: Path) -> AsyncIterator[VolumeCluster]:
             for name in names.split():
                 patch.setattr(module, name, 0.05)
         machines = [Machine(f"host-{number}", folder / f"host-{number}", stack) for number in (1, 2, 3)]
+        _count_moments(patch, machines)
         async with trio.open_nursery() as nursery:
             cluster = VolumeCluster(machines, nursery)
             patch.setattr(replication, "relay", cluster.relay)

@@ -2,7 +2,7 @@
 
 After every step, each running task must see exactly the files that were acknowledged for its volume, and then writes
 one more. Files may go only where the user asked for it or was told: by a removal, an import, a restored snapshot, a
-failover, or the reboot of a volume in memory.
+failover, or the reboot of a volume in memory. ledger.py checks that they can be had back even then.
 """
 
 from __future__ import annotations
@@ -18,13 +18,17 @@ from pathlib import Path
 
 from daemon.node.errors import Refused
 from daemon.state.claims import has_held_data
-from daemon.state.tasks import alive
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import alive, named_volumes
 from proto import objects_pb2 as objects
 from proto.process import durable
 from spec.volumes.storage import BLOCK, full_name
+from spec.volumes.trash import can_be_kept, in_trash
 from tests.volumes.model.cluster import Files, VolumeCluster
+from tests.volumes.model.ways import Way
 
 DEVICE_TEXT_BYTES = 1 << 18
+File = tuple[str, str]  # name and content
 
 
 def _read(data: Path) -> Files:
@@ -34,7 +38,7 @@ def _read(data: Path) -> Files:
     return {each.name: each.read_text() for each in data.iterdir()}
 
 
-def _write(data: Path, files: Files, name: str) -> None:
+def write_file(data: Path, files: Files, name: str) -> None:
     """Returns when `files[name]` is on the disk."""
     if data.is_block_device():
         with data.open("r+b", 0) as device:
@@ -50,6 +54,8 @@ class Expectations:
     def __init__(self, cluster: VolumeCluster, seed: int) -> None:
         self.cluster, self.random = cluster, random.Random(seed)
         self.done: Counter[str] = Counter()
+        self.played: Counter[Way] = Counter()
+        self.acknowledged: set[File] = set()  # in volumes that the trash can keep
         self.files: dict[str, Files] = defaultdict(dict)  # by volume id
         self.snapshots: dict[str, dict[str, Files]] = defaultdict(dict)
         self._earlier: dict[str, list[Files]] = defaultdict(list)  # what a copy may have
@@ -62,6 +68,11 @@ class Expectations:
         self._earlier[volume_id].append(self.files[volume_id])
         self.files[volume_id] = files
 
+    def acknowledge(self, volume: objects.Volume, files: Files) -> None:
+        self.expect(volume.meta.id, files)
+        if can_be_kept(volume):
+            self.acknowledged |= files.items()
+
     def forget(self, volume_id: str) -> None:
         """Of a volume that a restored cluster does not know."""
         self._removed.add(volume_id)
@@ -73,6 +84,8 @@ class Expectations:
         cluster = self.cluster
         await cluster.settle()
         for name, volume in cluster.volumes.items():
+            if volume.HasField("anonymous") or in_trash(volume):
+                continue
             known = self._ids.setdefault(name, volume.meta.id)
             assert known == volume.meta.id or known in self._removed, f"{name} is another volume now"
             self._ids[name] = volume.meta.id
@@ -87,8 +100,8 @@ class Expectations:
             if volume.storage.driver != BLOCK or self.files[volume_id]:  # a new one has what was on the device
                 assert _read(data) == self.files[volume_id], f"{task.app}/{task.meta.name} on {full_name(volume)}"
             if write:
-                self.expect(volume_id, self.files[volume_id] | (new := self._new_file()))
-                _write(data, self.files[volume_id], *new)
+                self.acknowledge(volume, self.files[volume_id] | (new := self._new_file()))
+                write_file(data, self.files[volume_id], *new)
                 self.done["files"] += 1
 
     async def _follow_failover(self, name: str, volume: objects.Volume) -> None:
@@ -124,7 +137,9 @@ class Expectations:
     def _mounted(self, app: str) -> dict[int, objects.Volume]:
         """By slot. A task that an update has yet to replace does not count: that deploy must name its volume."""
         newest = {(each.meta.id, each.generation) for each in self.cluster.store.table(objects.Service)}
-        own = (task for task in self.cluster.tasks() if task.app == app and alive(task))
+        own = (
+            task for task in self.cluster.tasks() if task.app == app and alive(task) and named_volumes(spec_of(task))
+        )
         tasks = (task for task in own if (task.service_id, task.generation) in newest)
         return {task.slot: volume for task in tasks if (volume := self.cluster.volume_of(task)) is not None}
 

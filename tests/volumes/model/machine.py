@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import math
+import os
+import re
 import shutil
 import subprocess
+import threading
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -13,31 +18,51 @@ import trio
 
 from daemon.agent.garbage import plan as garbage_plan
 from daemon.agent.garbage.observation import Need, Observer
+from daemon.agent.garbage.volumes import prune_volume
 from daemon.agent.reports import Reports
+from daemon.agent.tasks.volumes import volume_ids
 from daemon.agent.volumes.agent import HostVolumes
+from daemon.agent.volumes.anonymous import AnonymousVolumes
 from daemon.agent.volumes.data_guard import DataGuard
+from daemon.agent.volumes.disk_age import mark_disk_age
 from daemon.agent.volumes.disks import Disks
 from daemon.agent.volumes.importing import VolumeImports
 from daemon.agent.volumes.lease_renewal import RenewalThread
 from daemon.agent.volumes.leases import LeasePlan
+from daemon.agent.volumes.primary import Primary
 from daemon.agent.volumes.promises import Promises
 from daemon.agent.volumes.removal import VolumeRemover
 from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VolumeServing
+from daemon.agent.volumes.trash import HostTrash
 from daemon.node.config.sections import Config, HostConfig, LogsConfig, PoolConfig, StorageConfig
 from daemon.node.host.system import System
 from daemon.node.host.view import HostView
+from daemon.server.api.host.volumes import VolumesApi
 from daemon.state.tasks import alive, ended, named_volumes
 from lab import disk
 from proto import objects_pb2 as objects
+from proto.process import clock
 from proto.process.signals import Signal
-from storage import fence
+from proto.rules.levels import FEATURE_LEVEL
+from spec.volumes.anonymous import anonymous_targets
+from spec.volumes.trash import DAY_MS
+from storage import fence, mount_plan
 from storage.errors import StorageFailure
 from storage.holds import Holds
+from storage.trash import pool_note
+from storage.unused import unknown_folders
 from storage.volumes import LocalVolumes
 
 DISK_BYTES = 64 << 30  # sparse
 DEVICE_BYTES = 1 << 20
+DECLARING_DIGEST = f"sha256:{'b' * 64}"  # of the image that has VOLUME /data
+PROJECT_VARIABLE = "PROJECT"  # of a task: the folder with the project files that its volume follows
+POSTRM = Path(__file__).parents[3] / "packaging/debian/postrm"
+
+
+async def _image_volumes(digest: str) -> list[str]:
+    return ["/data"] if digest == DECLARING_DIGEST else []
 
 
 def _run(*command: object) -> str:
@@ -97,6 +122,11 @@ class Machine:
             storage=StorageConfig(volumes_folder=self.pool, pools=(PoolConfig("raw", device),)),
         )
         self.open: dict[str, Path] = {}  # by task id: the data of tasks that run
+        self.boot_count = 0
+        self._stopping = threading.Lock()
+        self.is_full = lambda: False
+        self.has_failed = False  # its power has gone, and `cut` is still due
+        self._moments_left, self._commits_journal = 0, False
 
     async def run(self, task_status=trio.TASK_STATUS_IGNORED) -> None:
         """From a boot until `cut`."""
@@ -104,13 +134,20 @@ class Machine:
         self._tasks: dict[str, trio.CancelScope] = {}
         self._done: set[str] = set()
         self._stopped, self.open = trio.Event(), {}
-        self.reports.description(objects.NodeDescription(architecture="amd64", memory_bytes=1 << 34, feature_level=5))
+        self.reports.description(
+            objects.NodeDescription(architecture="amd64", memory_bytes=1 << 34, feature_level=FEATURE_LEVEL)
+        )
         self._plain, holds = LocalVolumes(self.pool), _UnfencedHolds(self._run, "", "", list)
         holds.save()
         peers = SimpleNamespace(channel=lambda node_id, *_: (self.node_id, node_id))
         disks = Disks(self._config, holds, self.reports)
         host = VolumeHost(self.node_id, self.view, self.reports, peers, disks, holds, self._tasks.__contains__)
-        host.promises = Promises(-math.inf)
+        host.promises, host.statvfs = Promises(-math.inf), self._statvfs
+        self._host, self._token = host, trio.lowlevel.current_trio_token()
+        self.boot_count, self.booted_unix_ms = self.boot_count + 1, clock.unix_ms()
+        self._anonymous = AnonymousVolumes(host, self._plain, _image_volumes)
+        trash = HostTrash(host, self._anonymous, self._config.garbage.high_percent)
+        mark_age = partial(mark_disk_age, self.pool, self.view, self.reports)
         keeper = HostVolumes(host, lambda: None, RenewalThread())
         self.renewer = keeper.renewer = _Renewer(holds)
         self._data_guard, remover = (
@@ -118,16 +155,29 @@ class Machine:
             VolumeRemover(self._plain, self.view, self.reports),
         )
         self.serving = VolumeServing(host, self._data_guard)
-        self.imports = VolumeImports(self._plain, self.view, self.serving)
-        self._followers = keeper.changed, self._data_guard.changed, remover.changed, self._changed.set
+        self.imports = VolumeImports(self._plain, host, self.serving)
+        self.api = VolumesApi(None, self._plain, self.serving, self.imports)
+        self._followers = keeper.changed, self._data_guard.changed, remover.changed, trash.changed, self._changed.set
         try:
             async with trio.open_nursery() as self.nursery:
-                for loop in (keeper.run, self._data_guard.run, remover.run):
+                for loop in (keeper.run, self._data_guard.run, remover.run, trash.run, mark_age):
                     self.nursery.start_soon(loop)
                 self.on = True
                 task_status.started()
         finally:
             self._stopped.set()
+
+    def _statvfs(self, path: Path) -> os.statvfs_result:
+        status = os.statvfs(path)
+        return os.statvfs_result((*status[:3], 0, 0, *status[5:])) if self.is_full() else status
+
+    def has_news(self) -> bool:
+        """Returns whether it is at work on a volume, or has set data aside that the leader does not know yet."""
+        if any(role.lock.locked() for role in self._host.roles.values() if isinstance(role, Primary)):
+            return True
+        with contextlib.suppress(OSError):
+            return any(map(pool_note, unknown_folders(self.pool, self.view.used_volume_ids)))
+        return False
 
     def hear(self, state) -> None:
         self.view.apply(state)
@@ -142,49 +192,111 @@ class Machine:
             follower()
 
     async def _run_task(self, task: objects.Task) -> None:
-        task_id = task.meta.id
+        task_id, has_run = task.meta.id, task.status.state >= objects.TASK_STATE_RUNNING
 
         def tell(state, message="", gone=False) -> None:
             running = state == objects.TASK_STATE_RUNNING
             status = objects.TaskStatus(state=state, message=message, ready=running, started_unix_ms=int(running))
+            status.keeps_data = has_run and not named_volumes(task.spec)
             self.reports.task(task_id, status, gone, 0)
 
         state, message = objects.TASK_STATE_EXITED, "stopped"
         with self._tasks[task_id]:
             try:
-                if ended(task) or not alive(task) or task.status.state >= objects.TASK_STATE_RUNNING:
+                if ended(task) or not alive(task) or has_run:
                     raise StorageFailure("its container is gone")
-                (name,) = named_volumes(task.spec)
-                for volume in self.view.volumes:
-                    if (volume.app, volume.meta.name) == (task.app, name):
-                        waits = lambda words: tell(objects.TASK_STATE_PREPARING, words)  # noqa: E731
-                        self.open[task_id] = (await self._data_guard.open(task_id, volume, waits)).path
-                        tell(objects.TASK_STATE_RUNNING)
-                        await trio.sleep_forever()
-                raise StorageFailure(f"volume {name} is not on this host")
-            except StorageFailure as error:
+                self.open[task_id] = await self._mount(task, partial(tell, objects.TASK_STATE_PREPARING))
+                has_run = True
+                tell(objects.TASK_STATE_RUNNING)
+                await trio.sleep_forever()
+            except (StorageFailure, OSError) as error:
                 state, message = objects.TASK_STATE_FAILED, str(error)
         self.open.pop(task_id, None)
+        with contextlib.suppress(OSError):
+            await self._anonymous.close(task)
         del self._tasks[task_id]
         self._done.add(task_id)
         tell(state, message, gone=True)
 
+    async def _mount(self, task: objects.Task, waits) -> Path:
+        """Prepares the task's only volume as for a container."""
+        ids, opened = volume_ids(task, self.view), {}
+        for name, volume_id in ids.items():
+            volume = await self._data_guard.open(task.meta.id, self.view.volume(volume_id), waits)
+            if volume.is_device:
+                return volume.path
+            opened[name] = volume.path
+        container, declared = task.spec.container, await _image_volumes(task.image_digest)
+        (need,), files = mount_plan.plan(container.mounts, declared), {}
+        if project := container.environment.get(PROJECT_VARIABLE):
+            need, files = dataclasses.replace(need, digest=project), {project: Path(project)}
+        anonymous_ids = await self._anonymous.open(task, anonymous_targets(container.mounts, declared))
+        (mount,) = await self._plain.prepare(
+            task.meta.id, task.app, [need], ids, files=files, anonymous_ids=anonymous_ids, opened=opened
+        )
+        return mount.source
+
+    def finish(self, task_id: str) -> None:
+        """Lets a task exit with success."""
+        self._tasks[task_id].cancel()
+
     async def prune(self) -> list[str]:
-        """As `fairway prune --volumes`; the ids of what it has deleted."""
+        """Runs `fairway prune --volumes` as if two days had passed and the disk were full. Returns the pruned ids."""
         observer = _VolumeObserver(self._config, System(self._config), None, self._plain, self.view)
-        items = await observer.items(Need((), (), {}, self._tasks.__contains__, self.view.complete), 0)
-        planned = garbage_plan.plan(await observer.file_systems(), items, 0, 100, 100, {"volume"})
+        now_unix_ms = clock.unix_ms() + 2 * DAY_MS
+        items = await observer.items(Need((), (), {}, self._tasks.__contains__, self.view.complete), now_unix_ms)
+        planned = garbage_plan.plan(await observer.file_systems(), items, now_unix_ms, 0, 0, {"volume"})
         for each in planned.removals:
-            await self._plain.remove(each.item.id)
+            if each.item.id not in self.view.kept_volume_ids:
+                await prune_volume(self._plain, self.view, each.item.id)
+                self._host.disks.note_set_aside()
         return [each.item.id for each in planned.removals]
+
+    def purge(self) -> None:
+        """Purges its disk while it is off. Only the script's functions are taken: the rest names real folders."""
+        functions = "".join(re.findall(r"^\w+\(\) \{\n.*?^\}\n", POSTRM.read_text(), re.MULTILINE | re.DOTALL))
+        assert not re.search(r"/(var|etc|run|opt)/", functions)
+        (state := self._disk / "raft").mkdir(exist_ok=True)
+        has_volumes = any(self.pool.glob("*/volume.json"))
+        command = ["sh", "-ec", f'{functions}remove_but_volumes "$1"', "postrm", self._disk]
+        said = subprocess.run(command, check=True, text=True, capture_output=True).stderr
+        assert not has_volumes or (f"kept in {self.pool}." in said and not state.exists()), said
+
+    def save_disk(self) -> None:
+        """Takes a provider's snapshot while it is off."""
+        _run("cp", "--archive", "--reflink=always", self.pool, self._disk / "saved")
+        disk.flush(self._disk)
+
+    def put_disk_back(self) -> None:
+        shutil.rmtree(self.pool)
+        (self._disk / "saved").rename(self.pool)
+        disk.flush(self._disk)
+
+    def fail_after(self, moments: int, commit_journal: bool = False) -> None:
+        """Has the power go at that call of `pass_moment`; 0 means never."""
+        self._moments_left, self._commits_journal = moments, commit_journal
+
+    def pass_moment(self, path: str) -> None:
+        """Counts a moment just before or after a write is made durable, in any thread."""
+        if self._moments_left > 0 and path.startswith(f"{self._folder}/"):
+            self._moments_left -= 1
+            if not self._moments_left:
+                self.has_failed = True
+                self._token.run_sync_soon(self.nursery.cancel_scope.cancel)
+                self._stop_disks(self._commits_journal)
+
+    def _stop_disks(self, commit_journal: bool) -> None:
+        with self._stopping:
+            self.on, self.open = False, {}
+            disk.stop(self._disk, commit_journal)
+            for mounted in self._mounts("xfs"):  # it would retry its writes for ever, and a freeze would wait for them
+                with contextlib.suppress(OSError):
+                    disk.shut_down(Path(mounted), commit_journal=False)
 
     async def cut(self, commit_journal: bool = False) -> None:
         """A power cut: what was not synced is lost. The disk is back afterwards if it was missing."""
-        self.on, self.open = False, {}
-        disk.stop(self._disk, commit_journal)
-        for mounted in self._mounts("xfs"):  # it would retry its writes for ever, and a freeze would wait for them
-            with contextlib.suppress(OSError):
-                disk.shut_down(Path(mounted), commit_journal=False)
+        self._stop_disks(commit_journal)
+        self.has_failed = False
         self.nursery.cancel_scope.cancel()
         await self._stopped.wait()
         self._unmount_volumes()

@@ -4,78 +4,85 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections import Counter
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import trio
+from google.protobuf.text_format import MessageToString
 
+from daemon.agent.volumes.disk_age import MARK
 from daemon.node.errors import Refused
-from daemon.state import lookup
 from daemon.state.claims import has_held_data
-from daemon.state.data_changes import service_data_warnings
-from daemon.state.draft import Draft
-from daemon.workloads.commands.services import plan_remove_app, plan_remove_service, plan_scale
-from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import durable
-from proto.storage_pb2 import Storage
 from spec.volumes.storage import BLOCK, MEMORY, settled
-from spec.volumes.trash import in_trash
-from tests.daemon.cluster_model import app_spec, service_spec
-from tests.daemon.plans import run_plan, transaction_of
-from tests.volumes.model.cluster import LEASE_MS, VolumeCluster, volume_cluster
-from tests.volumes.model.expectations import Expectations
+from spec.volumes.trash import (
+    can_be_kept,
+    in_trash,
+)
+from tests.volumes.model.app_commands import STORAGES
+from tests.volumes.model.cluster import VolumeCluster, volume_cluster
+from tests.volumes.model.data_commands import DataCommands, is_movable
+from tests.volumes.model.machine import Machine
+from tests.volumes.model.ways import Way
 
-_IMAGE = {"driver": "image", "size_bytes": 300 << 20}
-_COPIES = {"copies": 1, "interval_ms": 86_400_000, "lease_ms": LEASE_MS}  # copied whenever a task stops
-STORAGES = {
-    "plain": Storage(),
-    "owned": Storage(driver="local", owner="7:7"),
-    "ext4": Storage(driver="image", size_bytes=32 << 20),
-    "xfs": Storage(**_IMAGE, file_system="xfs"),
-    "btrfs": Storage(**_IMAGE, file_system="btrfs"),
-    "btrfs with a copy": Storage(**_IMAGE, **_COPIES),
-    "xfs with a copy": Storage(**_IMAGE, **_COPIES, file_system="xfs"),
-    "ext4 with a copy": Storage(**_IMAGE, **_COPIES, file_system="ext4"),
-    "memory": Storage(driver=MEMORY, size_bytes=8 << 20),
-    "block": Storage(driver=BLOCK),
-}
-APPS = ("a", "b", "c")
 WEIGHTS = {
-    "deploy": 8,
-    "rename": 5,
-    "toggle_stateful": 5,
-    "scale": 10,
+    "deploy": 10,
+    "rename": 4,
+    "toggle_stateful": 3,
+    "scale": 6,
     "remove_service": 1,
     "remove_volume": 3,
-    "down": 4,
-    "import_volume": 6,
-    "export": 6,
-    "move": 8,
+    "down": 5,
+    "down_and_undo": 2,
+    "renew_anonymous": 2,
+    "leave_unused": 2,
+    "expire_preview": 1,
+    "run_job": 1,
+    "update_project_files": 1,
+    "import_volume": 5,
+    "restore_files": 1,
+    "restore_path": 3,
+    "restore_dump": 3,
+    "restore_in_place": 1,
+    "export": 3,
+    "move": 7,
+    "grow": 2,
     "snapshot": 8,
-    "restore_snapshot": 5,
-    "convert": 4,
-    "prune": 3,
+    "remove_snapshot": 5,
+    "restore_snapshot": 6,
+    "convert": 5,
+    "prune": 2,
+    "undo": 6,
+    "replace_and_undo": 3,
+    "take_back": 2,
+    "delete_entry": 5,
+    "wait_days": 5,
+    "fill_disk": 2,
     "back_up": 2,
     "restore_cluster": 2,
-    "lose_disk": 2,
-    "lose_folder": 3,
-    "power_cut": 5,
+    "lose_disk": 1,
+    "lose_folder": 2,
+    "power_cut": 4,
+    "fail_over": 3,
+    "put_disk_back": 2,
+    "purge": 1,
 }
 
 
-class User(Expectations):
-    def __init__(self, cluster: VolumeCluster, seed: int) -> None:
-        super().__init__(cluster, seed)
-        self.log = ["start"]
-        self._declared: dict[str, dict] = {}  # by app: its Compose file
+class User(DataCommands):
+    def __init__(self, cluster: VolumeCluster, seed: int, folder: Path) -> None:
+        super().__init__(cluster, seed, folder)
         self._backup = cluster.backup(), {}
 
     async def step(self) -> None:
-        (kind,) = self.random.choices([*WEIGHTS], [*WEIGHTS.values()])
+        await self.play(*self.random.choices([*WEIGHTS], [*WEIGHTS.values()]))
+
+    async def play(self, kind: str, *arguments: object) -> None:
         self.log.append(kind)
+        began_s = trio.current_time()
         try:
-            if await getattr(self, kind)() is False:
+            if await getattr(self, kind)(*arguments) is False:
                 self.log.pop()
                 return
             self.done[kind] += 1
@@ -83,185 +90,79 @@ class User(Expectations):
             self._note(f"refused: {refused}")
             self.done["refused"] += 1
         await self.check()
+        await self.audit()
+        print(f"{len(self.log) - 1} ({trio.current_time() - began_s:.1f} s): {self.log[-1]}", flush=True)  # noqa: T201
 
-    def _note(self, *words: object) -> None:
-        self.log[-1] += "".join(f" {each}" for each in words)
+    def _host_of(self, name: str | None) -> Machine:
+        cluster = self.cluster
+        return cluster.machines[cluster.volumes[name].node_id] if name else self.random.choice(cluster.up)
 
-    # Apps.
-
-    def _volume(self, suits=lambda volume: True) -> str | None:
-        names = [name for name, each in self.cluster.volumes.items() if each.node_id and suits(each)]
-        self._note(name := self.random.choice(names) if names else None)
-        return name
-
-    def _service(self) -> objects.Service | None:
-        services = sorted(self.cluster.store.table(objects.Service), key=lambda each: each.app)
-        return self.random.choice(services) if services else None
-
-    async def deploy(self, app: str = "", **changes) -> None:
-        app = app or self.random.choice(APPS)
-        if not any(each.app == app for each in self.cluster.volumes.values()):
-            storage = self.random.choice([*STORAGES, "plain", "btrfs"])
-            self._declared[app] = {"service": "db", "key": "data", "stateful": False, "replicas": 1, "storage": storage}
-        file = self._declared[app] = self._declared[app] | changes
-        self._note(app, file)
-        spec = service_spec(file["replicas"], **({"stateful": {"unordered": True}} if file["stateful"] else {}))
-        target = "/dev/data" if file["storage"] == "block" else "/data"
-        spec.container.mounts.add(kind=objects.Mount.KIND_VOLUME, source=file["key"], target=target)
-        made = app_spec(app, [file["key"]], **{file["service"]: spec})
-        if file["storage"] != "plain":
-            made.volumes[file["key"]].storage.CopyFrom(STORAGES[file["storage"]])
-        before = self._mounted(app)
-        try:
-            reply = self.cluster.deploy(made)
-        except Refused as refused:
-            if "fairway volume convert" not in refused.message:
-                raise
-            self.cluster.change(f"{app}/{file['key']}", convert=STORAGES[file["storage"]])
-            await self.cluster.settle()
-            reply = self.cluster.deploy(made)
-        await self._check_told(app, before, [*reply.warnings])
-
-    async def rename(self) -> None:
-        key, names = self.random.choice([("key", ("data", "files")), ("service", ("db", "store"))])
-        await self.deploy(**{key: self.random.choice(names)})
-
-    async def toggle_stateful(self) -> None:
-        app = self.random.choice(APPS)
-        await self.deploy(
-            app, stateful=not self._declared.get(app, {}).get("stateful"), replicas=self.random.randint(1, 2)
-        )
-
-    async def convert(self) -> bool | None:
-        """Changes the driver in the file, and does what the refusal says."""
-        app, kinds = self.random.choice(APPS), [each for each in STORAGES if each not in (MEMORY, BLOCK)]
-        before = self._declared.get(app)
-        if before is None or before["storage"] not in kinds:
-            return False
-        try:
-            return await self.deploy(app, storage=self.random.choice(kinds))
-        except Refused:
-            self._declared[app] = before
-            raise
-
-    async def scale(self, service: objects.Service | None = None, replicas: int | None = None) -> bool | None:
-        if (service := service or self._service()) is None:
-            return False
-        replicas = self.random.randint(0, 2) if replicas is None else replicas
-        self._note(service.app, replicas)
-        after, builder = run_plan(plan_scale, Draft(self.cluster.store, 0, str), service, replicas)
-        before, warnings = self._mounted(service.app), service_data_warnings(self.cluster.store, after)
-        if len(builder):
-            self.cluster.apply(builder)
-        return await self._check_told(service.app, before, warnings)
-
-    @contextlib.asynccontextmanager
-    async def _stopped(self, name: str):
-        """Scales the app of a volume to 0 for a while."""
-        app = self.cluster.volumes[name].app
-        services = [each for each in self.cluster.store.table(objects.Service) if each.app == app]
-        for service in services:
-            await self.scale(service, 0)
-        yield
-        for service in services:
-            await self.scale(lookup.find_service(self.cluster.store, service.meta.id), service.spec.replicas)
-
-    async def remove_service(self) -> bool | None:
-        if (service := self._service()) is None:
-            return False
-        self._note(service.app)
-        self.cluster.apply(transaction_of(plan_remove_service, Draft(self.cluster.store, 0, str), service))
-        return None
-
-    async def down(self, app: str = "", volumes: bool = False) -> None:
-        volumes = volumes or self.random.random() < 0.6
-        request = control.RemoveAppRequest(app=app or self.random.choice(APPS), volumes=volumes)
-        self._note(request.app, "--volumes" * request.volumes)
-        if len(
-            builder := transaction_of(
-                plan_remove_app, Draft(self.cluster.store, self.cluster.now_unix_ms, str), request
-            )
-        ):
-            self.cluster.apply(builder)
-        own = (each for each in self.cluster.volumes.values() if each.app == request.app and not in_trash(each))
-        self._removed |= {each.meta.id for each in own if request.volumes}
-
-    # Volumes.
-
-    async def remove_volume(self) -> bool | None:
-        if (name := self._volume(in_trash) or self._volume()) is None:
-            return False
-        self.cluster.change(name, remove=True, force=True)
-        self._removed.add(self.cluster.volumes[name].meta.id)
-        return None
-
-    async def import_volume(self) -> bool | None:
-        if (name := self._volume(lambda volume: volume.storage.driver != BLOCK)) is None:
-            return False
-        async with self._stopped(name):
-            await self.cluster.fill(name, files := self._new_file() | self._new_file())
-            self.expect(self.cluster.volumes[name].meta.id, files)
-            if self.random.random() < 0.3:
-                await self._reboot(self.cluster.machines[self.cluster.volumes[name].node_id])
-        return None
-
-    async def export(self) -> bool | None:
-        if (name := self._volume(lambda volume: volume.storage.driver != BLOCK)) is None:
-            return False
-        return await self.check_volume(name)
-
-    async def move(self) -> bool | None:
-        if (name := self._volume(lambda volume: volume.storage.driver not in (MEMORY, BLOCK))) is None:
-            return False
-        others = [each for each in self.cluster.up if each.node_id != self.cluster.volumes[name].node_id]
-        self._note(target := self.random.choice(others).name)
-        self.cluster.change(name, move=target)
-        return None
-
-    async def snapshot(self) -> bool | None:
-        if (name := self._volume(lambda volume: volume.storage.file_system == "btrfs")) is None:
-            return False
-        volume_id = self.cluster.volumes[name].meta.id
-        if len(known := self.snapshots[volume_id]) > 2:
-            self.cluster.change(name, remove_snapshot=(oldest := next(iter(known))))
-            del known[oldest]
-        else:
-            self.cluster.change(name, snapshot=(snapshot := f"snapshot-{next(self._numbers)}"))
-            known[snapshot] = self.files[volume_id]
-        return None
-
-    async def restore_snapshot(self) -> bool | None:
-        if (name := self._volume(lambda volume: self.snapshots[volume.meta.id])) is None:
-            return False
-        volume_id = self.cluster.volumes[name].meta.id
-        async with self._stopped(name):
-            self.cluster.change(name, restore=(snapshot := self.random.choice([*self.snapshots[volume_id]])))
-            self.expect(volume_id, self.snapshots[volume_id][snapshot])
-            await self.cluster.settle()
-        return None
-
-    async def prune(self) -> None:
-        for machine in self.cluster.up:
-            self._note(await self.cluster.on_host(machine.node_id, lambda machine: machine.prune()))
-
-    # Faults.
-
-    async def _cut(self, machine) -> None:
-        self._note("cut", machine.name)
-        await self.cluster.cut(machine, commit_journal=self.random.random() < 0.5)
-        for volume in self.cluster.volumes.values():
-            if volume.storage.driver == MEMORY and volume.node_id == machine.node_id:
-                self.expect(volume.meta.id, {})
-
-    async def _reboot(self, machine) -> None:
-        await self._cut(machine)
+    async def purge(self, name: str = "") -> None:
+        """Purges the package, installs it again, and joins."""
+        await self._cut(machine := self._host_of(name))
+        machine.purge()
         await self.cluster.boot(machine)
+        self.played[Way.PACKAGE_PURGED] += 1
+
+    async def fail_over(self, name: str = "") -> bool | None:
+        if (name := name or self._volume(lambda volume: volume.copies)) is None:
+            return False
+        await self._cut(machine := self._host_of(name))
+        await self.cluster.outlast_leases()
         await self.check()
+        return await self.cluster.boot(machine)
+
+    async def put_disk_back(self, name: str = "") -> bool | None:
+        """Puts a host back in time. What only its disk had is gone, which raises a problem; what a copy had is kept."""
+        cluster, is_random = self.cluster, not name
+        if (name := name or self._volume(lambda volume: volume.copies) or self._volume(is_movable)) is None:
+            return False
+        machine = self._host_of(name)
+        if is_random and cluster.volumes[name].copies and self.random.random() < 0.3:
+            machine = cluster.machines[cluster.volumes[name].copies[0].node_id]
+        await self._until_marked(machine)
+        await self._cut(machine)
+        machine.save_disk()
+        saved = self.files.copy()
+        await cluster.boot(machine)
+        await self.check()
+        await self._until_marked(machine)
+        if is_random and machine is self._host_of(name) and self.random.random() < 0.3:
+            with contextlib.suppress(Refused):
+                await self.move(name)
+        here = {
+            key: each for key, each in cluster.volumes.items() if each.node_id == machine.node_id and can_be_kept(each)
+        }
+        for key in (key for key, each in here.items() if each.copies):
+            async with self._stopped(key):
+                await self._until_copied(key)
+        await self._cut(machine)
+        machine.put_disk_back()
+        changed = [key for key, each in here.items() if self.files[each.meta.id] != saved[each.meta.id]]
+        for volume in map(here.get, changed):
+            if not volume.copies:
+                self.excuse(dict(self.files[volume.meta.id].items() - saved[volume.meta.id].items()))
+            self.expect(volume.meta.id, saved[volume.meta.id])
+        await cluster.boot(machine)
+        await cluster.until(
+            lambda: [key for key in changed if "went-back" not in cluster.problems(cluster.volumes[key])]
+        )
+        return await self.prune()
+
+    async def _until_marked(self, machine: Machine) -> None:
+        """Waits until the leader knows the age of the host's disk, if it has volumes."""
+
+        def is_marked() -> bool:
+            mark, age = machine.pool / MARK, self.cluster.store.get(objects.Node, machine.node_id).disk_age
+            return mark.exists() and int(mark.read_text()) == age.last_unix_ms >= machine.booted_unix_ms
+
+        if any(each.node_id == machine.node_id for each in self.cluster.volumes.values()):
+            await self.cluster.until(lambda: not is_marked() and f"the disk of {machine.name} is not marked")
 
     async def power_cut(self) -> None:
         """Often in the middle of a move or a conversion, and sometimes for longer than the leases."""
         cluster, machine = self.cluster, self.random.choice(self.cluster.up)
-        if name := self._volume(lambda volume: volume.storage.driver not in (MEMORY, BLOCK)):
+        if name := self._volume(is_movable):
             storage = settled(STORAGES[self.random.choice(["ext4", "btrfs", "plain"])])
             change = self.random.choice([{}, {"move": machine.name}, {"convert": storage}])
             self._note(*change)
@@ -284,11 +185,7 @@ class User(Expectations):
         await cluster.boot(machine)
         await self.check()
         for name, volume in cluster.volumes.items():
-            if (
-                volume.node_id == machine.node_id
-                and has_held_data(volume)
-                and volume.storage.driver not in (MEMORY, BLOCK)
-            ):
+            if volume.node_id == machine.node_id and has_held_data(volume) and is_movable(volume):
                 await self._check_missing(name)
         await self.prune()
         await self._cut(machine)
@@ -298,9 +195,7 @@ class User(Expectations):
     async def lose_folder(self) -> bool | None:
         """While the daemon runs. It comes back, or the user starts empty."""
         cluster = self.cluster
-        if (
-            name := self._volume(lambda each: each.storage.driver not in (MEMORY, BLOCK) and has_held_data(each))
-        ) is None:
+        if (name := self._volume(lambda each: is_movable(each) and not in_trash(each) and has_held_data(each))) is None:
             return False
         volume = cluster.volumes[name]
         if volume.storage.copies:
@@ -315,6 +210,7 @@ class User(Expectations):
             durable.rename(away, folder)
         else:
             await cluster.until(lambda: not cluster.volumes[name].HasField("search"))
+            self.excuse_volume(volume.meta.id)
             self.reset(name)
         return await self._until_found()
 
@@ -334,7 +230,7 @@ class User(Expectations):
 
     async def _until_found(self) -> None:
         await self.cluster.until(
-            lambda: [name for name, each in self.cluster.volumes.items() if each.HasField("search")]
+            lambda: [each for each in self.cluster.store.table(objects.Volume) if each.HasField("search")]
         )
 
     async def back_up(self) -> None:
@@ -345,44 +241,57 @@ class User(Expectations):
         cluster = self.cluster
         if not self._backup[1]:
             return False
+        present = {each.meta.id for each in cluster.store.table(objects.Volume)}
         await cluster.restore(self._backup[0])
         self._declared, self._ids = {**self._backup[1]}, {}
-        for volume in cluster.volumes.values():
+        self.kept.clear()  # their data come back under other ids, or as volumes
+        for volume in cluster.store.table(objects.Volume):
             self._failovers.add((volume.meta.id, volume.failover.unix_ms))
-            removed = volume.meta.id in self._removed
-            if volume.storage.driver == MEMORY or removed or (volume.storage.driver == BLOCK and not volume.node_id):
+            is_gone = volume.meta.id not in present
+            if volume.storage.driver == MEMORY or is_gone or (volume.storage.driver == BLOCK and not volume.node_id):
                 self.expect(volume.meta.id, {})
                 self.snapshots[volume.meta.id].clear()
+            for snapshot in (each for each in volume.snapshots if each.HasField("trash")):
+                self.snapshots[volume.meta.id].pop(snapshot.name, None)
         for machine in self.random.sample([*cluster.machines.values()], len(cluster.machines)):
             await cluster.boot(machine)
             await self.check(write=False)
             await self.prune()
+        await self._delete_stale_entries()
         for name, volume in cluster.volumes.items():
             if volume.HasField("search"):
-                if volume.meta.id not in self._removed and (way := re.search(r"(host-\d) --force", cluster.why(name))):
+                if volume.meta.id in present and (way := re.search(r"(host-\d) --force", cluster.why(name))):
                     cluster.change(name, move=way[1], force=True)
                 else:
                     assert not self.files[volume.meta.id], f"the data of {name} were not found"
                     self.reset(name)
             self._removed.discard(volume.meta.id)
         await self.check()
+        await self.prune()
         await self.check_all()
+        await self.audit()
         return await self.back_up()
 
+    async def _delete_stale_entries(self) -> None:
+        """Deletes what a restored cluster lists although it has left the trash since. That excuses no file."""
+        await self.cluster.settle()
+        for entry in self.cluster.entries.values():
+            if entry.is_whole and has_held_data(entry.volume):
+                try:
+                    await self.read_entry(entry)
+                except Refused as refused:
+                    assert "missing" in refused.message, refused
+                    await self.delete_entry(entry.id)
+        await self.cluster.settle()
 
-def run_steps(folder: Path, seed: int, steps: int) -> Counter[str]:
-    """How often each kind of step was done. A seed fixes the user's choices, but not the timing of the hosts."""
 
-    async def main() -> Counter[str]:
-        async with volume_cluster(folder) as cluster:
-            user = User(cluster, seed)
-            try:
-                while len(user.log) <= steps:
-                    await user.step()
-                await user.check_all()
-            except BaseException:
-                print(f"seed {seed}, step {len(user.log)}:", *user.log[-25:], sep="\n")  # noqa: T201
-                raise
-            return user.done
-
-    return trio.run(main)
+@contextlib.asynccontextmanager
+async def new_user(folder: Path, seed: int) -> AsyncIterator[User]:
+    async with volume_cluster(folder) as cluster:
+        user = User(cluster, seed, folder)
+        try:
+            yield user
+        except BaseException:
+            volumes = (MessageToString(each, as_one_line=True) for each in cluster.store.table(objects.Volume))
+            print(f"seed {seed} fails in: {user.log[-1]}", *volumes, sep="\n")  # noqa: T201
+            raise
