@@ -80,6 +80,13 @@ def inner(top: Path) -> dict[str, tuple[Path, Trashed]]:
     return found
 
 
+def has_entry(top: Path, entry_id: str) -> bool:
+    """Returns whether `put_beside` has made an entry with this id. In a pool, only new entries still have a note."""
+    if (top / DESCRIPTION).exists():
+        return any(note.trash.id == entry_id for note in filter(None, map(pool_note, top.parent.iterdir())))
+    return entry_id in inner(top)
+
+
 def inner_data(top: Path, entry_id: str) -> Path:
     if (entry := inner(top).get(entry_id)) is None:
         raise NotFound(f"it no longer has the entry {entry_id} of the trash")

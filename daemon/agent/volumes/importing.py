@@ -25,7 +25,7 @@ from spec.volumes.storage import LOCAL, MEMORY, driver_of
 from spec.volumes.trash import entries_of
 from storage import volume_import
 from storage.errors import InvalidMount, NoSpace, StorageFailure
-from storage.trash import swap
+from storage.trash import has_entry, swap
 from storage.volumes import LocalVolumes
 
 IMPORTS_MAX = 4  # at once; restores have their own limit
@@ -104,7 +104,10 @@ class VolumeImports:
         volume = self._view.volume(target.volume_id)
         if volume is None or volume.storage.driver == MEMORY:
             return ""
-        note = new_note(Trashed.CAUSE_REPLACED, volume, target.trash_id)
+        trash_id = target.trash_id
+        if trash_id and await trio.to_thread.run_sync(has_entry, path.parent, trash_id):
+            trash_id = ""  # a new leader repeats a restore, and the id belongs to what the first one has replaced
+        note = new_note(Trashed.CAUSE_REPLACED, volume, trash_id)
         note.trash.path = target.path
         return note.trash.id if await trio.to_thread.run_sync(volume_import.keep_replaced, path, note) else ""
 
