@@ -152,7 +152,9 @@ def _note_conditions(node: objects.Node, report: HostReport, store: Store, now_u
 def _note_disk_age(node: objects.Node, age: DiskAge, now_unix_ms: int) -> None:
     """Records a setback if a new daemon has found an older mark than the one that was reported last."""
     known = node.disk_age
-    if age.first_unix_ms != known.first_unix_ms and 0 < age.found_unix_ms < known.last_unix_ms:
+    # Marks that began on an empty folder say nothing about an older disk, which was only not mounted meanwhile.
+    oldest_unix_ms = 1 if known.found_unix_ms else known.first_unix_ms
+    if age.first_unix_ms != known.first_unix_ms and oldest_unix_ms <= age.found_unix_ms < known.last_unix_ms:
         setback = DiskSetback(
             from_unix_ms=known.last_unix_ms, to_unix_ms=age.found_unix_ms, noticed_unix_ms=now_unix_ms
         )
