@@ -79,7 +79,7 @@ def take_found(draft: Draft, volume: Volume, node: Node) -> None:
     if find.HasField("storage"):
         if kind_words(find.storage) != kind_words(volume.storage):  # it was converted
             volume.storage.CopyFrom(find.storage)
-            for name in ("copies", "snapshots", "conversion"):
+            for name in ("copies", "snapshots", "replaced", "conversion"):
                 volume.ClearField(name)
         if volume.storage.size_bytes:
             volume.storage.size_bytes = max(volume.storage.size_bytes, find.storage.size_bytes)
