@@ -13,7 +13,7 @@ from daemon.agent.volumes.role import format_error
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, for_each
 from daemon.leader.writer import Writer
-from daemon.node.errors import Refused
+from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.relay import with_first
 from daemon.state.draft import Draft
 from daemon.state.tasks import gone
@@ -33,6 +33,7 @@ from spec.volumes.trash import Entry
 
 POLL_INTERVAL_S = 5.0
 STOP_S_MAX = 600.0  # until the tasks of a volume have stopped
+SWAP_S_MAX, SWAP_RETRY_S = 600.0, 2.0  # for a host that does not answer
 CHUNKS_AHEAD_MAX = 2
 
 
@@ -105,15 +106,34 @@ async def _copy(voter: VoterContext, volume: Volume) -> None:
     target = first.start
     target.CopyFrom(VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=True))
     target.trash_id, target.path = refill.id, entry.record.path
+    if entry.volume.meta.id == volume.meta.id and volume.storage.driver == IMAGE and not target.path:
+        target.swap_id = entry.id
+        await _swap(voter, volume, first)
+        return
     put, get = trio.open_memory_channel[ImportVolumeRequest | None](CHUNKS_AHEAD_MAX)
     async with trio.open_nursery() as nursery:
-        if entry.volume.meta.id == volume.meta.id and volume.storage.driver == IMAGE and not target.path:
-            target.swap_id = entry.id
-            put.send_nowait(None)
-        else:
-            nursery.start_soon(_export, voter, entry, put.send)
+        nursery.start_soon(_export, voter, entry, put.send)
         await voter.forward_to(volume.node_id, "ImportVolume", with_first(first, get.receive))
         nursery.cancel_scope.cancel()
+
+
+async def _swap(voter: VoterContext, volume: Volume, request: ImportVolumeRequest) -> None:
+    """Asks until the host answers. A swap uses its entry up, so one that only seems to fail would lose the secrets."""
+
+    async def no_more() -> None:
+        return None
+
+    deadline_s = trio.current_time() + SWAP_S_MAX
+    while True:
+        volume = voter.store.get(Volume, volume.meta.id) or volume  # it may have failed over
+        try:
+            await voter.forward_to(volume.node_id, "ImportVolume", with_first(request, no_more))
+            return
+        except (Refused, grpc.aio.AioRpcError) as error:
+            status = error.kind if isinstance(error, Refused) else error.code()
+            if status not in (Kind.UNAVAILABLE, grpc.StatusCode.UNAVAILABLE) or trio.current_time() > deadline_s:
+                raise
+        await trio.sleep(SWAP_RETRY_S)
 
 
 async def _export(
