@@ -10,4 +10,4 @@ pytestmark = pytest.mark.root
 
 
 def test_acknowledged_files_survive(tmp_path):
-    run_apart(tmp_path, "", steps=50)
+    run_apart(tmp_path, "not every_moment", steps=36)

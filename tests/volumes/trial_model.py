@@ -17,3 +17,7 @@ RUNS, STEPS = 8, 250
 @pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + RUNS))
 def test_acknowledged_files_survive(tmp_path, seed):
     run_apart(tmp_path, "random", seed, STEPS)
+
+
+def test_a_power_cut_at_every_moment(tmp_path):
+    run_apart(tmp_path, "every_moment")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import os
 
 import pytest
@@ -168,3 +169,46 @@ async def test_removing_a_host_names_every_volume_that_starts_empty(user, cluste
         plan_remove_node, Draft(cluster.store, 0, str), control.RemoveNodeRequest(node=home, force=True)
     )
     assert "volumes a/b, a/c, a/d, a/data and a/e is no longer in the cluster; they start empty" in message
+
+
+@with_user
+async def test_a_disk_that_was_not_mounted_has_not_gone_back(user, cluster):
+    await user.boot_without_disk(cluster.machines[(await deployed(user, "a", "plain")).node_id])
+
+
+@with_user
+async def test_a_restored_cluster_finds_the_entries_of_a_volume_that_was_converted(user, cluster):
+    user.cuts = []
+    await deployed(user, "a", "ext4")
+    for step in (["import_volume"], ["back_up"], ["convert", "a", "plain"], ["restore_cluster"]):
+        await user.play(*step)
+    assert not cluster.volumes["a/data"].replaced.entries
+
+
+@pytest.mark.parametrize(
+    ("storage", "command", "leader_fails_too"),
+    [
+        ("plain", "import_volume", False),
+        ("plain", "restore_path", True),
+        ("ext4", "restore_dump", False),
+        ("ext4", "restore_path", True),
+        ("btrfs", "restore_snapshot", False),
+    ],
+)
+def test_a_power_cut_at_every_moment(tmp_path, storage, command, leader_fails_too):
+    """Interrupts the command and its undo ever later, until both end before the cut."""
+
+    async def sweep(user, cluster):
+        await deployed(user, "a", storage)
+        await user.play("snapshot")
+        cluster.leader_fails_too = leader_fails_too
+        for moment in itertools.count(1):
+            before = user.done.copy()
+            for kind in (command, "undo"):
+                user.cuts = [moment]
+                await user.play(kind)
+            await user.play("wait_days", 8)
+            if not any(each.startswith("power cuts") for each in user.done - before):
+                return
+
+    with_user(sweep)(tmp_path)

@@ -23,7 +23,7 @@ from daemon.leader.orchestration.work_queue import WorkQueue
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.volume_leases import VolumeLeases
 from daemon.monitoring.events.plan import events_of
-from daemon.node.errors import Refused
+from daemon.node.errors import Kind, Refused
 from daemon.node.ids import new_id
 from daemon.operations.backup.cluster.recovery_summary import as_restored
 from daemon.operations.backup.data import restore
@@ -34,6 +34,7 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, gone, named_volumes, serving
 from daemon.workloads.commands.volume_import import plan_import
 from daemon.workloads.commands.volumes import explain, plan_change, plan_export
+from daemon.workloads.trash import controller
 from daemon.workloads.trash.controller import refill_loop
 from daemon.workloads.trash.listing import visible_entries
 from daemon.workloads.trash.plan import plan_trash
@@ -65,6 +66,7 @@ _QUICK = {
     replication: "BACK_OFF_S",
     trash: "PAUSE_S",
     disk_age: "POLL_INTERVAL_S",
+    controller: "SWAP_RETRY_S",
     restore: "SETTLE_S",
 }
 Files = dict[str, str]  # name -> content
@@ -180,7 +182,7 @@ class VolumeCluster(ClusterModel):
     async def _call(self, node_id: str, call):
         """Runs a call on a host. Raises Refused, also if the host is cut meanwhile."""
         machine, scope, done = self.machines[node_id], trio.CancelScope(), trio.Event()
-        result = silence = Refused("its host does not answer")
+        result = silence = Refused("its host does not answer", Kind.UNAVAILABLE)
 
         async def serve() -> None:
             nonlocal result

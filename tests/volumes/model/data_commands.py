@@ -22,6 +22,7 @@ from spec.volumes.trash import (
 from tests.volumes.model import restores
 from tests.volumes.model.app_commands import APPS, AppCommands
 from tests.volumes.model.cluster import Files
+from tests.volumes.model.ledger import Kept
 from tests.volumes.model.machine import Machine
 from tests.volumes.model.ways import Way
 
@@ -39,6 +40,8 @@ def is_movable(volume: objects.Volume) -> bool:
 
 
 class DataCommands(AppCommands):
+    cuts: list[int] | None = None  # the moments of the next power cuts within commands; None: random ones
+
     def _volume(self, suits=lambda volume: True) -> str | None:
         names = [name for name, each in self.cluster.volumes.items() if each.node_id and suits(each)]
         self._note(name := self.random.choice(names) if names else None)
@@ -55,15 +58,23 @@ class DataCommands(AppCommands):
         await self.cluster.cut(machine, commit_journal=self.random.random() < 0.5)
         self._lose_memory(machine)
 
+    def _arrange_cut(self, machine: Machine) -> bool:
+        if self.cuts is None and self.random.random() < INTERRUPTED_SHARE:
+            moment = self.random.randint(1, self.random.choice([MOMENTS_MAX // 2, MOMENTS_MAX]))
+            self.cluster.leader_fails_too = self.random.random() < 0.5
+        elif self.cuts:
+            moment = self.cuts.pop()
+        else:
+            return False
+        self._note("cut at moment", moment)
+        machine.fail_after(moment, commit_journal=self.random.random() < 0.5)
+        return True
+
     async def _replace(self, volume: objects.Volume, files: Files, command, kind: str) -> bool:
         """Runs a command that gives the volume these files. Returns whether it has them; else it must be unchanged."""
         cluster, machine = self.cluster, self.cluster.machines[volume.node_id]
         boot_count, is_done = machine.boot_count, False
-        if is_cut := can_be_kept(volume) and self.random.random() < INTERRUPTED_SHARE:
-            moments = self.random.randint(1, self.random.choice([MOMENTS_MAX // 2, MOMENTS_MAX]))
-            self._note("cut at moment", moments)
-            machine.fail_after(moments, commit_journal=self.random.random() < 0.5)
-            cluster.leader_fails_too = self.random.random() < 0.5
+        is_cut = can_be_kept(volume) and self._arrange_cut(machine)
         try:
             await command()
             is_done = True
@@ -220,9 +231,12 @@ class DataCommands(AppCommands):
             if volume.HasField("refill") or volume.HasField("restore"):
                 files = self.files[each.volume_id] | kept.files if kept.entry.record.path else kept.files
                 is_swap = kept.entry.volume.meta.id == each.volume_id and not kept.entry.record.path
+                replaced = self.files[each.volume_id]
                 kind = "restores of snapshots" if volume.HasField("restore") else "swaps" if is_swap else "refills"
                 if not await self._replace(volume, files, partial(self._wait_restored, each.volume_id), kind):
                     self.kept[each.source] = kept
+                elif can_be_kept(volume):
+                    await self._check_refilled(volume, kept, replaced)
             elif kept.entry.is_whole:
                 self._ids[each.volume] = each.volume_id
                 self._failovers.add((each.volume_id, volume.failover.unix_ms))
@@ -231,6 +245,15 @@ class DataCommands(AppCommands):
             else:
                 self.snapshots[each.volume_id][kept.entry.snapshot.name] = kept.files
         return None
+
+    async def _check_refilled(self, volume: objects.Volume, source: Kept, replaced: Files) -> None:
+        """Checks that the printed id has the replaced data, and that a restore which seems to fail can be repeated."""
+        cluster, path = self.cluster, source.entry.record.path
+        if cluster.store.get(objects.Volume, volume.meta.id).HasField("failure"):
+            assert source.entry.id in cluster.entries, "the entry is used up, and its secrets have not come back"
+        if volume.refill.id and (wanted := {key: each for key, each in replaced.items() if path in ("", key)}):
+            await cluster.until(lambda: volume.refill.id not in cluster.entries)
+            assert await self.read_entry(cluster.entries[volume.refill.id]) == wanted
 
     async def replace_and_undo(self) -> bool | None:
         if (

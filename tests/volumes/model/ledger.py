@@ -12,6 +12,7 @@ import trio
 
 from daemon.node.errors import Refused
 from daemon.state.claims import has_held_data
+from daemon.workloads.trash.listing import store_unused
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import Trashed
 from spec.volumes.storage import full_name
@@ -60,6 +61,7 @@ class Ledger(Expectations):
         deadline_s = trio.current_time() + SETTLE_S_MAX
         while True:
             await self.cluster.settle()
+            await self._open_unused()
             self._follow_ends()
             found = await self._in_volumes() | await self._in_trash()
             listed = self.cluster.entries
@@ -67,11 +69,19 @@ class Ledger(Expectations):
             vanished = [key for key, each in self.kept.items() if key not in listed and each.files]
             if not (lost or vanished):
                 break
-            assert trio.current_time() < deadline_s, f"lost files: {lost}; entries gone without an event: {vanished}"
+            if trio.current_time() > deadline_s:
+                holders = [key for key, files in self.files.items() if files.keys() & lost]
+                raise AssertionError(f"files of {holders} are lost: {lost}; entries gone without an event: {vanished}")
         self.done["files given up"] += len(self.acknowledged - found)
         self.acknowledged &= found
         self._excused.clear()
         self.kept = {key: each for key, each in self.kept.items() if key in listed}
+
+    async def _open_unused(self) -> None:
+        """Takes the first step of `trash restore` for unused folders, which cannot be read before."""
+        if unused := [each for each in self.cluster.entries.values() if not has_held_data(each.volume)]:
+            self.cluster.run(store_unused, unused)
+            await self.cluster.settle()
 
     def _follow_ends(self) -> None:
         while self.cluster.ends:
@@ -118,7 +128,7 @@ class Ledger(Expectations):
     async def _in_trash(self) -> set[File]:
         found = set()
         for entry in self.cluster.entries.values():
-            if not has_held_data(entry.volume):  # an unused folder, which only a restore or `prune` opens
+            if not has_held_data(entry.volume):  # an unused folder that was reported just now
                 assert entry.is_whole, f"entry {entry.id} lies in a volume without data"
                 continue
             try:
@@ -129,7 +139,9 @@ class Ledger(Expectations):
                 continue
             if entry.id in self.kept:
                 assert files == self.kept[entry.id].files, f"entry {entry.id} has changed"
-                assert entry.since_unix_ms == self.kept[entry.id].entry.since_unix_ms, f"entry {entry.id} has a new record"
+                assert entry.since_unix_ms == self.kept[entry.id].entry.since_unix_ms, (
+                    f"entry {entry.id} has a new record"
+                )
             else:
                 self.done[f"entries: {entry.terms.reason}"] += 1
                 if files and entry.record.cause in _WAYS:

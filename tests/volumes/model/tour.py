@@ -29,7 +29,7 @@ TOUR = (
     ("restore_in_place", "b/data"),
     ("back_up",),
     ("expire_preview",),
-    ("restore_cluster",),
+    ("restore_cluster", True),
     ("deploy_new", "c", "memory"),
     ("purge", "c/data"),
     ("deploy_new", "d", "declared by the image"),
@@ -42,14 +42,17 @@ TOUR = (
 
 
 def run_steps(folder: Path, seed: int, steps: int) -> User:
-    """Returns the user with the counts. A seed fixes the user's choices, but not the timing of the hosts."""
+    """Plays that many steps, the tour included, and returns the user with the counts.
+
+    A seed fixes the user's choices, but not the ids or the timing of the hosts.
+    """
 
     async def main() -> User:
         async with new_user(folder, seed) as user:
             for step in TOUR:
                 await user.play(*step)
             assert all(user.played[each] for each in Way), f"not played: {set(Way) - set(+user.played)}"
-            while len(user.log) <= len(TOUR) + steps:
+            while len(user.log) <= steps:
                 await user.step()
             await user.check_all()
             await user.play("take_all_back")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -19,8 +20,9 @@ from spec.volumes.storage import BLOCK, MEMORY, settled
 from spec.volumes.trash import (
     can_be_kept,
     in_trash,
+    is_named,
 )
-from tests.volumes.model.app_commands import STORAGES
+from tests.volumes.model.app_commands import ANONYMOUS_APP, STORAGES
 from tests.volumes.model.cluster import VolumeCluster, volume_cluster
 from tests.volumes.model.data_commands import DataCommands, is_movable
 from tests.volumes.model.machine import Machine
@@ -144,8 +146,9 @@ class User(DataCommands):
                 self.excuse(dict(self.files[volume.meta.id].items() - saved[volume.meta.id].items()))
             self.expect(volume.meta.id, saved[volume.meta.id])
         await cluster.boot(machine)
+        named = [key for key in changed if is_named(here[key])]
         await cluster.until(
-            lambda: [key for key in changed if "went-back" not in cluster.problems(cluster.volumes[key])]
+            lambda: [key for key in named if "went-back" not in cluster.problems(cluster.volumes[key])]
         )
         return await self.prune()
 
@@ -156,7 +159,7 @@ class User(DataCommands):
             mark, age = machine.pool / MARK, self.cluster.store.get(objects.Node, machine.node_id).disk_age
             return mark.exists() and int(mark.read_text()) == age.last_unix_ms >= machine.booted_unix_ms
 
-        if any(each.node_id == machine.node_id for each in self.cluster.volumes.values()):
+        if any(is_named(each) and each.node_id == machine.node_id for each in self.cluster.volumes.values()):
             await self.cluster.until(lambda: not is_marked() and f"the disk of {machine.name} is not marked")
 
     async def power_cut(self) -> None:
@@ -179,7 +182,12 @@ class User(DataCommands):
         await cluster.boot(machine)
 
     async def lose_disk(self) -> None:
-        cluster, machine = self.cluster, self.random.choice(self.cluster.up)
+        async with self._stopped(ANONYMOUS_APP):  # its tasks would not wait for the disk, but start empty
+            await self.boot_without_disk(self.random.choice(self.cluster.up))
+
+    async def boot_without_disk(self, machine: Machine) -> None:
+        cluster = self.cluster
+        setback = cluster.store.get(objects.Node, machine.node_id).disk_setback
         await self._cut(machine)
         machine.lose_disk()
         await cluster.boot(machine)
@@ -191,6 +199,8 @@ class User(DataCommands):
         await self._cut(machine)
         await cluster.boot(machine)
         await self._until_found()
+        await self._until_marked(machine)
+        assert cluster.store.get(objects.Node, machine.node_id).disk_setback == setback, "no disk has gone back"
 
     async def lose_folder(self) -> bool | None:
         """While the daemon runs. It comes back, or the user starts empty."""
@@ -236,8 +246,8 @@ class User(DataCommands):
     async def back_up(self) -> None:
         self._backup = self.cluster.backup(), {**self._declared}
 
-    async def restore_cluster(self) -> bool | None:
-        """Hosts join one by one, and the user prunes after each. The data are those from before the restore."""
+    async def restore_cluster(self, prunes: bool = False) -> bool | None:
+        """Hosts join one by one, and the user may prune after each. The data are those from before the restore."""
         cluster = self.cluster
         if not self._backup[1]:
             return False
@@ -253,10 +263,12 @@ class User(DataCommands):
                 self.snapshots[volume.meta.id].clear()
             for snapshot in (each for each in volume.snapshots if each.HasField("trash")):
                 self.snapshots[volume.meta.id].pop(snapshot.name, None)
+        prunes = prunes or self.random.random() < 0.6
         for machine in self.random.sample([*cluster.machines.values()], len(cluster.machines)):
             await cluster.boot(machine)
             await self.check(write=False)
-            await self.prune()
+            if prunes:
+                await self.prune()
         await self._delete_stale_entries()
         for name, volume in cluster.volumes.items():
             if volume.HasField("search"):
@@ -267,7 +279,6 @@ class User(DataCommands):
                     self.reset(name)
             self._removed.discard(volume.meta.id)
         await self.check()
-        await self.prune()
         await self.check_all()
         await self.audit()
         return await self.back_up()
@@ -293,5 +304,6 @@ async def new_user(folder: Path, seed: int) -> AsyncIterator[User]:
             yield user
         except BaseException:
             volumes = (MessageToString(each, as_one_line=True) for each in cluster.store.table(objects.Volume))
-            print(f"seed {seed} fails in: {user.log[-1]}", *volumes, sep="\n")  # noqa: T201
+            folders = (f"{each}: {os.listdir(each)}" for host in cluster.up for each in host.pool.glob("*/"))  # noqa: PTH208
+            print(f"seed {seed} fails in: {user.log[-1]}", *volumes, *folders, sep="\n")  # noqa: T201
             raise
