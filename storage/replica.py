@@ -72,6 +72,11 @@ def has_data(folder: Path, names: Collection[str] = ("data", "image")) -> bool:
     return any(os.path.lexists(folder / name) for name in (*names, volume_import.BESIDE))
 
 
+def has_content(folder: Path) -> bool:
+    """Returns whether the folder has data or a complete copy; blocking. That of another driver has only records."""
+    return has_data(folder) or bool(_read_record(folder).point)
+
+
 def find_in(folder: Path) -> VolumeFind:
     """What the folder of a volume holds; blocking. Raises OSError."""
     record = _read_record(folder)
