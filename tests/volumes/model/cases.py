@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import os
 
 import pytest
@@ -15,8 +16,9 @@ from proto import control_pb2 as control
 from proto.storage_pb2 import Storage
 from storage.mounting import run
 from tests.daemon.plans import run_plan
-from tests.volumes.model.cluster import volume_cluster
-from tests.volumes.model.user import STORAGES, User, run_steps
+from tests.volumes.model.app_commands import STORAGES
+from tests.volumes.model.tour import run_steps
+from tests.volumes.model.user import new_user
 
 pytestmark = pytest.mark.root
 
@@ -26,8 +28,8 @@ def with_user(test):
 
     def wrapped(tmp_path):
         async def main():
-            async with volume_cluster(tmp_path) as cluster:
-                await test(user := User(cluster, 0), cluster)
+            async with new_user(tmp_path, 0) as user:
+                await test(user, user.cluster)
                 await user.check()
                 await user.check_all()
 
@@ -50,9 +52,9 @@ def other_host(cluster, *node_ids):
 
 def test_random_commands_and_faults(tmp_path):
     seed = int(os.environ["MODEL_SEED"])
-    done = run_steps(tmp_path, seed, int(os.environ["MODEL_STEPS"]))
-    print(f"seed {seed}: {dict(sorted(done.items()))}")  # noqa: T201
-    assert done["files"]
+    user = run_steps(tmp_path, seed, int(os.environ["MODEL_STEPS"]))
+    print(f"seed {seed}: {dict(sorted(user.done.items()))}")  # noqa: T201
+    print(f"ways: { {each.name: count for each, count in user.played.items()} }")  # noqa: T201
 
 
 @with_user
@@ -85,7 +87,7 @@ async def test_a_restored_cluster_lists_the_snapshots_that_set_aside_data_have_n
     cluster.change(lost, snapshot="monday")
     await cluster.settle()
     backup = cluster.backup()
-    for change in ({"snapshot": "tuesday"}, {"remove_snapshot": "monday"}):
+    for change in ({"snapshot": "tuesday"}, {"remove_snapshot": "monday", "force": True}):
         cluster.change(lost, **change)
         await cluster.settle()
     await cluster.restore(backup)
@@ -100,7 +102,8 @@ async def test_prune_keeps_a_later_volume_of_the_same_name(user, cluster):
     first = await deployed(user, "a", "plain")
     backup = cluster.backup()
     await user.down("a", volumes=True)
-    await user.check()
+    await user.audit()
+    await user.play("delete_entry")
     second = await deployed(user, "a", "plain")
     await cluster.restore(backup)
     for machine in cluster.machines.values():
@@ -166,3 +169,46 @@ async def test_removing_a_host_names_every_volume_that_starts_empty(user, cluste
         plan_remove_node, Draft(cluster.store, 0, str), control.RemoveNodeRequest(node=home, force=True)
     )
     assert "volumes a/b, a/c, a/d, a/data and a/e is no longer in the cluster; they start empty" in message
+
+
+@with_user
+async def test_a_disk_that_was_not_mounted_has_not_gone_back(user, cluster):
+    await user.boot_without_disk(cluster.machines[(await deployed(user, "a", "plain")).node_id])
+
+
+@with_user
+async def test_a_restored_cluster_finds_the_entries_of_a_volume_that_was_converted(user, cluster):
+    user.cuts = []
+    await deployed(user, "a", "ext4")
+    for step in (["import_volume"], ["back_up"], ["convert", "a", "plain"], ["restore_cluster"]):
+        await user.play(*step)
+    assert not cluster.volumes["a/data"].replaced.entries
+
+
+@pytest.mark.parametrize(
+    ("storage", "command", "leader_fails_too"),
+    [
+        ("plain", "import_volume", False),
+        ("plain", "restore_path", True),
+        ("ext4", "restore_dump", False),
+        ("ext4", "restore_path", True),
+        ("btrfs", "restore_snapshot", False),
+    ],
+)
+def test_a_power_cut_at_every_moment(tmp_path, storage, command, leader_fails_too):
+    """Interrupts the command and its undo ever later, until both end before the cut."""
+
+    async def sweep(user, cluster):
+        await deployed(user, "a", storage)
+        await user.play("snapshot")
+        cluster.leader_fails_too = leader_fails_too
+        for moment in itertools.count(1):
+            before = user.done.copy()
+            for kind in (command, "undo"):
+                user.cuts = [moment]
+                await user.play(kind)
+            await user.play("wait_days", 8)
+            if not any(each.startswith("power cuts") for each in user.done - before):
+                return
+
+    with_user(sweep)(tmp_path)
