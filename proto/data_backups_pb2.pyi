@@ -348,6 +348,8 @@ class BackupSnapshot(_message.Message):
     DUMP_BYTES_FIELD_NUMBER: _builtins.int
     DAMAGED_FIELD_NUMBER: _builtins.int
     EARLIER_VOLUME_FIELD_NUMBER: _builtins.int
+    STAMP_UNIX_MS_FIELD_NUMBER: _builtins.int
+    BEHIND_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     unix_ms: _builtins.int
     kind: _builtins.str
@@ -383,6 +385,12 @@ class BackupSnapshot(_message.Message):
     """the repository has lost some of its data"""
     earlier_volume: _builtins.bool
     """in lists: made before the volume was created anew or reset"""
+    stamp_unix_ms: _builtins.int
+    """23 and above need feature level 13.
+    see `BackupStatus`
+    """
+    behind: _builtins.bool
+    """of data that had gone back in time; no restore takes it unasked"""
     @_builtins.property
     def images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """manifest digests: of an image, its own; of the state, those that belong to it"""
@@ -412,10 +420,12 @@ class BackupSnapshot(_message.Message):
         dump_bytes: _builtins.int = ...,
         damaged: _builtins.bool = ...,
         earlier_volume: _builtins.bool = ...,
+        stamp_unix_ms: _builtins.int = ...,
+        behind: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "dump_bytes", b"dump_bytes", "earlier_volume", b"earlier_volume", "files", b"files", "files_id", b"files_id", "foreign", b"foreign", "history", b"history", "id", b"id", "images", b"images", "incomplete", b"incomplete", "kind", b"kind", "link", b"link", "manual", b"manual", "series", b"series", "shrunk", b"shrunk", "target", b"target", "tenant", b"tenant", "unix_ms", b"unix_ms", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["behind", b"behind", "bytes", b"bytes", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "dump_bytes", b"dump_bytes", "earlier_volume", b"earlier_volume", "files", b"files", "files_id", b"files_id", "foreign", b"foreign", "history", b"history", "id", b"id", "images", b"images", "incomplete", b"incomplete", "kind", b"kind", "link", b"link", "manual", b"manual", "series", b"series", "shrunk", b"shrunk", "stamp_unix_ms", b"stamp_unix_ms", "target", b"target", "tenant", b"tenant", "unix_ms", b"unix_ms", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -575,6 +585,8 @@ class BackupStatus(_message.Message):
     DRILL_FIELD_NUMBER: _builtins.int
     DRILL_DUE_UNIX_MS_FIELD_NUMBER: _builtins.int
     ADOPTED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    STAMP_UNIX_MS_FIELD_NUMBER: _builtins.int
+    AHEAD_FIELD_NUMBER: _builtins.int
     series: _builtins.str
     """empty: the id of the volume or target"""
     failure: _builtins.str
@@ -598,6 +610,10 @@ class BackupStatus(_message.Message):
     """0: not worked out yet"""
     adopted_unix_ms: _builtins.int
     """backups from before may be of the data that the volume gave up then"""
+    stamp_unix_ms: _builtins.int
+    """21 and above need feature level 13.
+    rises before each backup, which carries it; see daemon/state/backup_age.py
+    """
     @_builtins.property
     def run(self) -> Global___BackupRun:
         """under way"""
@@ -630,6 +646,10 @@ class BackupStatus(_message.Message):
     def drill(self) -> Global___BackupRun:
         """the last drill that has ended"""
 
+    @_builtins.property
+    def ahead(self) -> Global___BackupSnapshot:
+        """the newest one that the cluster has forgotten, until the operator has chosen"""
+
     def __init__(
         self,
         *,
@@ -653,10 +673,12 @@ class BackupStatus(_message.Message):
         drill: Global___BackupRun | None = ...,
         drill_due_unix_ms: _builtins.int = ...,
         adopted_unix_ms: _builtins.int = ...,
+        stamp_unix_ms: _builtins.int = ...,
+        ahead: Global___BackupSnapshot | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["before_shrinking", b"before_shrinking", "drill", b"drill", "good", b"good", "last", b"last", "restored", b"restored", "run", b"run"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "before_shrinking", b"before_shrinking", "drill", b"drill", "good", b"good", "last", b"last", "restored", b"restored", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_unix_ms", b"adopted_unix_ms", "awaited", b"awaited", "before_shrinking", b"before_shrinking", "drill", b"drill", "drill_due_unix_ms", b"drill_due_unix_ms", "due_unix_ms", b"due_unix_ms", "failure", b"failure", "failures", b"failures", "good", b"good", "guarded", b"guarded", "incomplete_ids", b"incomplete_ids", "known", b"known", "last", b"last", "loading", b"loading", "owed_since_unix_ms", b"owed_since_unix_ms", "removed", b"removed", "restored", b"restored", "retention_due", b"retention_due", "run", b"run", "series", b"series"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_unix_ms", b"adopted_unix_ms", "ahead", b"ahead", "awaited", b"awaited", "before_shrinking", b"before_shrinking", "drill", b"drill", "drill_due_unix_ms", b"drill_due_unix_ms", "due_unix_ms", b"due_unix_ms", "failure", b"failure", "failures", b"failures", "good", b"good", "guarded", b"guarded", "incomplete_ids", b"incomplete_ids", "known", b"known", "last", b"last", "loading", b"loading", "owed_since_unix_ms", b"owed_since_unix_ms", "removed", b"removed", "restored", b"restored", "retention_due", b"retention_due", "run", b"run", "series", b"series", "stamp_unix_ms", b"stamp_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -735,6 +757,7 @@ class BackupJob(_message.Message):
     SUBPATHS_FIELD_NUMBER: _builtins.int
     ENDED_TASK_ID_FIELD_NUMBER: _builtins.int
     BYTES_MAX_FIELD_NUMBER: _builtins.int
+    AWAITS_SERVICE_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
     time_zone: _builtins.str
     refuse_empty: _builtins.bool
@@ -746,6 +769,8 @@ class BackupJob(_message.Message):
     """that has ended on the data of a drill; its log is removed with the drill"""
     bytes_max: _builtins.int
     """of the backup before compression, from its tenant's quota"""
+    awaits_service: _builtins.bool
+    """the dump waits for a task that is starting"""
     @_builtins.property
     def run(self) -> Global___BackupRun: ...
     @_builtins.property
@@ -779,10 +804,11 @@ class BackupJob(_message.Message):
         subpaths: _abc.Iterable[_builtins.str] | None = ...,
         ended_task_id: _builtins.str = ...,
         bytes_max: _builtins.int | None = ...,
+        awaits_service: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max", "access", b"access", "bytes_max", b"bytes_max", "labels", b"labels", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max", "access", b"access", "bytes_max", b"bytes_max", "ended_task_id", b"ended_task_id", "hooks", b"hooks", "labels", b"labels", "read_back", b"read_back", "refuse_empty", b"refuse_empty", "reread", b"reread", "run", b"run", "subpaths", b"subpaths", "time_zone", b"time_zone", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max", "access", b"access", "awaits_service", b"awaits_service", "bytes_max", b"bytes_max", "ended_task_id", b"ended_task_id", "hooks", b"hooks", "labels", b"labels", "read_back", b"read_back", "refuse_empty", b"refuse_empty", "reread", b"reread", "run", b"run", "subpaths", b"subpaths", "time_zone", b"time_zone", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__bytes_max: _TypeAlias = _typing.Literal["bytes_max"]  # noqa: Y015
     _WhichOneofArgType__bytes_max: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max"]  # noqa: Y015
@@ -993,8 +1019,11 @@ class BackUpClusterRequest(_message.Message):
 
     POLICY_FIELD_NUMBER: _builtins.int
     STOP_FIELD_NUMBER: _builtins.int
+    ACCEPT_OLDER_FIELD_NUMBER: _builtins.int
     stop: _builtins.bool
     """the state no longer goes to this target"""
+    accept_older: _builtins.bool
+    """the present state counts although it has gone back in time"""
     @_builtins.property
     def policy(self) -> _backup_policy_pb2.BackupPolicy: ...
     def __init__(
@@ -1002,10 +1031,11 @@ class BackUpClusterRequest(_message.Message):
         *,
         policy: _backup_policy_pb2.BackupPolicy | None = ...,
         stop: _builtins.bool = ...,
+        accept_older: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy", "stop", b"stop"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_older", b"accept_older", "policy", b"policy", "stop", b"stop"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1019,10 +1049,13 @@ class BackUpVolumeRequest(_message.Message):
     TARGET_FIELD_NUMBER: _builtins.int
     CANCEL_FIELD_NUMBER: _builtins.int
     ACCEPT_SIZE_FIELD_NUMBER: _builtins.int
+    ACCEPT_OLDER_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
     target: _builtins.str
     cancel: _builtins.bool
     accept_size: _builtins.bool
+    accept_older: _builtins.bool
+    """the present data count although they have gone back in time"""
     def __init__(
         self,
         *,
@@ -1030,10 +1063,11 @@ class BackUpVolumeRequest(_message.Message):
         target: _builtins.str = ...,
         cancel: _builtins.bool = ...,
         accept_size: _builtins.bool = ...,
+        accept_older: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_size", b"accept_size", "cancel", b"cancel", "target", b"target", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_older", b"accept_older", "accept_size", b"accept_size", "cancel", b"cancel", "target", b"target", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

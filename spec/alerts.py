@@ -57,6 +57,7 @@ ROUTE_FAILING = _declare("route-failing", 120, 60, reported=True, ignorable=True
 ROLLOUT_STUCK = _declare("rollout-stuck", 60, 30, ignorable=True)
 _RESERVED = frozenset(DEFAULT_ALERTS)  # users' rules may have the names of later ones
 BACKUP_FAILED = _declare("backup-failed", 0, 0, harms=False)
+BACKUP_AHEAD = _declare("backup-ahead", 0, 0, harms=False)
 BACKUP_SHRUNK = _declare("backup-shrunk", 0, 0, harms=False)
 BACKUP_UNVERIFIED = _declare("backup-unverified", 0, 0, harms=False)
 REGION_SILENT = _declare("region-silent", 30, 15)

@@ -8,6 +8,7 @@ from cli.catalogue.command import DETACH, OUTPUT, QUIET, Command, flag, host_opt
 
 _VOLUME = option("volume", metavar="VOLUME|APP/VOLUME")
 _NAME = option("name", metavar="NAME")
+_ACCEPT_OLDER = flag("--accept-older", help="let this backup count even if the cluster has gone back in time")
 FROM = option("--from", dest="target", metavar="TARGET", default="", help="backup target to read")
 AT = option("--at", metavar="WHEN", default="", help='use the last backup up to a time or a duration ago, such as "2d"')
 CLUSTER = option(
@@ -104,6 +105,7 @@ DATA_BACKUPS: tuple[Command, ...] = (
             option("--schedule", metavar="CRON", default="", help='cron expression (default "0 4 * * *")'),
             option("--time-zone", metavar="ZONE", default="", help="time zone of the schedule (default UTC)"),
             option("--keep", metavar="RULES", default="", help="backups to keep (default last=3,daily=7,weekly=4)"),
+            _ACCEPT_OLDER,
             flag("--stop", help="end the schedule for this target; its backups stay"),
             DETACH,
             OUTPUT,
@@ -152,6 +154,7 @@ DATA_BACKUPS: tuple[Command, ...] = (
             _VOLUME,
             option("--to", metavar="TARGET", default="", help="backup target (default: that of x-fairway.backup)"),
             flag("--accept-size", help="let this backup count even if it is much smaller than the last one"),
+            _ACCEPT_OLDER,
             flag("--cancel", help="stop the backup or restore that is under way"),
             *SCHEDULE_OPTIONS,
             flag("--stop", help="end its schedule; its backups stay"),

@@ -171,7 +171,8 @@ def back_up_cluster(options: argparse.Namespace) -> int:
     if at.findings.problems:
         raise CommandFailed(operation, "; ".join(map(str, at.findings.problems)), EXIT_USAGE)
     cluster = connected(options, operation)
-    started = cluster.ask(operation).BackUpCluster(messages.BackUpClusterRequest(policy=policy, stop=options.stop))
+    request = messages.BackUpClusterRequest(policy=policy, stop=options.stop, accept_older=options.accept_older)
+    started = cluster.ask(operation).BackUpCluster(request)
     if options.stop and options.output != "json":
         print(f"The cluster's state is no longer backed up to {options.to}.")
     return follow(cluster, options, operation, started)

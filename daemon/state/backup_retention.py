@@ -44,12 +44,14 @@ def covered(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[st
 
 
 def expired(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy, now_unix_ms: int) -> list[BackupSnapshot]:
-    """Returns the backups to remove from one series, oldest first. A manual or shrunken backup displaces no other,
-    and the files of a stopped database displace none of its dumps."""
+    """Returns the backups to remove from one series, oldest first. A backup that is manual, shrunken or behind
+    displaces no other, and the files of a stopped database displace none of its dumps."""
     if not policy.keep.ListFields():
         return []
     scheduled = [each for each in snapshots if not (each.manual or each.incomplete)]
-    kept = covered(scheduled, policy) | covered([each for each in scheduled if not each.shrunk], policy)
+    kept = covered(scheduled, policy) | covered(
+        [each for each in scheduled if not (each.shrunk or each.behind)], policy
+    )
     if scheduled and scheduled[-1].kind == STOPPED:
         kept |= covered([each for each in scheduled if each.kind == DUMP and not each.shrunk], policy)
     return [each for each in scheduled if each.id not in kept and each.unix_ms < now_unix_ms - RECENT_MS]
@@ -101,7 +103,7 @@ def remember(status: BackupStatus, snapshots: Iterable[BackupSnapshot], policy: 
 
 
 def brief(snapshot: BackupSnapshot) -> BackupSnapshot:
-    kept = {name: getattr(snapshot, name) for name in ("unix_ms", "manual", "shrunk", "bytes", "files")}
+    kept = {name: getattr(snapshot, name) for name in ("unix_ms", "manual", "shrunk", "behind", "bytes", "files")}
     return BackupSnapshot(id=snapshot.id[:ID_CHARACTERS], **kept)
 
 

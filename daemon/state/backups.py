@@ -15,7 +15,7 @@ from proto.objects_pb2 import BUILD_FEATURE_BACKUP_QUOTA, Node, Quota, Tenant, V
 from proto.storage_pb2 import VolumeProblem
 from raft.store import Store
 from raft.view import unfiltered
-from spec.alerts import BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_SHRUNK, BACKUP_UNVERIFIED
+from spec.alerts import BACKUP_AHEAD, BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_SHRUNK, BACKUP_UNVERIFIED
 from spec.formatting import duration_text, utc_text
 from spec.volumes.backups import ID_CHARACTERS, KIND_WORDS
 from spec.volumes.storage import MEMORY, full_name
@@ -112,7 +112,7 @@ def _restore_advice(name: str) -> str:
 def needs_attention(status: BackupStatus) -> bool:
     """Returns whether the status shows a problem, or will as time passes."""
     waits = status.awaited or status.loading
-    doubtful = status.HasField("before_shrinking") or status.drill.result.error
+    doubtful = status.HasField("ahead") or status.HasField("before_shrinking") or status.drill.result.error
     return bool(status.failure or status.owed_since_unix_ms or waits or doubtful)
 
 
@@ -127,7 +127,31 @@ def format_shrinking(volume: Volume, made: BackupSnapshot) -> tuple[str, str]:
     )
 
 
+def format_ahead(subject: Subject) -> tuple[str, str]:
+    """Returns the message and the advice for a backup that is newer than the cluster remembers."""
+    ahead = status_of(subject).ahead
+    if isinstance(subject, Volume):
+        what, back_up = "the volume", f"volume backup {full_name(subject)}"
+        back_up += f" --to {ahead.target}" * (not subject.backup.target)
+        restore = f"`fairway volume restore {full_name(subject)} --from {ahead.target} --backup {ahead.id} --replace`"
+    else:
+        what, back_up = "its state", f"cluster backup --to {ahead.target}"
+        restore = "`fairway cluster restore` on a new server"
+    return (
+        f"the cluster has gone back in time: backup {ahead.id} of {what}, made on {utc_text(ahead.unix_ms)}, is newer "
+        "than it remembers",
+        f"to get the newer data, run {restore}; to keep the present ones, run `fairway {back_up} --accept-older`",
+    )
+
+
+def _age_problems(subject: Subject) -> Iterator[VolumeProblem]:
+    if status_of(subject).HasField("ahead"):
+        message, advice = format_ahead(subject)
+        yield VolumeProblem(kind=BACKUP_AHEAD, level=VolumeProblem.LEVEL_WARNING, message=message, advice=advice)
+
+
 def volume_problems(volume: Volume, now_unix_ms: int) -> Iterator[VolumeProblem]:
+    yield from _age_problems(volume)
     status, name = volume.backup_status, full_name(volume)
     if (status.awaited or status.loading) and not status.HasField("run"):
         failed = status.last.HasField("restore") and status.last.result.error
@@ -147,6 +171,7 @@ def volume_problems(volume: Volume, now_unix_ms: int) -> Iterator[VolumeProblem]
 
 def target_problems(target: BackupTarget, now_unix_ms: int) -> Iterator[VolumeProblem]:
     """Yields the problems of a target. Their kinds are names of alerts."""
+    yield from _age_problems(target)
     name = target.meta.name
     if target.HasField("policy"):
         what = f"the backup of the cluster's state to {name}"

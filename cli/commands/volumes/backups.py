@@ -40,7 +40,7 @@ def back_up(options: argparse.Namespace) -> int:
     operation = f"back up volume {options.volume}"
     cluster = connected(options, operation)
     request = messages.BackUpVolumeRequest(volume=options.volume, target=options.to, cancel=options.cancel)
-    request.accept_size = options.accept_size
+    request.accept_size, request.accept_older = options.accept_size, options.accept_older
     return follow(cluster, options, operation, cluster.ask(operation).BackUpVolume(request))
 
 
@@ -102,7 +102,7 @@ def ls(options: argparse.Namespace) -> int:
 
     def row(each: messages.BackupSnapshot) -> tuple[str, ...]:
         marks = {"by hand": each.manual, "incomplete": each.incomplete, "shrunk": each.shrunk, "damaged": each.damaged}
-        marks["of an earlier volume"] = each.earlier_volume
+        marks |= {"of an earlier volume": each.earlier_volume, "of older data": each.behind}
         kind = ", ".join([KIND_WORDS.get(each.kind, each.kind), *filter(marks.get, marks)])
         subject, size = each.volume or each.cluster_name, words.size(each.bytes) if each.files else "-"
         maker = f"{each.cluster_name}/{each.history or ORIGINAL}{' (another history)' * each.foreign}"

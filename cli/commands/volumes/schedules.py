@@ -23,8 +23,8 @@ def back_up(options: argparse.Namespace) -> int:
     if not (changes or options.stop):
         return backups.back_up(options)
     operation = f"change the schedule of volume {options.volume}"
-    if options.cancel or options.accept_size:
-        raise CommandFailed(operation, "--cancel and --accept-size are for a single backup", EXIT_USAGE)
+    if options.cancel or options.accept_size or options.accept_older:
+        raise CommandFailed(operation, "--cancel, --accept-size and --accept-older are for a single backup", EXIT_USAGE)
     if options.stop and (changes or options.to):
         raise CommandFailed(operation, "--stop takes no target and no schedule", EXIT_USAGE)
     request = ChangeVolumeRequest(volume=options.volume, force=options.yes)

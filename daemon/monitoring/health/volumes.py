@@ -13,6 +13,7 @@ from spec import alerts as names
 _ALERT_BY_VOLUME_PROBLEM = {
     "full": names.VOLUME_FILLING,
     **dict.fromkeys(("unusable", "awaits-restore"), names.VOLUME_FAILING),
+    names.BACKUP_AHEAD: names.BACKUP_AHEAD,
     **{
         name: name for name in (names.BACKUP_FAILED, names.BACKUP_OVERDUE, names.BACKUP_SHRUNK, names.BACKUP_UNVERIFIED)
     },

@@ -15,6 +15,7 @@ from proto import control_pb2 as control
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 from proto.backup_pb2 import BackupHeader
+from proto.data_backups_pb2 import BackupTarget
 from proto.storage_pb2 import Claim, VolumeSearch
 from raft.recovery import StoredMember
 from raft.store import Store
@@ -125,6 +126,8 @@ def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], st
         status = status_of(after)
         status.series, status.guarded = new_id(), status.guarded or from_target
         status.due_unix_ms, status.owed_since_unix_ms, status.retention_due = 0, 0, False
+        if isinstance(after, BackupTarget):  # the operator has chosen this state
+            status.ClearField("ahead")
         if status.run.drill_of:  # its end removes the scratch volume
             status.run.cancelled = True
         else:

@@ -19,6 +19,7 @@ from daemon.node.errors import Refused
 from daemon.operations.backup.cluster.target_access import host_access, operator_access
 from daemon.operations.backup.data import drills, tenant_limits, verification_plan
 from daemon.operations.backup.data import plan as runs_plan
+from daemon.operations.backup.data.comparison import TargetComparison
 from daemon.operations.backup.data.jobs import ended_staged_task, job_of, labels_of, plan_progress
 from daemon.operations.backup.data.plan import find_subject, plan_end, running
 from daemon.operations.backup.data.retries import CANCELLED, result_of, retry_while_locked
@@ -57,6 +58,7 @@ class BackupController:
         self._progress: dict[str, BackupProgress] = {}  # by the id of each run that is followed
         self._locks = TargetLocks(lambda: [status_of(each).run for each in running(voter.store)], self._wake.set)
         self.target_maintenance = TargetMaintenance(voter, open_repository, self._locks, self._commit)
+        self._comparison = TargetComparison(voter, open_repository, self._commit)
         self._boundary = RoundFaultBoundary("backup schedules")
 
     def loops(self) -> list[Loop]:
@@ -88,6 +90,7 @@ class BackupController:
     async def _run(self) -> None:
         self.target_maintenance.begin_term()
         async with trio.open_nursery() as nursery:
+            self._comparison.begin_term(nursery)
             while True:
                 look = self._wake.next
                 self.target_maintenance.start_due(nursery)
@@ -127,7 +130,8 @@ class BackupController:
             progress.phase = why
             await trio.sleep(RETRY_S / 4)
         with self._locks.admitted(run := status_of(subject).run):
-            if isinstance(subject, BackupTarget):
+            await self._comparison.before_backup(subject)
+            if isinstance(subject := self._subject(subject_id, run_id), BackupTarget):
                 result = await self._write_state(subject, progress)
             else:
                 await self._check_quota(subject, progress)

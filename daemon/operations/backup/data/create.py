@@ -16,6 +16,7 @@ from daemon.operations.backup.data.hooks import Hooks
 from daemon.operations.backup.data.retries import enter_phase
 from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
 from proto.data_backups_pb2 import BackupResult, BackupSnapshot
+from proto.health_pb2 import HEALTH_UNHEALTHY
 from proto.objects_pb2 import Volume
 from proto.process import clock
 from proto.storage_pb2 import VolumeSnapshot
@@ -31,6 +32,8 @@ from storage.restic.process import ResticFailure, Write, ignore
 from storage.server_folders import server_patterns
 from storage.trees import is_empty
 
+POLL_S = 0.5
+START_S_MAX = 600.0  # for which a scheduled dump waits for its service
 SNAPSHOT_ID = f"{COPY_PREFIX}+backup"  # always the same, since restic finds the previous backup by its path
 
 
@@ -56,6 +59,8 @@ class BackupMaker:
 
     async def _dump(self, work: BackupContext, problems: list[str]) -> BackupResult:
         """Backs up the dump and then the files, so that they include everything that the dump refers to."""
+        if work.job.awaits_service:
+            await self._wait_for_start(work)
         job, hooked = work.job, work.hooked()
         if (dumping := next((each for each in hooked if each[1].HasField("dump")), None)) is None:
             advice = f"scale it to 0 and run `fairway volume backup {full_name(work.volume)}` to copy its files at rest"
@@ -82,6 +87,19 @@ class BackupMaker:
             if job.labels.link:
                 await self._add_files(work, result, dumping[1].recipe)
         return result
+
+    async def _wait_for_start(self, work: BackupContext) -> None:
+        """Waits until a task that dumps has started, as after a reboot. If none does, the dump says what is wrong."""
+        enter_phase(work.progress, "waits until the service has started")
+        with trio.move_on_after(START_S_MAX), contextlib.suppress(StorageFailure):
+            while True:
+                users = (each for each in work.users() if each.status.ready or each.status.health == HEALTH_UNHEALTHY)
+                started = {each.task.meta.id for each in users}
+                for task_id, hooks in work.hooked():
+                    if task_id in started and hooks.HasField("dump"):
+                        await self.hooks.check(task_id, hooks, drill=False)
+                        return
+                await trio.sleep(POLL_S)
 
     async def _add_files(self, work: BackupContext, result: BackupResult, recipe: str) -> None:
         labels = deepcopy(work.job.labels)

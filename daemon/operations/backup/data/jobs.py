@@ -69,9 +69,10 @@ def _copies_at_rest(store: Store, service: Service, volume: Volume) -> bool:
 
 
 def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
-    cluster = own_cluster(store)
+    cluster, status = own_cluster(store), status_of(subject)
     labels = BackupSnapshot(cluster_id=cluster.meta.id, cluster_name=cluster.meta.name, series=series_of(subject))
-    labels.history, labels.manual = history_of(cluster), not status_of(subject).run.scheduled
+    labels.history, labels.manual = history_of(cluster), not status.run.scheduled
+    labels.stamp_unix_ms, labels.behind = status.stamp_unix_ms, status.HasField("ahead")
     return labels
 
 
@@ -91,6 +92,8 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
     for service, hooks in hooks_of(store, volume):
         if hooks.HasField("dump") and _copies_at_rest(store, service, volume):
             continue
+        if hooks.HasField("dump") and job.run.scheduled and not is_scaled_away(store, service, volume):
+            job.awaits_service = True
         if current and not hooks.timeout_ms:
             hooks.timeout_ms = _default_timeout_ms(volume)
         job.hooks[service.meta.id].CopyFrom(hooks)

@@ -11,8 +11,9 @@ from daemon.operations.backup.data.drills import plan_drill_end
 from daemon.operations.backup.data.jobs import restart_mounters, restart_users
 from daemon.operations.backup.data.replicated import dumped_volume, pass_on_debt, without_standbys
 from daemon.operations.backup.data.verification_plan import plan_recheck
+from daemon.state.backup_age import accept_present
 from daemon.state.backup_retention import has_shrunk, remember
-from daemon.state.backups import Subject, find_target, format_shrinking, policy_of, status_of
+from daemon.state.backups import Subject, find_target, format_ahead, format_shrinking, policy_of, status_of
 from daemon.state.claims import MESSAGE_CHARACTERS_MAX, has_held_data, is_lost
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_volume
@@ -163,6 +164,8 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         return
     if not result.error and (target := draft.store.table(BackupTarget).unique("name", run.target)) is not None:
         plan_recheck(draft, target)
+    if status.HasField("ahead"):
+        result.warnings.append("; ".join(format_ahead(subject)))
     if result.snapshot.incomplete:
         status.incomplete_ids[:] = [*status.incomplete_ids, result.snapshot.id][-INCOMPLETE_MAX:]
         status.retention_due = True
@@ -202,6 +205,7 @@ def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
             restart_mounters(draft, volume, run.path)
         elif run.load or run.restore.kind != DUMP:
             status.restored.CopyFrom(run)
+            accept_present(draft, volume)
 
 
 def _compare_size(volume: Volume, run: BackupRun) -> None:
@@ -263,6 +267,8 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
             draft.edit(volume).backup_status.run.scheduled = False  # so that retention spares it
         if request.accept_size:
             draft.edit(volume).backup_status.run.accept_size = True
+        if request.accept_older and not request.cancel:
+            _accept_older(draft, volume)
         started = reply.runs.add(subject_id=volume.meta.id, name=name, run=run)
         if run.node_id and not request.cancel:
             started.warnings.append(f"a backup of volume {name} was under way already, and may lack the latest changes")
@@ -289,6 +295,14 @@ def plan_cluster_backup(draft: Draft, request: BackUpClusterRequest) -> StartedB
         target.policy.ClearField("keep")
         status.retention_due = status.HasField("good")
     target.policy.MergeFrom(request.policy)
+    if request.accept_older:
+        _accept_older(draft, find_target(draft.store, target.meta.name))
     run = status.run if is_running(target) else _begin(draft, target, target.meta.name)
     reply.runs.add(subject_id=target.meta.id, name="the cluster's state", run=run)
     return reply
+
+
+def _accept_older(draft: Draft, stored: Subject) -> None:
+    if is_running(stored) and status_of(stored).HasField("ahead"):  # that backup would still be marked as behind
+        raise Refused("a backup is under way; try again when it has ended", Kind.NOT_POSSIBLE)
+    accept_present(draft, draft.edit(stored))

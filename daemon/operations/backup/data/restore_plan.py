@@ -21,10 +21,11 @@ from daemon.state.level import require_level
 from daemon.state.lookup import find_node
 from daemon.state.services import has_own_volumes, is_global
 from daemon.state.storage_changes import require
+from daemon.state.tasks import serving
 from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import users_of
 from daemon.state.volume_release import is_scaled_away
-from daemon.state.volumes import bind, check_unused
+from daemon.state.volumes import bind, check_unused, uses
 from daemon.workloads.commands.standalone import new_volume
 from daemon.workloads.commands.volume_import import volume_to_fill
 from daemon.workloads.commands.volumes import give_up_data, is_template
@@ -50,13 +51,14 @@ class RestoreChoice:
     skipped_count: int = 0  # newer backups that are damaged
     earlier: BackupSnapshot | None = None  # the last one of an earlier volume of its name, which may be the one meant
     lost: BackupSnapshot | None = None  # a newer one that the cluster has made, and the repository does not list
+    behind: BackupSnapshot | None = None  # the last of the later ones whose data had gone back in time
 
 
 def choose(
     snapshots: Sequence[BackupSnapshot], volume: Volume, target: str, request: RestoreVolumeRequest
 ) -> BackupSnapshot:
     """Returns the snapshot to restore from `snapshots`, those of the volume's name, oldest first. The default is the
-    newest that the volume itself has made and that is not known to be damaged."""
+    newest that the volume itself has made and that is neither known to be damaged nor behind an earlier one."""
     name = full_name(volume)
     if request.snapshot:
         found = [each for each in snapshots if each.id.startswith(request.snapshot)]
@@ -71,8 +73,10 @@ def choose(
         require_one_history(whole)
     whole = [each for each in whole if not each.damaged] or whole
     if whole and not request.at_unix_ms:
+        whole = [each for each in whole if not each.behind] or whole
         whole = [each for each in whole if each.history == whole[-1].history]
-        for series in (series_of(volume), volume.backup_status.good.snapshot.series):
+        status = volume.backup_status
+        for series in (status.ahead.series or series_of(volume), status.good.snapshot.series):
             if own := [each for each in whole if each.series == series]:
                 return own[-1]
     if not whole and (foreign := [each for each in snapshots if each.foreign]) and not request.cluster:
@@ -106,7 +110,8 @@ def restore_choice(
     meant = request.target in ("", good.target) and not (request.cluster or 0 < request.at_unix_ms < good.unix_ms)
     is_lost = meant and good.unix_ms > chosen.unix_ms and not any(each.id.startswith(good.id) for each in snapshots)
     before = earlier[-1] if earlier and not chosen.earlier_volume else None
-    return RestoreChoice(volume, chosen, damaged, before, good if is_lost else None)
+    behind = [each for each in snapshots if each.behind and each.unix_ms > chosen.unix_ms and not request.at_unix_ms]
+    return RestoreChoice(volume, chosen, damaged, before, good if is_lost else None, behind[-1] if behind else None)
 
 
 def lacks_data(volume: Volume) -> bool:
@@ -147,6 +152,13 @@ def _warnings(draft: Draft, volume: Volume, wanted: RestoreChoice, request: Rest
     run = volume.backup_status.run
     if wanted.skipped_count:
         yield f"this is the newest backup that is whole; {wanted.skipped_count} newer ones are damaged"
+    if wanted.snapshot.behind:
+        yield "this backup was made after the cluster had gone back in time, so an earlier one has newer data"
+    elif (behind := wanted.behind) is not None:
+        yield (
+            "later backups are passed over, because the cluster had gone back in time when it made them. For the last "
+            f"of those, restore with --backup {behind.id[:ID_CHARACTERS]}"
+        )
     if (lost := wanted.lost) is not None:
         yield (
             f"the last backup, {lost.id[:ID_CHARACTERS]} of {utc_text(lost.unix_ms)}, is missing from {lost.target} or "
@@ -206,6 +218,14 @@ def _destination(draft: Draft, source: Volume, other_name: str) -> Volume:
     return draft.create(volume) if before is None else draft.edit(before)
 
 
+def _waits_for_service(store: Store, volume: Volume) -> bool:
+    """Returns whether a scheduled dump is waiting for a service, which may need a restore in order to start."""
+    dumping = [service for service, hooks in hooks_of(store, volume) if hooks.HasField("dump")]
+    tasks = (task for service in dumping for task in store.table(Task).by("service", service.meta.id))
+    is_up = any(serving(task) and uses(task, volume) for task in tasks)
+    return volume.backup_status.run.scheduled and bool(dumping) and not is_up
+
+
 def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) -> None:
     name = full_name(volume)
     if is_running(volume):
@@ -231,6 +251,8 @@ def _begin(
     draft: Draft, volume: Volume, snapshot: BackupSnapshot, request: RestoreVolumeRequest, nodes: Mapping[str, Node]
 ) -> BackupRun:
     name, status = full_name(volume), volume.backup_status
+    if _waits_for_service(draft.store, volume):
+        status.ClearField("run")  # its host gives it up, and the schedule still owes it
     _check_restorable(volume, request.replace, nodes)
     require(draft, volume, Can.FILES, "be restored")
     if is_template(draft, volume):

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.plan import find_subject
 from daemon.operations.backup.data.verification_plan import plan_recheck
+from daemon.state.backup_age import forgotten
 from daemon.state.backup_retention import annotate, expired, format_backups, remember
 from daemon.state.backups import Subject, policy_of, series_of, status_of
 from daemon.state.draft import Draft
@@ -72,13 +73,14 @@ async def forget(repository: Repository, own: Sequence[BackupSnapshot], removed:
 
 
 def _cleanup(subject: Subject, own: Sequence[BackupSnapshot], now_unix_ms: int) -> Cleanup:
-    """Selects the expired snapshots, or none while the last good backup is missing or has shrunk."""
+    """Selects the expired snapshots, or none while the last good backup is missing, has shrunk or is behind."""
     status, policy = status_of(subject), policy_of(subject)
     series = [each for each in own if each.series == series_of(subject)]
     annotate(series, status)
     series = [each for each in series if not each.incomplete]
     newest = [each for each in series if status.good.files and each.id.startswith(status.good.snapshot.id)]
-    if policy is None or not newest or status.HasField("before_shrinking"):
+    is_behind = status.HasField("ahead") or forgotten(subject, series)
+    if policy is None or not newest or is_behind or status.HasField("before_shrinking"):
         return Cleanup(subject, series, [])
     return Cleanup(subject, series, [each for each in expired(series, policy, now_unix_ms) if each not in newest])
 

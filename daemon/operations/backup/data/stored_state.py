@@ -146,6 +146,12 @@ class StoredState:
             when = " from that time or before" if request.at_unix_ms else "; `fairway cluster backup` puts it there"
             raise Refused(f"the repository has no state of a cluster{when}", Kind.NOT_FOUND)
         require_one_history(states)
+        if states[-1].behind and not request.at_unix_ms and (ahead := [each for each in states if not each.behind]):
+            self.warnings.append(
+                "Check that your latest changes are there: later states were passed over, because the cluster had "
+                f"gone back in time. `--at {_format_time(states[-1].unix_ms)}` takes the last of them."
+            )
+            states = ahead
         if unreadable := await self._repository.unreadable_snapshots():
             self.warnings.append(f"Check that your latest changes are there: {unreadable_words(unreadable)}.")
         stored = {each.images[0]: each.id for each in snapshots if each.kind == IMAGE}

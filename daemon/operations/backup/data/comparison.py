@@ -1,0 +1,82 @@
+"""Compares the backups at each target with what the cluster remembers, on the leader (daemon/state/backup_age.py)."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from dataclasses import dataclass, field
+from weakref import WeakValueDictionary
+
+import trio
+
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Kind, Refused
+from daemon.operations.backup.cluster.target_access import host_access
+from daemon.operations.backup.data.target_maintenance import Commit
+from daemon.operations.backup.data.targets import OpenRepository
+from daemon.state.backup_age import plan_comparison, plan_stamp
+from daemon.state.backups import Subject, find_target, status_of
+from daemon.state.rehearsal import is_rehearsal
+from proto.data_backups_pb2 import BackupTarget
+from proto.rules.levels import TRASH_LEVEL
+from raft.cluster_level import feature_level_of
+from storage.restic.process import ResticFailure
+
+RETRY_S, TRIES_MAX = 60.0, 10  # at the start of a term; the next backup compares in any case
+
+
+@dataclass
+class _Listing:
+    """Is shared by the backups that wait for one target at the same time."""
+
+    lock: trio.Lock = field(default_factory=trio.Lock)
+    ended_s: float = -math.inf
+    problem: str = ""
+
+
+class TargetComparison:
+    def __init__(self, voter: VoterContext, open_repository: OpenRepository, commit: Commit) -> None:
+        self._voter = voter
+        self._open = open_repository
+        self._commit = commit
+        self._listings = WeakValueDictionary[str, _Listing]()
+
+    def begin_term(self, nursery: trio.Nursery) -> None:
+        """Compares all targets, so that the operator need not wait for the next backup to hear of lost data."""
+        store = self._voter.store
+        if feature_level_of(store) >= TRASH_LEVEL and not is_rehearsal(store):
+            for target in store.table(BackupTarget):
+                nursery.start_soon(self._keep_trying, target.meta.name)
+
+    async def before_backup(self, subject: Subject) -> None:
+        """Compares the target of the subject's backup, and gives that its stamp. Raises Refused."""
+        run = status_of(subject).run
+        if feature_level_of(self._voter.store) >= TRASH_LEVEL and not (run.node_id or run.HasField("restore")):
+            await self._compare(run.target)
+            await self._commit(lambda draft: plan_stamp(draft, subject))
+
+    async def _keep_trying(self, name: str) -> None:
+        for _ in range(TRIES_MAX):
+            with contextlib.suppress(Refused):
+                await self._compare(name)
+                return
+            await trio.sleep(RETRY_S)
+
+    async def _compare(self, name: str) -> None:
+        listing, asked_s = self._listings.setdefault(name, _Listing()), trio.current_time()
+        async with listing.lock:
+            if listing.ended_s <= asked_s:
+                listing.problem = await self._list(name)
+                listing.ended_s = trio.current_time()
+            if listing.problem:
+                raise Refused(listing.problem, Kind.NOT_POSSIBLE)
+
+    async def _list(self, name: str) -> str:
+        """Records what the target has. Returns why it cannot be read, or ""."""
+        repository = self._open(host_access(self._voter.identity, find_target(self._voter.store, name)))
+        try:
+            snapshots = await repository.snapshots()
+        except (ResticFailure, OSError) as error:
+            return f"the leader cannot list the earlier backups: {error}"
+        await self._commit(lambda draft: plan_comparison(draft, name, snapshots))
+        return ""

@@ -1,0 +1,72 @@
+"""Tells from the backups at a target whether the cluster has gone back in time. Pure.
+
+Before each backup, the cluster stores a stamp that is higher than the last one, and the backup carries it. So a backup
+with a higher stamp than the stored one proves that the cluster has forgotten something. Neither a run whose result was
+lost nor a wrong clock looks like that.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+
+from daemon.state.backup_histories import history_of, own_cluster
+from daemon.state.backup_retention import brief
+from daemon.state.backups import Subject, policy_of, series_of, status_of
+from daemon.state.draft import Draft
+from daemon.state.tenants import tenant_of
+from proto.data_backups_pb2 import BackupSnapshot, BackupTarget
+from proto.objects_pb2 import Volume
+from proto.rules.levels import TRASH_LEVEL
+from raft.cluster_level import feature_level_of
+from spec.volumes.storage import full_name
+
+
+def forgotten(subject: Subject, snapshots: Iterable[BackupSnapshot]) -> list[BackupSnapshot]:
+    """Returns those of the subject's backups that are newer than the cluster remembers."""
+    status = status_of(subject)
+    known_unix_ms = max(status.stamp_unix_ms, status.adopted_unix_ms, subject.meta.created_unix_ms)
+    return [each for each in snapshots if each.stamp_unix_ms > known_unix_ms and not each.incomplete]
+
+
+def plan_comparison(draft: Draft, target: str, snapshots: Sequence[BackupSnapshot]) -> None:
+    """Records which volumes, and whether the state, are behind their backups. `snapshots` are all at the target."""
+    cluster, by_name = own_cluster(draft.store), defaultdict[tuple[str, str], list[BackupSnapshot]](list)
+    for each in snapshots:
+        if (each.cluster_id, each.history) == (cluster.meta.id, history_of(cluster)):
+            by_name[each.tenant, each.volume].append(each)
+    for volume in draft.store.table(Volume):
+        _note_forgotten(draft, volume, target, by_name[tenant_of(volume), full_name(volume)])
+    if (stored := draft.store.table(BackupTarget).unique("name", target)) is not None:
+        _note_forgotten(draft, stored, target, [each for each in by_name["", ""] if each.series == series_of(stored)])
+
+
+def _note_forgotten(draft: Draft, subject: Subject, target: str, snapshots: Sequence[BackupSnapshot]) -> None:
+    if not (found := forgotten(subject, snapshots)):
+        return
+    status, newest = status_of(draft.edit(subject)), max(found, key=lambda each: (not each.behind, each.stamp_unix_ms))
+    status.stamp_unix_ms = max(each.stamp_unix_ms for each in found)
+    if not (newest.behind and status.HasField("ahead")):
+        status.ahead.CopyFrom(brief(newest))
+        status.ahead.target, status.ahead.series = target, newest.series
+
+
+def plan_stamp(draft: Draft, subject: Subject) -> None:
+    """Raises the stamp for a backup whose target has just been compared. A backup to another target than the usual one
+    leaves it alone, or it could hide what the usual one has."""
+    if (stored := draft.store.get(type(subject), subject.meta.id)) is None:
+        return
+    if (policy := policy_of(stored)) is None or policy.target == status_of(stored).run.target:
+        _raise_stamp(draft, draft.edit(stored))
+
+
+def accept_present(draft: Draft, subject: Subject) -> None:
+    """Records in place that the operator has chosen the data that the subject has now."""
+    if feature_level_of(draft.store) >= TRASH_LEVEL:
+        status_of(subject).ClearField("ahead")
+        _raise_stamp(draft, subject)
+
+
+def _raise_stamp(draft: Draft, subject: Subject) -> None:
+    status = status_of(subject)
+    status.stamp_unix_ms = max(status.stamp_unix_ms + 1, draft.now_unix_ms)
