@@ -350,6 +350,7 @@ class BackupSnapshot(_message.Message):
     EARLIER_VOLUME_FIELD_NUMBER: _builtins.int
     STAMP_UNIX_MS_FIELD_NUMBER: _builtins.int
     BEHIND_FIELD_NUMBER: _builtins.int
+    DISK_BYTES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     unix_ms: _builtins.int
     kind: _builtins.str
@@ -391,6 +392,8 @@ class BackupSnapshot(_message.Message):
     """
     behind: _builtins.bool
     """of data that had gone back in time; no restore takes it unasked"""
+    disk_bytes: _builtins.int
+    """of a dump: the space that the volume's data took; 0: not known"""
     @_builtins.property
     def images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """manifest digests: of an image, its own; of the state, those that belong to it"""
@@ -422,10 +425,11 @@ class BackupSnapshot(_message.Message):
         earlier_volume: _builtins.bool = ...,
         stamp_unix_ms: _builtins.int = ...,
         behind: _builtins.bool = ...,
+        disk_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["behind", b"behind", "bytes", b"bytes", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "dump_bytes", b"dump_bytes", "earlier_volume", b"earlier_volume", "files", b"files", "files_id", b"files_id", "foreign", b"foreign", "history", b"history", "id", b"id", "images", b"images", "incomplete", b"incomplete", "kind", b"kind", "link", b"link", "manual", b"manual", "series", b"series", "shrunk", b"shrunk", "stamp_unix_ms", b"stamp_unix_ms", "target", b"target", "tenant", b"tenant", "unix_ms", b"unix_ms", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["behind", b"behind", "bytes", b"bytes", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "disk_bytes", b"disk_bytes", "dump_bytes", b"dump_bytes", "earlier_volume", b"earlier_volume", "files", b"files", "files_id", b"files_id", "foreign", b"foreign", "history", b"history", "id", b"id", "images", b"images", "incomplete", b"incomplete", "kind", b"kind", "link", b"link", "manual", b"manual", "series", b"series", "shrunk", b"shrunk", "stamp_unix_ms", b"stamp_unix_ms", "target", b"target", "tenant", b"tenant", "unix_ms", b"unix_ms", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -453,6 +457,9 @@ class BackupRun(_message.Message):
     RESTARTS_FIELD_NUMBER: _builtins.int
     DRILL_OF_FIELD_NUMBER: _builtins.int
     RESTARTED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    GROWTH_FIELD_NUMBER: _builtins.int
+    GROWTH_REFUSAL_FIELD_NUMBER: _builtins.int
+    SIZE_BEFORE_BYTES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     target: _builtins.str
     started_unix_ms: _builtins.int
@@ -474,6 +481,10 @@ class BackupRun(_message.Message):
     drill_of: _builtins.str
     """id of the volume whose backup is tried in this scratch volume"""
     restarted_unix_ms: _builtins.int
+    growth_refusal: _builtins.str
+    """with the remedy; empty: the volume grows"""
+    size_before_bytes: _builtins.int
+    """of a volume that has grown for this restore"""
     @_builtins.property
     def restore(self) -> Global___BackupSnapshot:
         """absent: it is a backup"""
@@ -481,6 +492,12 @@ class BackupRun(_message.Message):
     @_builtins.property
     def result(self) -> Global___BackupResult:
         """absent: it is under way"""
+
+    @_builtins.property
+    def growth(self) -> Global___RestoreGrowth:
+        """17 and above need feature level 13.
+        the last request of its host that the leader has answered
+        """
 
     def __init__(
         self,
@@ -501,14 +518,41 @@ class BackupRun(_message.Message):
         restarts: _builtins.int = ...,
         drill_of: _builtins.str = ...,
         restarted_unix_ms: _builtins.int = ...,
+        growth: Global___RestoreGrowth | None = ...,
+        growth_refusal: _builtins.str = ...,
+        size_before_bytes: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["restore", b"restore", "result", b"result"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["growth", b"growth", "restore", b"restore", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_size", b"accept_size", "cancelled", b"cancelled", "drill_of", b"drill_of", "id", b"id", "load", b"load", "node_id", b"node_id", "path", b"path", "replace", b"replace", "restarted_unix_ms", b"restarted_unix_ms", "restarts", b"restarts", "restore", b"restore", "result", b"result", "scheduled", b"scheduled", "staged", b"staged", "started_unix_ms", b"started_unix_ms", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_size", b"accept_size", "cancelled", b"cancelled", "drill_of", b"drill_of", "growth", b"growth", "growth_refusal", b"growth_refusal", "id", b"id", "load", b"load", "node_id", b"node_id", "path", b"path", "replace", b"replace", "restarted_unix_ms", b"restarted_unix_ms", "restarts", b"restarts", "restore", b"restore", "result", b"result", "scheduled", b"scheduled", "size_before_bytes", b"size_before_bytes", "staged", b"staged", "started_unix_ms", b"started_unix_ms", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BackupRun: _TypeAlias = BackupRun  # noqa: Y015
+
+@_typing.final
+class RestoreGrowth(_message.Message):
+    """the size that a volume needs for a restore"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEAST_BYTES_FIELD_NUMBER: _builtins.int
+    WANTED_BYTES_FIELD_NUMBER: _builtins.int
+    least_bytes: _builtins.int
+    wanted_bytes: _builtins.int
+    def __init__(
+        self,
+        *,
+        least_bytes: _builtins.int = ...,
+        wanted_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["least_bytes", b"least_bytes", "wanted_bytes", b"wanted_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreGrowth: _TypeAlias = RestoreGrowth  # noqa: Y015
 
 @_typing.final
 class BackupResult(_message.Message):
@@ -587,6 +631,7 @@ class BackupStatus(_message.Message):
     ADOPTED_UNIX_MS_FIELD_NUMBER: _builtins.int
     STAMP_UNIX_MS_FIELD_NUMBER: _builtins.int
     AHEAD_FIELD_NUMBER: _builtins.int
+    FIRST_DRILL_DUE_FIELD_NUMBER: _builtins.int
     series: _builtins.str
     """empty: the id of the volume or target"""
     failure: _builtins.str
@@ -614,6 +659,8 @@ class BackupStatus(_message.Message):
     """21 and above need feature level 13.
     rises before each backup, which carries it; see daemon/state/backup_age.py
     """
+    first_drill_due: _builtins.bool
+    """its recipe has made a backup, and no dump has been restored yet"""
     @_builtins.property
     def run(self) -> Global___BackupRun:
         """under way"""
@@ -675,10 +722,11 @@ class BackupStatus(_message.Message):
         adopted_unix_ms: _builtins.int = ...,
         stamp_unix_ms: _builtins.int = ...,
         ahead: Global___BackupSnapshot | None = ...,
+        first_drill_due: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "before_shrinking", b"before_shrinking", "drill", b"drill", "good", b"good", "last", b"last", "restored", b"restored", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_unix_ms", b"adopted_unix_ms", "ahead", b"ahead", "awaited", b"awaited", "before_shrinking", b"before_shrinking", "drill", b"drill", "drill_due_unix_ms", b"drill_due_unix_ms", "due_unix_ms", b"due_unix_ms", "failure", b"failure", "failures", b"failures", "good", b"good", "guarded", b"guarded", "incomplete_ids", b"incomplete_ids", "known", b"known", "last", b"last", "loading", b"loading", "owed_since_unix_ms", b"owed_since_unix_ms", "removed", b"removed", "restored", b"restored", "retention_due", b"retention_due", "run", b"run", "series", b"series", "stamp_unix_ms", b"stamp_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_unix_ms", b"adopted_unix_ms", "ahead", b"ahead", "awaited", b"awaited", "before_shrinking", b"before_shrinking", "drill", b"drill", "drill_due_unix_ms", b"drill_due_unix_ms", "due_unix_ms", b"due_unix_ms", "failure", b"failure", "failures", b"failures", "first_drill_due", b"first_drill_due", "good", b"good", "guarded", b"guarded", "incomplete_ids", b"incomplete_ids", "known", b"known", "last", b"last", "loading", b"loading", "owed_since_unix_ms", b"owed_since_unix_ms", "removed", b"removed", "restored", b"restored", "retention_due", b"retention_due", "run", b"run", "series", b"series", "stamp_unix_ms", b"stamp_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -692,6 +740,8 @@ class BackupProgress(_message.Message):
     BYTES_FIELD_NUMBER: _builtins.int
     TOTAL_BYTES_FIELD_NUMBER: _builtins.int
     RESTARTS_FIELD_NUMBER: _builtins.int
+    GROWTH_FIELD_NUMBER: _builtins.int
+    SHORT_OF_SPACE_FIELD_NUMBER: _builtins.int
     phase: _builtins.str
     """in words"""
     bytes: _builtins.int
@@ -699,6 +749,10 @@ class BackupProgress(_message.Message):
     """0: not known"""
     restarts: _builtins.int
     """of the volume's tasks that a staged restore has asked for"""
+    short_of_space: _builtins.bool
+    """during this load, so the host itself deals with a task that ends"""
+    @_builtins.property
+    def growth(self) -> Global___RestoreGrowth: ...
     def __init__(
         self,
         *,
@@ -706,10 +760,12 @@ class BackupProgress(_message.Message):
         bytes: _builtins.int = ...,
         total_bytes: _builtins.int = ...,
         restarts: _builtins.int = ...,
+        growth: Global___RestoreGrowth | None = ...,
+        short_of_space: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["growth", b"growth"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "phase", b"phase", "restarts", b"restarts", "total_bytes", b"total_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "growth", b"growth", "phase", b"phase", "restarts", b"restarts", "short_of_space", b"short_of_space", "total_bytes", b"total_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -758,6 +814,7 @@ class BackupJob(_message.Message):
     ENDED_TASK_ID_FIELD_NUMBER: _builtins.int
     BYTES_MAX_FIELD_NUMBER: _builtins.int
     AWAITS_SERVICE_FIELD_NUMBER: _builtins.int
+    MAY_GROW_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
     time_zone: _builtins.str
     refuse_empty: _builtins.bool
@@ -771,6 +828,8 @@ class BackupJob(_message.Message):
     """of the backup before compression, from its tenant's quota"""
     awaits_service: _builtins.bool
     """the dump waits for a task that is starting"""
+    may_grow: _builtins.bool
+    """the leader answers `BackupProgress.growth`"""
     @_builtins.property
     def run(self) -> Global___BackupRun: ...
     @_builtins.property
@@ -805,10 +864,11 @@ class BackupJob(_message.Message):
         ended_task_id: _builtins.str = ...,
         bytes_max: _builtins.int | None = ...,
         awaits_service: _builtins.bool = ...,
+        may_grow: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max", "access", b"access", "bytes_max", b"bytes_max", "labels", b"labels", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max", "access", b"access", "awaits_service", b"awaits_service", "bytes_max", b"bytes_max", "ended_task_id", b"ended_task_id", "hooks", b"hooks", "labels", b"labels", "read_back", b"read_back", "refuse_empty", b"refuse_empty", "reread", b"reread", "run", b"run", "subpaths", b"subpaths", "time_zone", b"time_zone", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max", "access", b"access", "awaits_service", b"awaits_service", "bytes_max", b"bytes_max", "ended_task_id", b"ended_task_id", "hooks", b"hooks", "labels", b"labels", "may_grow", b"may_grow", "read_back", b"read_back", "refuse_empty", b"refuse_empty", "reread", b"reread", "run", b"run", "subpaths", b"subpaths", "time_zone", b"time_zone", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__bytes_max: _TypeAlias = _typing.Literal["bytes_max"]  # noqa: Y015
     _WhichOneofArgType__bytes_max: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max"]  # noqa: Y015

@@ -14,6 +14,7 @@ from daemon.operations.backup.data.controller import BackupController
 from daemon.operations.backup.data.create import BackupMaker
 from daemon.operations.backup.data.hooks import Hooks
 from daemon.operations.backup.data.restore import Restorer
+from daemon.operations.backup.data.room import RoomMaker
 from daemon.operations.backup.data.stored_state import StateWriter
 from daemon.operations.chaos.agent import ChaosAgent
 from daemon.operations.chaos.controller import ControlChaos
@@ -194,8 +195,10 @@ def backups(parts: Parts) -> Iterator[Feature]:
 def data_backups(parts: Parts) -> Iterator[Feature]:
     repository, agent = parts.machine.repository, parts.agent
     hooks = Hooks(parts.runtime, parts.config.host.run_folder / "backup-hooks")
-    maker = BackupMaker(parts.host_volumes.host, parts.serving, hooks)
-    restorer = Restorer(parts.view, parts.imports, hooks, parts.restore_gate, agent.may_have)
+    meter = parts.machine.disk_meter(parts.runtime.cgroups)
+    maker = BackupMaker(parts.host_volumes.host, parts.serving, hooks, meter)
+    room = RoomMaker(parts.host_volumes.host, parts.serving, meter)
+    restorer = Restorer(parts.view, parts.imports, hooks, parts.restore_gate, agent.may_have, room)
     own = BackupAgent(parts.host_volumes.host, hooks, maker, restorer, agent.running, agent.settled, repository)
     yield Feature(background_loops={"backups of volumes": own.run}, followers=[own.changed], host_handlers=[own])
     if (voter := parts.voter) is not None:

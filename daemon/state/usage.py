@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.disk_use import written_bytes
-from daemon.state.quota import disk_bytes, excess, ports_of_tenant, used_by_tasks
+from daemon.state.quota import disk_bytes, excess, ports_of_tenant, quota_of, used_by_tasks
 from daemon.state.stored_bytes import added_bytes, stored_bytes
 from daemon.state.tenants import isolated_tenant, tenant_of
 from proto import objects_pb2 as objects
@@ -69,6 +69,12 @@ def _written_bytes(held: TenantObjects) -> int:
 
 def _disk_bytes(held: TenantObjects) -> int:
     return sized_bytes(held) + _written_bytes(held)
+
+
+def disk_refusal(store: Store, tenant: str, more_bytes: int) -> str:
+    """Returns why the quota forbids that much more in volumes, with the remedy; empty if it allows it."""
+    used = _disk_bytes(TenantObjects(store, tenant))
+    return excess(tenant, quota_of(store, tenant), "disk_bytes", used, used + more_bytes)
 
 
 def _tasks_asked_for(held: TenantObjects) -> int:

@@ -55,6 +55,7 @@ class Recipe:
     exclude: tuple[str, ...] = ()
     note: str = ""
     file_names: tuple[str, ...] = ()
+    in_memory: bool = False  # the server holds all its data there
 
 
 # While the official images initialise a volume, a temporary server runs that does not listen on TCP.
@@ -157,6 +158,7 @@ until says persistence aof_rewrite_in_progress:0 && says persistence aof_rewrite
 order save
 """,
     exclude=("**/dump.rdb", "**/temp-*.rdb", "**/temp-*.aof", "**/appendonly.aof", "**/appendonlydir"),
+    in_memory=True,
 )
 _SQLITE_NAMES = ("*.db", "*.sqlite", "*.sqlite3")
 # The dump is a tar archive of consistent copies, and last an empty file that shows it to be whole. Folders and

@@ -10,7 +10,7 @@ from proto.data_backups_pb2 import BackupSnapshot
 from spec.volumes.backups import FILES
 
 OURS, INCOMPLETE, MANUAL, BEHIND = "fairway", "incomplete", "manual", "behind"
-_NUMBERS = {"stamp": "stamp_unix_ms"}
+_NUMBERS = {"stamp": "stamp_unix_ms", "disk": "disk_bytes"}
 _DIGITS_MAX = 18  # that fit into 64 bits
 _FIELDS = {"cluster": "cluster_id"} | {each: each for each in ("kind", "tenant", "volume", "series", "history", "link")}
 

@@ -41,18 +41,26 @@ class RestoreGate:
         self._checks: dict[str, trio.CancelScope] = {}
 
     async def open(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> TaskVolume:
-        """Opens a volume for a task: its own data, or those of a staged restore."""
-        opened, told = await self._open_volume(task_id, volume, progress), False
+        """Opens a volume for a task: its own data, or those of a staged restore. A task that has to wait does so
+        before it opens the volume, which can then grow offline."""
+        await self._wait_for_turn(task_id, volume, progress)
+        opened = await self._open_volume(task_id, volume, progress)
+        folder = await self._wait_for_turn(task_id, volume, progress)
+        return opened if folder is None else replace(opened, path=folder)
+
+    async def _wait_for_turn(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> Path | None:
+        """Returns the staged folder once the task may have it, or None once no restore is staged."""
+        told = False
         while is_staging(self._view.volume(volume.meta.id) or Volume()):
             stage = self.stages.get(volume.meta.id)
             if stage is not None and stage.folder is not None and self._is_for(stage, task_id):
                 stage.task_ids.add(task_id)
-                return replace(opened, path=stage.folder)
+                return stage.folder
             if not told:
                 told = True
                 progress(f"waits until volume {volume.meta.name} is restored")
             await trio.sleep(POLL_S)
-        return opened
+        return None
 
     def _is_for(self, stage: Stage, task_id: str) -> bool:
         task = next((each for each in self._view.tasks if each.meta.id == task_id), Task())

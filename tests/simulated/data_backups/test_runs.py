@@ -350,10 +350,9 @@ def test_a_restore_without_room_names_the_way_on(one: Cluster, monkeypatch: pyte
     monkeypatch.setattr(FakeRepository, "restore", restore)
     said = refused(one, "volume", "restore", "db/data", "--replace")
     assert "`fairway volume grow db/data SIZE`" in said and "room for both" in said
-    assert "may not fit" not in said
 
 
-def test_a_restore_warns_of_a_small_volume_before_the_download(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restore_grows_a_small_volume_before_the_download(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     async def store(*arguments: Any) -> Any:
         result = await real_store(*arguments)
         result.bytes = data.volume.storage.size_bytes * 2 // 3
@@ -366,8 +365,9 @@ def test_a_restore_warns_of_a_small_volume_before_the_download(one: Cluster, mon
     data = deployed(one, volume=image("btrfs"))
     one.fairway("volume", "backup", "db/data")
     stop(one)
-    said = one.fairway("volume", "restore", "db/data", "--replace", "--detach").stderr
-    assert "may not fit" in said and "beside the old data" in said and "`fairway volume grow db/data SIZE`" in said
+    data.home.disks.filled_bytes[data.id] = 200 << 20
+    assert "has grown from" in one.fairway("volume", "restore", "db/data", "--replace").stderr
+    assert data.volume.size_bytes > 400 << 20
 
 
 def test_a_host_gets_only_the_keys_of_the_target_that_it_writes_to(

@@ -23,6 +23,7 @@ from daemon.operations.backup.data.comparison import TargetComparison
 from daemon.operations.backup.data.jobs import ended_staged_task, job_of, labels_of, plan_progress
 from daemon.operations.backup.data.plan import find_subject, plan_end, running
 from daemon.operations.backup.data.retries import CANCELLED, result_of, retry_while_locked
+from daemon.operations.backup.data.room_plan import plan_growth
 from daemon.operations.backup.data.stored_state import StateWriter
 from daemon.operations.backup.data.target_locks import TargetLocks
 from daemon.operations.backup.data.target_maintenance import TargetMaintenance
@@ -199,27 +200,37 @@ class BackupController:
                 progress.phase = "waits until its tasks have stopped"
                 await trio.sleep(RETRY_S / 4)
                 continue
-            if (task := ended_staged_task(voter.store, volume)) is not None:
-                log = await self._format_log(volume, task)
-                raise Refused(f"its service has ended on the restored data: {task.status.message}{log}")
-            job = self._job(volume)
+            if drills.is_abandoned(voter.store, volume):
+                return BackupResult(error=CANCELLED, postponed=True)
+            job, ended = self._job(volume), ended_staged_task(voter.store, volume)
             try:
                 state: BackupJobState = await voter.forward_to(node.meta.id, "RunBackupJob", job, timeout=CALL_S_MAX)
-                restarts = state.progress.restarts
-                if (not run.node_id or restarts > run.restarts) and not state.HasField("result"):
-                    host_id = node.meta.id
-                    await self._commit(lambda draft: plan_progress(draft, volume_id, run_id, host_id, restarts))  # noqa: B023
+                if state.HasField("result") or state.progress.short_of_space:
+                    ended = None  # the host knows better how the restore ends
+                if ended is None and not state.HasField("result"):
+                    await self._answer_host(volume, node.meta.id, state.progress)
             except (Refused, grpc.aio.AioRpcError):
                 if trio.current_time() > heard_s + SILENCE_S_MAX:
                     raise Refused(f"its host {node.meta.name} does not answer") from None
                 await trio.sleep(RETRY_S)
                 continue
+            if ended is not None:
+                log = await self._format_log(volume, ended)
+                raise Refused(f"its service has ended on the restored data: {ended.status.message}{log}")
             heard_s = trio.current_time()
             progress.CopyFrom(state.progress)
             if state.HasField("result"):
                 if state.result.error and not state.result.postponed:
                     state.result.error = f"on {node.meta.name}: {state.result.error}"
                 return state.result
+
+    async def _answer_host(self, volume: Volume, node_id: str, progress: BackupProgress) -> None:
+        """Records that the host has accepted the run, and does what it asks for."""
+        volume_id, run = volume.meta.id, volume.backup_status.run
+        if not run.node_id or progress.restarts > run.restarts:
+            await self._commit(lambda draft: plan_progress(draft, volume_id, run.id, node_id, progress.restarts))
+        if progress.growth != run.growth:
+            await self._commit(lambda draft: plan_growth(draft, volume_id, run.id, progress.growth))
 
     async def _format_log(self, volume: Volume, task: Task) -> str:
         """Returns a hint about the task's log. A drill's log is removed with it, so its host is asked for the cause."""

@@ -10,10 +10,12 @@ from pathlib import Path
 
 import trio
 
+from daemon.agent.disk_guard.meter import DiskMeter
 from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VIEW_LAG_S_MAX, VolumeServing
 from daemon.operations.backup.data.hooks import Hooks
 from daemon.operations.backup.data.retries import enter_phase
+from daemon.operations.backup.data.room import used_bytes
 from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
 from proto.data_backups_pb2 import BackupResult, BackupSnapshot
 from proto.health_pb2 import HEALTH_UNHEALTHY
@@ -42,6 +44,7 @@ class BackupMaker:
     host: VolumeHost
     serving: VolumeServing
     hooks: Hooks
+    meter: DiskMeter
 
     async def back_up(self, work: BackupContext) -> BackupResult:
         problems: list[str] = []
@@ -80,7 +83,8 @@ class BackupMaker:
             if not count_bytes:
                 raise StorageFailure("the dump command printed nothing")
 
-        job.labels.kind = DUMP
+        async with self.serving.files(work.volume.meta.id) as path:
+            job.labels.kind, job.labels.disk_bytes = DUMP, await used_bytes(self.meter, path)
         async with self.hooks.around(hooked, problems):
             tell = enter_phase(work.progress, "dumping")
             result = await work.repository.back_up_stream(DUMP_FILE, feed, job.labels, job.time_zone, lambda *_: None)

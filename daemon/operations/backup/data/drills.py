@@ -2,26 +2,35 @@
 
 from __future__ import annotations
 
+import contextlib
+
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.jobs import hooks_of, mounts_of
+from daemon.operations.backup.data.room_plan import need_of_dump
 from daemon.state.backups import find_target
 from daemon.state.claims import MESSAGE_CHARACTERS_MAX
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
+from daemon.state.quota import Quotas, own_volume_refusal
 from daemon.state.services import is_job
 from daemon.state.tenants import tenant_of
 from daemon.state.volume_group import spec_for, users_of
 from daemon.state.volumes import bind
 from daemon.workloads.commands.jobs import one_off_service, one_off_spec
 from proto.data_backups_pb2 import BackupResult, BackupRun
-from proto.objects_pb2 import Meta, Mount, Node, Service, ServiceSpec, Volume
+from proto.objects_pb2 import Meta, Mount, Node, Service, ServiceSpec, Task, Tenant, Volume
 from proto.rules.cron import parse
-from proto.rules.levels import RECOVERY_LEVEL
+from proto.rules.levels import RECOVERY_LEVEL, TRASH_LEVEL
+from proto.rules.primary import has_primary_probe
+from raft.cluster_level import feature_level_of
 from raft.store import Store
+from spec.volumes.backup_recipes import RECIPES
 from spec.volumes.backups import DUMP
-from spec.volumes.storage import IMAGE, full_name
+from spec.volumes.storage import DEFAULT_POOL, IMAGE, full_name
 
 DRILLS_MAX = 2  # concurrent drills started by schedules
+ROOM_FACTOR = 2  # an unasked drill takes at most half of the space that its pool has left
+MEMORY_FACTOR = 32  # of a dump's size: keys are larger in memory, and the host then holds them three times
 _NAME_CHARACTERS = 8  # of the run's id, in the name of the scratch volume
 _HOST_ACCESS_FIELDS = (
     *("host_network", "network_of", "sharing", "host_processes", "host_ipc", "host_cgroups", "privileged"),
@@ -33,6 +42,23 @@ def is_drill(volume: Volume) -> bool:
     return bool(volume.backup_status.run.drill_of)
 
 
+def is_abandoned(store: Store, scratch: Volume) -> bool:
+    """Returns whether this is a drill whose test instance was removed, as with its app."""
+    needs_service = is_drill(scratch) and scratch.backup_status.run.staged
+    return needs_service and all(service.removing for service, _ in hooks_of(store, scratch))
+
+
+def needs_first_drill(store: Store, volume: Volume) -> bool:
+    """Returns whether a recipe has made the volume's last backup, and no dump of it has been restored yet."""
+    status = volume.backup_status
+    untried = status.good.snapshot.kind == DUMP and status.restored.restore.kind != DUMP
+    return untried and feature_level_of(store) >= TRASH_LEVEL and any(h.recipe for _, h in hooks_of(store, volume))
+
+
+def _awaits_first_drill(volume: Volume) -> bool:
+    return volume.backup_status.first_drill_due
+
+
 def _has_schedule(volume: Volume) -> bool:
     return bool(volume.backup.drill_cron)
 
@@ -40,12 +66,46 @@ def _has_schedule(volume: Volume) -> bool:
 def plan_schedules(draft: Draft) -> None:
     volumes = draft.store.table(Volume)
     room = DRILLS_MAX - len([*volumes.where(is_drill)])
+    if room == DRILLS_MAX and (first := next(iter(volumes.where(_awaits_first_drill)), None)) is not None:
+        draft.edit(first).backup_status.first_drill_due = False  # without room, the next backup asks again
+        draft.isolate(first.meta.id, _plan_first_drill, draft, first)
+        return
     for volume in sorted(volumes.where(_has_schedule), key=lambda each: each.backup_status.drill_due_unix_ms):
         due_unix_ms = volume.backup_status.drill_due_unix_ms
         if due_unix_ms > draft.now_unix_ms:
             draft.wake_at(due_unix_ms)
         elif not draft.full and (room > 0 or not due_unix_ms):
             room -= bool(draft.isolate(volume.meta.id, _plan_schedule, draft, volume))
+
+
+def _plan_first_drill(draft: Draft, volume: Volume) -> None:
+    """Starts a drill that nobody has asked for, so it must neither crowd out an app nor raise a false alert."""
+    service = _service_of(draft, volume)
+    if service is None or volume.removing or not needs_first_drill(draft.store, volume):
+        return
+    if (recipe := RECIPES.get(service.spec.backup.recipe)) is not None and _has_room(draft, volume, service):
+        starts_alone = bool(recipe.ready) and not has_primary_probe(service.spec)
+        with contextlib.suppress(Refused):
+            plan_drill(draft, volume, with_service=starts_alone)
+
+
+def _has_room(draft: Draft, volume: Volume, service: Service) -> bool:
+    store, snapshot = draft.store, volume.backup_status.good.snapshot
+    node = store.get(Node, volume.node_id) or Node()
+    if RECIPES[service.spec.backup.recipe].in_memory:
+        limit_bytes = service.spec.resources.memory_limit_bytes or node.description.memory_bytes
+        if MEMORY_FACTOR * snapshot.dump_bytes > limit_bytes:
+            return False
+    scratch = Volume(meta=Meta(tenant=volume.meta.tenant))
+    if volume.storage.driver == IMAGE:
+        pool, scratch.storage.size_bytes = volume.pool, volume.storage.size_bytes
+    else:
+        pool, scratch.storage.size_bytes = DEFAULT_POOL, need_of_dump(snapshot).wanted_bytes
+    pools = (each for each in node.description.storage.pools if each.name == pool)
+    if sum(draft.pools.left_bytes(node.meta.id, each) for each in pools) < ROOM_FACTOR * scratch.storage.size_bytes:
+        return False
+    task = Task(meta=scratch.meta, spec=_isolated_spec(store, service, volume, ""))
+    return not (own_volume_refusal(draft, scratch) or Quotas(store.table(Tenant), store.table(Task)).refusal(task))
 
 
 def _plan_schedule(draft: Draft, volume: Volume) -> bool:
@@ -70,7 +130,7 @@ def drill_of(store: Store, volume: Volume) -> BackupRun | None:
     return next((each for each in runs if each.drill_of == volume.meta.id), None)
 
 
-def plan_drill(draft: Draft, volume: Volume) -> BackupRun:
+def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> BackupRun:
     """Starts a drill of the last good backup, or returns the one in progress. Raises Refused before any change."""
     store, snapshot, name = draft.store, volume.backup_status.good.snapshot, full_name(volume)
     require_level(store, RECOVERY_LEVEL, "drills")
@@ -81,7 +141,7 @@ def plan_drill(draft: Draft, volume: Volume) -> BackupRun:
     if (node := store.get(Node, volume.node_id)) is None:
         raise Refused(f"volume {name} has no host", Kind.NOT_POSSIBLE)
     find_target(store, snapshot.target, tenant_of(volume))
-    service, loads = _service_of(draft, volume), snapshot.kind == DUMP
+    service, loads = (_service_of(draft, volume), snapshot.kind == DUMP) if with_service else (None, False)
     if loads and not any(hooks.HasField("load") for _, hooks in hooks_of(store, volume)):
         raise Refused(f"the backup is a dump, and no service of volume {name} can load it", Kind.NOT_POSSIBLE)
     run = BackupRun(id=draft.new_id(), target=snapshot.target, started_unix_ms=draft.now_unix_ms, restore=snapshot)

@@ -19,7 +19,7 @@ from daemon.state.volume_release import is_being_released, is_scaled_away
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupJob, BackupSnapshot
 from proto.objects_pb2 import Mount, Service, ServiceSpec, Task, Volume
-from proto.rules.levels import RECOVERY_LEVEL
+from proto.rules.levels import RECOVERY_LEVEL, TRASH_LEVEL
 from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.volumes.backup_recipes import SUBPATH, with_commands
@@ -83,6 +83,7 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
     job.labels.tenant, job.labels.volume = tenant_of(volume), full_name(volume)
     if current:
         job.labels.link = job.run.id
+    job.may_grow = feature_level_of(store) >= TRASH_LEVEL
     job.time_zone = policy.time_zone if (policy := policy_of(volume)) else ""
     job.refuse_empty = job.run.scheduled and status.good.files > 0 and status.good.snapshot.series == series_of(volume)
     verification = find_target(store, job.run.target, tenant_of(volume)).verification

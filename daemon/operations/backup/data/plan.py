@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
-from daemon.operations.backup.data.drills import plan_drill_end
+from daemon.operations.backup.data.drills import needs_first_drill, plan_drill_end
 from daemon.operations.backup.data.jobs import restart_mounters, restart_users
 from daemon.operations.backup.data.replicated import dumped_volume, pass_on_debt, without_standbys
 from daemon.operations.backup.data.verification_plan import plan_recheck
@@ -34,6 +34,7 @@ from proto.objects_pb2 import Volume
 from proto.process.backoff import delay_after
 from proto.rules.cron import parse
 from raft.store import Store
+from spec.formatting import bytes_text
 from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import DUMP, check_policy
 from spec.volumes.storage import Can, full_name, volume_and_slots
@@ -189,12 +190,16 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         _settle(status, following)
         status.retention_due = status.retention_due or (policy is not None and policy.HasField("keep"))
         if isinstance(subject, Volume):
+            status.first_drill_due = needs_first_drill(draft.store, subject)
             _schedule_state_backup(draft, run.target, first)
 
 
 def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
     """Applies the result of a restore to the volume, in place."""
     status = volume.backup_status
+    if 0 < run.size_before_bytes < volume.size_bytes:
+        sizes = f"from {bytes_text(run.size_before_bytes)} to {bytes_text(volume.size_bytes)}"
+        run.result.warnings.append(f"volume {full_name(volume)} has grown {sizes} for the restore, and keeps that size")
     if run.drill_of:
         plan_drill_end(draft, volume, run)
     elif run.result.error and run.restarts:

@@ -20,6 +20,7 @@ from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.operations.backup.data.hooks import Hooks, TaskHooks
 from daemon.operations.backup.data.retries import enter_phase
+from daemon.operations.backup.data.room import RoomMaker
 from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupResult, BackupRun
@@ -48,10 +49,11 @@ class Restorer:
     hooks: Hooks
     gate: RestoreGate
     may_have: Callable[[str], bool]
+    room: RoomMaker
 
     async def restore(self, work: BackupContext) -> BackupResult:
         try:
-            return await self._restore(work)
+            return await self.room.run(work, lambda: self._restore(work), lambda: self._stop(work, Stage(frozenset())))
         except (Refused, ResticFailure) as error:
             if not any(isinstance(each, ResticFailure) for each in (error, error.__cause__)):
                 raise
@@ -137,13 +139,21 @@ class Restorer:
         raise StorageFailure(f"its tasks have not stopped within {TASK_S_MAX / 60:.0f} minutes")
 
     async def _start(self, work: BackupContext, stage: Stage, folder: Path) -> TaskHooks:
-        stage.folder = folder
-        return await self._ready_task(work, stage.task_ids.__contains__)
+        def has_failed() -> bool:
+            """Leaves other causes than a lack of space to the leader, which ends the restore."""
+            return work.progress.short_of_space and not all(map(self.may_have, stage.task_ids - earlier))
 
-    async def _ready_task(self, work: BackupContext, is_meant: Callable[[str], bool]) -> TaskHooks:
+        stage.folder, earlier = folder, {*stage.task_ids}
+        return await self._ready_task(work, stage.task_ids.__contains__, has_failed)
+
+    async def _ready_task(
+        self, work: BackupContext, is_meant: Callable[[str], bool], has_failed: Callable[[], bool] = lambda: False
+    ) -> TaskHooks:
         enter_phase(work.progress, "waits until the service is healthy")
         with trio.move_on_after(TASK_S_MAX):
             while True:
+                if has_failed():
+                    raise StorageFailure("its service has ended on the restored data")
                 ready = {each.task.meta.id for each in work.users() if each.status.ready} | self.gate.held
                 for task_id, hooks in work.hooked():
                     if task_id in ready and is_meant(task_id) and _takes_part(work.job.run, hooks):

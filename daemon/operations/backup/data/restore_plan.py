@@ -35,9 +35,9 @@ from proto.rules.levels import RECOVERY_LEVEL
 from proto.volume_data_pb2 import VolumeTarget
 from raft.cluster_level import feature_level_of
 from raft.store import Store
-from spec.formatting import bytes_text, names_text, utc_text
+from spec.formatting import names_text, utc_text
 from spec.volumes.backups import DUMP, ID_CHARACTERS, is_relative_path
-from spec.volumes.storage import Can, capabilities, full_name
+from spec.volumes.storage import Can, full_name
 
 PATH_BYTES_MAX = 4096
 
@@ -169,25 +169,11 @@ def _warnings(draft: Draft, volume: Volume, wanted: RestoreChoice, request: Rest
             f"this backup was made after volume {full_name(wanted.volume)} was created anew, reset or adopted. For the "
             f"earlier data, restore with --backup {earlier.id[:ID_CHARACTERS]}, of {utc_text(earlier.unix_ms)}"
         )
-    yield from _room_warnings(volume, run)
     if run.load and not run.staged and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL:
         yield "this dump was made without the volume's other files, so it is loaded over the present data"
     for service, hooks in hooks_of(draft.store, volume) if run.load else ():
         if hooks.HasField("load") and not service.spec.replicas and not is_global(service.spec):
             yield f"the service loads the dump, so the restore waits for {_scale_advice(service, volume)}"
-
-
-def _room_warnings(volume: Volume, run: BackupRun) -> Iterator[str]:
-    """Warns before the download if the backup may not fit. Holes and compression can make it fit all the same."""
-    status, size_bytes = volume.backup_status, volume.size_bytes or volume.storage.size_bytes
-    old_bytes = status.good.bytes if run.replace and not (status.awaited or status.loading) else 0
-    whole = not run.path and (run.staged or not run.load)
-    if whole and Can.GROW in capabilities(volume.storage) and 0 < size_bytes < run.restore.bytes + old_bytes:
-        beside = f" beside the old data, which had {bytes_text(old_bytes)} at their last backup" * bool(old_bytes)
-        yield (
-            f"the backup of {bytes_text(run.restore.bytes)} may not fit into the volume's {bytes_text(size_bytes)}"
-            f"{beside}; `fairway volume grow {full_name(volume)} SIZE` enlarges it"
-        )
 
 
 def _scale_advice(service: Service, volume: Volume) -> str:

@@ -34,7 +34,7 @@ def enter_phase(progress: BackupProgress, phase: str) -> Progress:
     def tell(done_bytes: int, total_bytes: int) -> None:
         progress.bytes, progress.total_bytes = done_bytes, total_bytes
 
-    progress.CopyFrom(BackupProgress(phase=phase, restarts=progress.restarts))
+    progress.phase, progress.bytes, progress.total_bytes = phase, 0, 0
     return tell
 
 

@@ -90,7 +90,7 @@ class _FakeDriver(Driver):
 
     def _status(self, size_bytes: int) -> os.statvfs_result:
         blocks = size_bytes // BLOCK_BYTES
-        free = 0 if self._disks.filled_bytes.get(self.volume.meta.id, 0) >= size_bytes else blocks - 1
+        free = max(blocks - 1 - self._disks.filled_bytes.get(self.volume.meta.id, 0) // BLOCK_BYTES, 0)
         return os.statvfs_result((BLOCK_BYTES, BLOCK_BYTES, blocks, free, free, 0, 0, 0, 0, 255))
 
 

@@ -1,0 +1,184 @@
+"""Makes room for a restore on the host of its volume, and tries again with more if that was not enough."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from daemon.agent.disk_guard.meter import DiskMeter
+from daemon.agent.disk_guard.model import DiskUsage
+from daemon.agent.volumes.role import VolumeHost
+from daemon.agent.volumes.serving import VolumeServing
+from daemon.agent.volumes.space import RESERVE_INODES
+from daemon.node.errors import Kind, Refused
+from daemon.operations.backup.data.retries import FAILURES, Attempt, enter_phase
+from daemon.operations.backup.data.room_plan import Need, growth_for, need_after_failure, need_of_dump
+from daemon.operations.backup.data.work import BackupContext
+from daemon.state.claims import GROW
+from proto.data_backups_pb2 import BackupResult, RestoreGrowth
+from proto.objects_pb2 import Volume
+from spec.formatting import bytes_text
+from spec.volumes.space import what_is_full
+from spec.volumes.storage import EXT4, IMAGE, Can, capabilities
+from storage.errors import StorageFailure
+from storage.restic.process import ResticFailure
+from storage.trees import is_empty
+
+POLL_S = 0.1
+GROW_S_MAX = 1800.0  # ext4 is checked before it grows offline
+OFFLINE_TRIES_MAX, OFFLINE_PAUSE_S = 30, 2.0  # a transfer to a copy may still have the volume open
+RETRIES_MAX = 2
+# A server removes the file that did not fit, so the disk may never be seen full.
+SHORT_SHARE, SHORT_BYTES_MAX = 0.125, 128 << 20
+
+Stop = Callable[[], Awaitable[None]]
+
+
+async def used_bytes(meter: DiskMeter, folder: Path) -> int:
+    """Measures the space that a folder takes."""
+
+    def blocking() -> int:
+        with contextlib.closing(meter.scan_folder(folder)) as scan:
+            while True:
+                try:
+                    next(scan)
+                except StopIteration as end:
+                    return int(end.value.bytes)
+
+    return await trio.to_thread.run_sync(blocking)
+
+
+@dataclass(frozen=True)
+class RoomMaker:
+    host: VolumeHost
+    serving: VolumeServing
+    meter: DiskMeter
+
+    async def run(self, work: BackupContext, attempt: Attempt, stop: Stop) -> BackupResult:
+        """Runs a restore once it has room. `stop` stops the volume's tasks. Raises what both do, and StorageFailure."""
+        run, retries = work.job.run, 0
+        async with self.serving.files(work.volume.meta.id) as path:
+            need = await self._estimate(work, path)
+        if obstacle := await self._provide(work, need, stop):
+            raise StorageFailure(f"it needs {bytes_text(need.least_bytes)} beside the present data, but {obstacle}")
+        while True:
+            free_bytes = await self._free_bytes(work)
+            try:
+                return await self._watched(work, path, attempt)
+            except FAILURES as error:
+                if not _lacked_space(work, error):
+                    raise
+                obstacle = what_is_full(volume := self._volume(work))
+                if _may_grow(work) and retries < RETRIES_MAX:
+                    need = need_after_failure(run.restore, volume.size_bytes, free_bytes)
+                    obstacle, retries = await self._provide(work, need, stop), retries + 1
+                elif not work.progress.short_of_space:
+                    raise  # it names the remedy already
+                if obstacle:
+                    raise StorageFailure(f"it ran out of space: {obstacle} ({error})") from None
+
+    async def _estimate(self, work: BackupContext, path: Path) -> Need:
+        """Estimates the need. Only a restore that would stop a service is refused on an estimate."""
+        run = work.job.run
+        if run.load and run.staged and not work.volume.backup_status.loading:
+            return need_of_dump(run.restore, 0 if run.restore.disk_bytes else await used_bytes(self.meter, path))
+        if run.path or not run.replace or await trio.to_thread.run_sync(is_empty, path):
+            return Need()
+        return Need(0, min(run.restore.bytes, work.volume.size_bytes))  # files with holes seem larger than they are
+
+    async def _provide(self, work: BackupContext, need: Need, stop: Stop) -> str:
+        """Grows the volume if it has less than is wanted. Returns why it cannot have the least, or ""."""
+        free_bytes, volume = await self._free_bytes(work), self._volume(work)
+        obstacle = f"only {bytes_text(free_bytes)} are free: {what_is_full(volume)}"
+        if free_bytes < need.wanted_bytes and _may_grow(work):
+            obstacle = f"the volume has not grown within {GROW_S_MAX / 60:.0f} minutes"
+            with trio.move_on_after(GROW_S_MAX):
+                obstacle = await self._grow(work, growth_for(need, volume.size_bytes, free_bytes), stop)
+        return obstacle if free_bytes < need.least_bytes else ""
+
+    async def _grow(self, work: BackupContext, growth: RestoreGrowth, stop: Stop) -> str:
+        """Asks the leader for a larger size, and waits for it. Returns why the volume has not grown, or ""."""
+        enter_phase(work.progress, "growing the volume")
+        work.progress.growth.CopyFrom(growth)
+        while (run := self._volume(work).backup_status.run).growth != growth:  # noqa: ASYNC110 only during a restore
+            await trio.sleep(POLL_S)
+        if run.growth_refusal:
+            return run.growth_refusal
+        if not (problem := await self._try_growth(work)) or work.volume.storage.file_system != EXT4 or run.path:
+            return problem
+        if run.staged:
+            await stop()  # some hosts can grow ext4 only while nothing uses it
+            enter_phase(work.progress, "growing the volume")
+        for _ in range(OFFLINE_TRIES_MAX):
+            if not (problem := await self._try_growth(work)):
+                break
+            await trio.sleep(OFFLINE_PAUSE_S)
+        return problem
+
+    async def _try_growth(self, work: BackupContext) -> str:
+        """Has this host try once more to give the volume its new size. Returns why that has failed, or ""."""
+        size_bytes = self._volume(work).storage.size_bytes
+        if (role := self.host.roles.get(work.volume.meta.id)) is None:
+            return "the volume has left this host"
+        role.report.failed.pop(key := f"{GROW}{size_bytes}", None)
+        role.changed.set()
+        while self._volume(work).size_bytes < size_bytes:
+            if key in role.report.failed:
+                return f"the volume cannot grow: {role.report.failed[key]}"
+            await trio.sleep(POLL_S)
+        return ""
+
+    async def _watched(self, work: BackupContext, path: Path, attempt: Attempt) -> BackupResult:
+        """Notes whether space runs short during a load, because each server has its own way to fail then."""
+
+        async def watch() -> None:
+            while work.job.run.load and not work.progress.short_of_space:
+                await trio.sleep(POLL_S)
+                with contextlib.suppress(OSError):
+                    work.progress.short_of_space = _is_short(await self._usage(work, path))
+
+        work.progress.short_of_space = False
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch)
+            try:
+                return await attempt()
+            except Exception as error:  # kept from the nursery, which would wrap it
+                failure = error
+            finally:
+                nursery.cancel_scope.cancel()
+        raise failure
+
+    async def _free_bytes(self, work: BackupContext) -> int:
+        async with self.serving.files(work.volume.meta.id) as path:
+            return (await self._usage(work, path)).free.bytes
+
+    async def _usage(self, work: BackupContext, path: Path) -> DiskUsage:
+        """Measures the volume's own file system, or else that of its pool."""
+        role = self.host.roles.get(work.volume.meta.id) if Can.GROW in capabilities(work.volume.storage) else None
+        if role is not None and (status := await trio.to_thread.run_sync(role.driver.space)) is not None:
+            return DiskUsage.of(status)
+        return await trio.to_thread.run_sync(self.meter.usage, path)
+
+    def _volume(self, work: BackupContext) -> Volume:
+        return self.host.view.volume(work.volume.meta.id) or work.volume
+
+
+def _may_grow(work: BackupContext) -> bool:
+    """Returns False for drivers whose space costs memory or money, and for a load in place, which cannot start over."""
+    run = work.job.run
+    return work.job.may_grow and work.volume.storage.driver == IMAGE and (run.staged or not run.load)
+
+
+def _is_short(usage: DiskUsage) -> bool:
+    lacks_inodes = usage.size.inodes > 0 and usage.free.inodes < RESERVE_INODES
+    return lacks_inodes or usage.free.bytes < min(SHORT_SHARE * usage.size.bytes, SHORT_BYTES_MAX)
+
+
+def _lacked_space(work: BackupContext, error: Exception) -> bool:
+    if isinstance(error, Refused) and error.kind is Kind.EXHAUSTED:
+        return True
+    return work.progress.short_of_space and not any(isinstance(e, ResticFailure) for e in (error, error.__cause__))
