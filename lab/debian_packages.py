@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import platform
 import shutil
 import subprocess
 from collections.abc import Sequence
@@ -17,12 +18,13 @@ _UPDATE_TIMEOUT_SECONDS = 300
 _LIST_TIMEOUT_SECONDS = 60
 
 
-def unpacked(name: str, packages: Sequence[str], with_libraries: bool = True) -> Path:
+def unpacked(name: str, packages: Sequence[str], with_libraries: bool = True, suite: str = "") -> Path:
     """A folder with the files of `packages` and (by their dependencies) of the libraries they need.
 
-    Kept in CACHE; nothing on the machine is installed or changed. Two callers at once are fine.
+    Kept in CACHE; nothing on the machine is installed or changed. Two callers at once are fine. `suite` names
+    another release of Debian than the machine's.
     """
-    key = hashlib.sha256(f"{sorted(packages)} {with_libraries}".encode()).hexdigest()[:12]
+    key = hashlib.sha256(f"{sorted(packages)} {with_libraries}{suite}".encode()).hexdigest()[:12]
     folder = CACHE / "packages" / f"{name}-{key}"
     folder.parent.mkdir(parents=True, exist_ok=True)
     with (folder.parent / f"{folder.name}.lock").open("w") as lock:
@@ -33,10 +35,12 @@ def unpacked(name: str, packages: Sequence[str], with_libraries: bool = True) ->
         downloads = folder / ".downloads"
         downloads.mkdir(parents=True)
         wanted = list(packages)
-        _make_lists_current(wanted)
+        options = _fetch_lists(suite, downloads) if suite else []
+        if not suite:
+            _make_lists_current(wanted)
         if with_libraries:
-            wanted += [package for package in _dependencies(packages) if package not in wanted]
-        _run(["apt-get", "-q", "-o", "APT::Sandbox::User=root", "download", *wanted], downloads)
+            wanted += [package for package in _dependencies(packages, options) if package not in wanted]
+        _run(["apt-get", "-q", *options, "-o", "APT::Sandbox::User=root", "download", *wanted], downloads)
         for archive in sorted(downloads.glob("*.deb")):
             _run(["dpkg-deb", "-x", str(archive), str(folder)], downloads)
         shutil.rmtree(downloads)
@@ -68,10 +72,30 @@ def _make_lists_current(packages: Sequence[str]) -> None:
         subprocess.run(["apt-get", "-q", "update"], capture_output=True, timeout=_UPDATE_TIMEOUT_SECONDS, check=False)
 
 
-def _dependencies(packages: Sequence[str]) -> list[str]:
+def _fetch_lists(suite: str, folder: Path) -> list[str]:
+    """Fetches a release's package lists from the machine's mirror, and returns the options with which apt uses them."""
+    _make_lists_current(["hello"])  # apt names its mirrors only once it has lists
+    own = platform.freedesktop_os_release().get("VERSION_CODENAME", "")
+    mirrors = _run(["apt-get", "indextargets", "--format", "$(REPO_URI)", f"Codename: {own}"], folder).split()
+    if not mirrors:
+        raise LabError(f"apt knows no mirror of Debian, which is needed for the packages of {suite}")
+    (folder / "sources.list").write_text(f"deb {mirrors[0]} {suite} main\n")
+    (folder / "lists/partial").mkdir(parents=True)
+    settings = (
+        *(f"Dir::Etc::sourcelist={folder}/sources.list", "Dir::Etc::sourceparts=/dev/null", f"Dir::Cache={folder}"),
+        *(f"Dir::State::lists={folder}/lists", "Dir::State::status=/dev/null", "APT::Sandbox::User=root"),
+    )
+    options = [word for each in settings for word in ("-o", each)]
+    _run(["apt-get", "-q", *options, "update"], folder)
+    return options
+
+
+def _dependencies(packages: Sequence[str], options: Sequence[str]) -> list[str]:
     """Names of the library packages that `packages` need, directly or not."""
     excluded = ["recommends", "suggests", "conflicts", "breaks", "replaces", "enhances"]
-    listing = _run(["apt-cache", "depends", "--recurse", *[f"--no-{kind}" for kind in excluded], *packages], CACHE)
+    listing = _run(
+        ["apt-cache", *options, "depends", "--recurse", *[f"--no-{kind}" for kind in excluded], *packages], CACHE
+    )
     found = [line for line in listing.splitlines() if line and line[0] not in " |<"]
     plain = [name.partition(":")[0] for name in found]
     return sorted({name for name in plain if name.startswith(("lib", "lua-")) and "perl" not in name})

@@ -1,7 +1,7 @@
 """Finds the data folders of database servers in a volume that has a dump. All functions block.
 
 A live copy of such a folder is of no use, and a server that finds one does not initialise the volume. Only PostgreSQL
-keeps settings there that its dump lacks; a restore holds them back until the dump is loaded.
+keeps settings there that its dump lacks (postgres_settings.py).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import itertools
 import os
 import re
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePosixPath
 
 from spec.volumes.backups import literal_pattern
@@ -73,17 +73,9 @@ def _tablespaces(top: Path, server: PurePosixPath) -> Iterator[PurePosixPath]:
                 break
 
 
-def hold_back_settings(top: Path) -> list[PurePosixPath]:
-    """Takes PostgreSQL's folders out of restored files, which no task has yet. Returns them for `put_back_settings`."""
-    found = (folder for folder, marker in _server_folders(top) if marker == _POSTGRES)
-    folders = [each for each in found if not os.path.lexists(top / each / "global")]  # the others are whole
-    for number, folder in enumerate(folders):
-        _held(top, number).mkdir()
-        for each in [*(top / folder).iterdir()]:
-            each.rename(_held(top, number) / each.name)
-        if folder.parts:  # some images initialise only a folder that does not exist
-            (top / folder).rmdir()
-    return folders
+def postgres_folders(top: Path) -> list[PurePosixPath]:
+    """Returns PostgreSQL's folders, relative to `top`."""
+    return [folder for folder, marker in _server_folders(top) if marker == _POSTGRES]
 
 
 def make_subpaths(top: Path, subpaths: Iterable[str]) -> None:
@@ -96,18 +88,3 @@ def make_subpaths(top: Path, subpaths: Iterable[str]) -> None:
                     opened_folder(root, parts[:count]) as above,
                 ):
                     os.mkdir(name, 0o755, dir_fd=above)
-
-
-def put_back_settings(top: Path, folders: Sequence[PurePosixPath]) -> None:
-    """They replace the server's new ones. A folder that the server no longer uses stays as it is."""
-    for number, folder in enumerate(folders):
-        with contextlib.ExitStack() as stack, contextlib.suppress(FileNotFoundError):
-            root, held = (stack.enter_context(opened_top(each)) for each in (top, _held(top, number)))
-            goal = stack.enter_context(opened_folder(root, [*map(os.fsencode, folder.parts)]))
-            os.stat(_POSTGRES, dir_fd=goal, follow_symlinks=False)
-            for name in {each.name for each in _entries(_held(top, number))} - {_POSTGRES}:
-                os.rename(name, name, src_dir_fd=held, dst_dir_fd=goal)
-
-
-def _held(top: Path, number: int) -> Path:
-    return top.with_name(f"settings-{number}")

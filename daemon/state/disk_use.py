@@ -11,7 +11,7 @@ from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
 from proto.rules.primary import has_primary_probe
 from spec.formatting import bytes_text, plural
-from spec.volumes.backup_recipes import has_dump, recipe_for
+from spec.volumes.backup_recipes import has_dump, is_database
 
 NAME_CHARACTERS_MAX = 80  # of a mount point in a message
 _PLACES = {
@@ -88,7 +88,7 @@ def stop_advice(task: objects.Task, stop: DiskStop) -> str:
 
 
 def _is_database(spec: objects.ServiceSpec) -> bool:
-    return has_primary_probe(spec) or has_dump(spec.backup) or bool(recipe_for(spec.container.image))
+    return has_primary_probe(spec) or has_dump(spec.backup) or is_database(spec.container.image)
 
 
 def stop_message(task: objects.Task, stop: DiskStop) -> str:

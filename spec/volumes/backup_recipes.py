@@ -1,7 +1,8 @@
 """The commands that `x-fairway: {backup: postgres}` and its like stand for. Pure.
 
 They run in `sh` with the tools and variables of the official images. A `load` must read the dumps of all earlier
-releases. It meets a server that has just initialised an empty volume, and that is restarted afterwards.
+releases. It meets a server that has just initialised an empty volume, and that is restarted afterwards. The
+accounts of that server have the present passwords, and keep them. What a `load` prints is shown to the operator.
 """
 
 from __future__ import annotations
@@ -17,12 +18,13 @@ from proto.data_backups_pb2 import BackupHooks
 from proto.objects_pb2 import ContainerSpec
 
 SUBPATH = "FAIRWAY_SUBPATH"  # in the environment of a recipe's `load`: the folder of the volume that the task mounts
-# By the last part of the name of an image.
+# The images whose layout tests/volumes restores. Other makers' images have other folders and variables.
 _OF_IMAGES = {
-    **dict.fromkeys(("postgres", "postgis", "timescaledb", "timescaledb-ha", "pgvector"), "postgres"),
-    "mariadb": "mariadb",
-    **dict.fromkeys(("valkey", "redis"), "valkey"),
+    **dict.fromkeys(("library/postgres", "postgis/postgis", "timescale/timescaledb", "pgvector/pgvector"), "postgres"),
+    "library/mariadb": "mariadb",
+    **dict.fromkeys(("valkey/valkey", "library/redis"), "valkey"),
 }
+_DATABASES = {"timescaledb-ha", *(each.partition("/")[2] for each in _OF_IMAGES)}
 
 _COMMON = r"""
 fail() { echo "error: $*" >&2; exit 1; }
@@ -38,13 +40,17 @@ retry() {
 }
 end_of_dump() { echo "SELECT 'end of dump';"; }
 loaded_whole() { [ "$(tail -n 1)" = "end of dump" ] || fail "the dump was not loaded to its end"; }
+old_passwords() {
+  [ -z "$1" ] || echo "these accounts have the passwords that they had at the time of the backup: $1." \
+    "If an app uses another one now, set it with ALTER USER"
+}
 """
 
 
 @dataclass(frozen=True)
 class Recipe:
     """Scripts, each of which follows `setup`. `exclude`: the files that the dump stands for. The folders of database
-    servers are recognised by their content (storage/server_folders.py). `note`: for the operator, after a restore.
+    servers are recognised by their content (storage/server_folders.py).
     `file_names`: if set, the dump is an archive of such files, which the host unpacks before the service starts
     (storage/file_dumps.py); `load` is then only for hosts with an older build."""
 
@@ -53,19 +59,30 @@ class Recipe:
     ready: str
     load: str
     exclude: tuple[str, ...] = ()
-    note: str = ""
     file_names: tuple[str, ...] = ()
     in_memory: bool = False  # the server holds all its data there
 
 
 # While the official images initialise a volume, a temporary server runs that does not listen on TCP.
+# The variables of clients may be meant for another server, so the server's own lock file says where it listens.
 _POSTGRES = Recipe(
     setup=r"""
+for name in $(env | sed -n 's/^\(PG[A-Z_]*\)=.*/\1/p'); do
+  case $name in PGDATA | PGHOST | PGPORT | PGPASSFILE | PG_*) ;; *) unset "$name" ;; esac
+done
+case $PGHOST in *,* | [!/]*) unset PGHOST ;; esac
+find_server() {
+  [ -r "$PGDATA/postmaster.pid" ] || return 0
+  export PGPORT="$(sed -n 4p "$PGDATA/postmaster.pid")" PGHOST="$(sed -n 5p "$PGDATA/postmaster.pid")"
+  case $PGHOST in [/@]*) ;; *) PGHOST=127.0.0.1 ;; esac
+}
+find_server
 export PGUSER="$(secret "$POSTGRES_USER" "$POSTGRES_USER_FILE")"
 export PGPASSWORD="$(secret "$POSTGRES_PASSWORD" "$POSTGRES_PASSWORD_FILE")"
 : "${PGUSER:=postgres}"
-export PGOPTIONS="$PGOPTIONS -c default_transaction_read_only=off -c statement_timeout=0"
+export PGOPTIONS="-c default_transaction_read_only=off -c statement_timeout=0"
 sql() { psql -XqAt -v ON_ERROR_STOP=1 "$@"; }
+listens() { find_server && pg_isready -h 127.0.0.1 && find_server && sql -d template1 -c 'SELECT 1'; }
 """,
     # A restore has an empty folder for a tablespace only if that is in the volume, and outside the server's own folder.
     dump=r"""
@@ -76,35 +93,48 @@ END
 ) || exit
 pg_dumpall $option --clean --if-exists --quote-all-identifiers -l template1 && end_of_dump
 """,
-    ready="retry pg_isready -h 127.0.0.1; retry sql -d template1 -c 'SELECT 1'",
+    ready="retry listens",
+    # TimescaleDB's triggers and jobs must rest during the load. Setting that for all roles covers every database.
     load=r"""
+accounts="FROM pg_authid WHERE rolpassword IS NOT NULL"
+present=$(sql -d template1 -c "SELECT array_agg(rolname) $accounts") &&
+  passwords=$(sql -d template1 -c "SELECT format('ALTER ROLE %I PASSWORD %L;', rolname, rolpassword) $accounts") &&
+  timescale=$(sql -d template1 -c "SELECT 1 FROM pg_settings WHERE name LIKE 'timescaledb.%' LIMIT 1") || exit
+[ -z "$timescale" ] || sql -d template1 -c 'ALTER ROLE ALL SET timescaledb.restoring = on' || exit
 sql -d template1 <<'END' || exit
-SELECT format('DROP DATABASE %I', datname) FROM pg_database WHERE NOT datistemplate \gexec
-CREATE DATABASE postgres;
+SELECT format('ALTER DATABASE %I IS_TEMPLATE false', datname), format('DROP DATABASE %I', datname)
+FROM pg_database WHERE datname NOT IN ('template0', 'template1') \gexec
+CREATE DATABASE postgres TEMPLATE template0;
 END
 {
   while IFS= read -r line; do
-    case $line in "DROP ROLE IF EXISTS \"$PGUSER\";" | "CREATE ROLE \"$PGUSER\";") continue ;; esac
-    printf '%s\n' "$line"
-    case $line in '\connect '*) break ;; esac
+    case $line in
+    "DROP ROLE IF EXISTS \"$PGUSER\";" | "CREATE ROLE \"$PGUSER\";") ;;
+    '\connect '*) printf '%s\n' "$passwords" "$line" && break ;;
+    *) printf '%s\n' "$line" ;;
+    esac
   done
   cat
-} | sql -d postgres | loaded_whole
+} | sql -d postgres | loaded_whole || exit
+[ -z "$timescale" ] || sql -d template1 -c 'ALTER ROLE ALL RESET timescaledb.restoring' || exit
+old_passwords "$(echo "SELECT string_agg(rolname, ', ') $accounts AND rolcanlogin AND rolname <> ALL (:'present')" |
+  sql -d template1 -v present="${present:-"{}"}")"
 """,
-    note="roles have the passwords that they had at the time of the backup, whatever POSTGRES_PASSWORD is now",
 )
 _MARIADB = Recipe(
     setup=r"""
 export MYSQL_PWD="$(secret "${MARIADB_ROOT_PASSWORD:-$MYSQL_ROOT_PASSWORD}" \
   "${MARIADB_ROOT_PASSWORD_FILE:-$MYSQL_ROOT_PASSWORD_FILE}")"
+unset MYSQL_HOST MARIADB_HOST MYSQL_TCP_PORT
 client=$(program mariadb mysql) || exit
-sql() { "$client" -uroot -BN --max-allowed-packet=1G "$@"; }
+own="--protocol=socket --host=localhost -uroot"
+sql() { "$client" $own -BN --max-allowed-packet=1G "$@"; }
 listens() { answer=$(sql -e 'SELECT @@skip_networking') && [ "$answer" = 0 ]; }
 """,
     # The new volume has its own accounts for root and for the image's health check, with passwords of their own.
     # --dump-history fails for a table that is versioned by transaction instead of by time.
     dump=r"""
-set -- "$(program mariadb-dump mysqldump)" -uroot --max-allowed-packet=1G
+set -- "$(program mariadb-dump mysqldump)" $own --max-allowed-packet=1G
 by_time=$(sql -e "SELECT MIN(data_type = 'timestamp') FROM information_schema.columns
   WHERE generation_expression = 'ROW START'") || exit
 history=$([ "$by_time" != 0 ] && "$1" --help | grep -q -e --dump-history && echo --dump-history)
@@ -120,11 +150,20 @@ set -- "$@" --no-create-info --replace --complete-insert --skip-add-locks --skip
 sql -re "SELECT CONCAT('DROP DATABASE \`', REPLACE(schema_name, '\`', '\`\`'), '\`;') FROM information_schema.schemata
   WHERE schema_name NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')" | sql || exit
 sql -e "SET GLOBAL max_allowed_packet = 1073741824" || exit
-sql --binary-mode | loaded_whole
+accounts="FROM mysql.global_priv WHERE JSON_VALUE(Priv, '$.authentication_string') <> ''"
+present=$(sql -re "SELECT GROUP_CONCAT(QUOTE(User)) FROM mysql.global_priv") &&
+  passwords=$(sql -re "SELECT CONCAT('UPDATE mysql.global_priv SET Priv = JSON_SET(Priv, ''$.plugin'', ',
+    QUOTE(JSON_VALUE(Priv, '$.plugin')), ', ''$.authentication_string'', ',
+    QUOTE(JSON_VALUE(Priv, '$.authentication_string')), ') WHERE User = ', QUOTE(User),
+    ' AND Host = ', QUOTE(Host), ';') $accounts") || exit
+sql --binary-mode | loaded_whole || exit
+printf '%s\n' "$passwords" | sql 2>/dev/null || fail "the accounts cannot be given their present passwords"
+old_passwords "$(sql -e "SELECT IFNULL(GROUP_CONCAT(DISTINCT User SEPARATOR ', '), '')
+  $accounts AND User NOT IN ($present)")"
 """,
-    note="accounts other than root have the passwords that they had at the time of the backup",
 )
 # The load is a full synchronisation from a second server, which works with and without an append-only file.
+# That server gets the modules of the first, which an entrypoint or a file of settings may have named.
 _VALKEY = Recipe(
     setup=r"""
 password=${VALKEYCLI_AUTH:-${REDISCLI_AUTH:-${FAIRWAY_REQUIREPASS:-${VALKEY_PASSWORD:-$REDIS_PASSWORD}}}}
@@ -144,12 +183,23 @@ cli --rdb -
 server=$(program valkey-server redis-server) && work=$(mktemp -d -p "$FAIRWAY_VOLUME") || exit
 trap 'kill -9 $source; rm -rf "$work"' EXIT
 cat >"$work/dump.rdb" || exit
+cli module list >"$work/modules"
+set --
+while IFS= read -r word; do
+  case $word in
+  name) file= ;;
+  path) IFS= read -r file && read -r word && [ -f "$file" ] && set -- "$@" --loadmodule "$file" ;;
+  ?*) [ ! -f "$file" ] || set -- "$@" "$word" ;;
+  esac
+done <"$work/modules"
+cause() { sed -n '/Loading RDB/,$ s/^[^#]* # //p' "$work/log" | grep -m 1 . || tail -n 1 "$work/log"; }
 "$server" --dir "$work" --bind 127.0.0.1 --port 16390 --save '' --repl-diskless-sync-delay 0 --databases 1024 \
-  >"$work/log" 2>&1 &
+  "$@" >"$work/log" 2>&1 &
 source=$!
+cli config set masterauth '' >/dev/null
 order replicaof 127.0.0.1 16390
 until says replication master_link_status:up; do
-  kill -0 $source 2>/dev/null || fail "the dump cannot be read: $(tail -n 1 "$work/log")"
+  kill -0 $source 2>/dev/null || fail "the dump cannot be read: $(cause)"
   sleep 0.2
 done
 order replicaof no one
@@ -228,8 +278,20 @@ RECIPES = {"postgres": _POSTGRES, "mariadb": _MARIADB, "sqlite": _SQLITE, "valke
 
 
 def recipe_for(image: str) -> str:
-    """Returns the name of the image's backup recipe, or "" if it has none."""
-    return _OF_IMAGES.get(image.partition("@")[0].rpartition("/")[2].partition(":")[0], "")
+    """Returns the name of the recipe that is known to work for the image, or ""."""
+    return _OF_IMAGES.get("/".join(_maker_and_name(image)), "")
+
+
+def is_database(image: str) -> bool:
+    """Returns whether the image has the name of a database server, whoever has made it."""
+    return _maker_and_name(image)[1] in _DATABASES
+
+
+def _maker_and_name(image: str) -> tuple[str, str]:
+    """Ignores the registry, which may be a mirror."""
+    *_, maker, name = f"library/{image.partition('@')[0]}".split("/")
+    is_registry = "." in maker or ":" in maker or maker == "localhost"
+    return "library" if is_registry else maker, name.partition(":")[0]
 
 
 def has_dump(hooks: BackupHooks) -> bool:

@@ -14,12 +14,10 @@ import pytest
 from lab.oci_archive import RootFilesystem
 from spec.volumes.backup_recipes import RECIPES
 from tests.system.cluster import Cluster, run_in_task
-from tests.system.conftest import keep_logs, make_lab
 from tests.volumes import database_images, recipe_images
+from tests.volumes.recipe_lab import PASSWORD, cluster_with_target
 
 pytestmark = [pytest.mark.lab, pytest.mark.release]
-
-PASSWORD = "correct horse battery staple"
 
 
 @dataclass(frozen=True)
@@ -73,7 +71,7 @@ DATABASES = {
         recipe_images.mariadb,
         {
             "command": ["sh", "-e", "/entrypoint"],
-            "environment": {"MARIADB_ROOT_PASSWORD": "secret"},
+            "environment": {"MARIADB_ROOT_PASSWORD": "secret", "MARIADB_USER": "web", "MARIADB_PASSWORD": "first"},
             "healthcheck": {
                 # By TCP, which the temporary server of a new volume does not answer.
                 "test": "mariadb --defaults-extra-file=/data/mysql/.my-healthcheck.cnf -h 127.0.0.1 -e 'select 1'",
@@ -124,19 +122,13 @@ DATABASES = {
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with make_lab(1) as lab:
-        made = Cluster(lab, tmp_path_factory.mktemp("recipes"))
-        (made.folder / "nas").mkdir()
-        (made.folder / "password").write_text(PASSWORD)
-        access = (f"--repository={made.folder}/nas", f"--password-file={made.folder}/password")
-        made.fairway("backup", "target", "create", "nas", *access)
+    with cluster_with_target(tmp_path_factory.mktemp("recipes"), "nas") as made:
         yield made
-        keep_logs(lab)
 
 
-def deploy(cluster: Cluster, name: str, backup: Any) -> None:
+def deploy(cluster: Cluster, name: str, backup: Any, **keys: Any) -> None:
     service = {"image": f"{name}:1", "entrypoint": [], "init": True, "volumes": ["data:/data"]}
-    service |= {"x-fairway": {"backup": backup}, **DATABASES[name].service}
+    service |= {"x-fairway": {"backup": backup}, **DATABASES[name].service, **keys}
     volumes = {"data": {"x-fairway": {"backup": {"to": "nas"}}}}
     cluster.deploy(json.dumps({"name": name, "services": {"db": service}, "volumes": volumes}))
 
@@ -248,3 +240,33 @@ def test_a_drill_fails_for_a_dump_that_is_cut_short(cluster: Cluster) -> None:
     cluster.fairway("volume", "backup", "postgres/data")
     done = cluster.fairway("backup", "verify", "--drill", "--volume", "postgres/data", ok=False)
     assert done.returncode == 1 and "pg_restore: error: could not read from input file" in done.stdout
+
+
+def test_mariadb_keeps_the_present_passwords_and_ignores_the_host_of_clients(cluster: Cluster) -> None:
+    def sql(statement: str) -> str:
+        client = 'MYSQL_PWD=$MARIADB_PASSWORD mariadb -h 127.0.0.1 -uweb -BN shop -e "$0"'
+        return run_in_task(cluster, "mariadb/db", "sh", "-c", client, statement)
+
+    database_images.load(cluster, "mariadb:1", recipe_images.mariadb())
+    deploy(cluster, "mariadb", "mariadb")
+    sql("create table orders select 1")
+    run_in_task(cluster, "mariadb/db", "sh", "-c", f"{MARIADB} -e \"create user by_hand identified by 'x'\"")
+    cluster.fairway("volume", "backup", "mariadb/data")
+    changed = {"MARIADB_ROOT_PASSWORD": "new", "MARIADB_USER": "web", "MARIADB_PASSWORD": "second", "MYSQL_HOST": "db"}
+    deploy(cluster, "mariadb", "mariadb", environment=changed)
+    said = cluster.fairway("volume", "restore", "mariadb/data", "--replace", "--timeout", "45s").stderr
+    assert sql("select * from orders") == "1\n" and "at the time of the backup: by_hand." in said
+    cluster.remove("mariadb")
+
+
+def test_redis_restores_the_keys_of_a_module(cluster: Cluster) -> None:
+    restore = ("volume", "restore", "valkey/data", "--replace")
+    database_images.load(cluster, "redis:1", recipe_images.redis())
+    deploy(cluster, "valkey", "valkey", image="redis:1", command=["sh", "/entrypoint"])
+    run_in_task(cluster, "valkey/db", "redis-cli", "ft.sugadd", "words", "hello", "1")
+    cluster.fairway("volume", "backup", "valkey/data")
+    cluster.fairway(*restore)
+    assert run_in_task(cluster, "valkey/db", "redis-cli", "ft.sugget", "words", "he") == "hello\n"
+    deploy(cluster, "valkey", "valkey", image="redis:1", command=["redis-server", "--dir", "/tmp"])
+    assert "no matching module" in cluster.refused(*restore)
+    cluster.remove("valkey")

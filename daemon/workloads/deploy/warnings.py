@@ -17,7 +17,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
 from spec.formatting import bytes_text, cpu_text, names_text
-from spec.volumes.backup_recipes import recipe_for
+from spec.volumes.backup_recipes import is_database
 from spec.volumes.storage import MEMORY, fails_over
 
 SERVICES_SHOWN_MAX = 6
@@ -105,7 +105,7 @@ def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
 
 def _of_database(store: Store, app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[str]:
     """Warns when a database gets a new volume with copies on the default file system."""
-    for name in named_volumes(spec) if recipe_for(spec.container.image) else ():
+    for name in named_volumes(spec) if is_database(spec.container.image) else ():
         storage = app.volumes.get(name, control.VolumeSpec()).storage
         is_new = volume_of(store, app.tenant or DEFAULT_TENANT, app.name, spec, name) is None
         if is_new and storage.copies and not storage.file_system:

@@ -157,11 +157,17 @@ def test_doctor_suggests_a_recipe_for_a_live_copy(
     assert re.findall(r"x-fairway: \{backup: (\w+)\}", notes(one)) == ([recipe] if recipe else [])
 
 
-def test_a_database_is_known_by_the_last_part_of_its_image() -> None:
+def test_a_recipe_is_advised_only_for_the_layouts_that_tests_restore() -> None:
     expected = {
         "postgis/postgis:17-3.5": "postgres",
         "registry.example:5000/timescale/timescaledb": "postgres",
         f"pgvector/pgvector:pg17@sha256:{'0' * 64}": "postgres",
+        "mirror.example/hub/library/mariadb:11": "mariadb",
+        "valkey/valkey:8": "valkey",
+        "timescale/timescaledb-ha:pg17": "",
+        "supabase/postgres": "",
+        "bitnami/redis": "",
+        "lscr.io/linuxserver/mariadb": "",
         "mysql:8": "",
         "docker.io/library/redis": "valkey",
         "prometheuscommunity/postgres-exporter": "",

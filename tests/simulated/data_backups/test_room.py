@@ -122,3 +122,9 @@ def test_a_drill_ends_quietly_with_its_app(one: Cluster, with_recipe: Data) -> N
     one.fairway("rm", "db", "--yes")
     one.wait_stored(lambda: len(stored_volumes(one)) == 1, "the drill has ended")
     assert not status(with_recipe).drill.result.error
+
+
+def test_a_drill_by_hand_does_not_settle_for_that_of_an_earlier_backup(one: Cluster, with_recipe: Data) -> None:
+    one.fairway(*BACK_UP), one.fairway(*BACK_UP)
+    said = one.fairway("backup", "verify", "--drill", "--volume", "db/data").stdout
+    assert status(with_recipe).good.snapshot.id[:8] in said

@@ -18,7 +18,7 @@ from proto.data_backups_pb2 import BackupTarget
 from proto.doctor_pb2 import Finding
 from proto.objects_pb2 import Mount, Service, Task, Volume
 from spec.formatting import in_tenant
-from spec.volumes.backup_recipes import has_dump, recipe_for
+from spec.volumes.backup_recipes import has_dump, is_database, recipe_for
 from spec.volumes.storage import IMAGE, MEMORY, Can, capabilities, full_name
 
 CHECK = "backups"
@@ -111,7 +111,7 @@ def _live_copies(
         live[volume.meta.id] = live[*app, key_in_file(volume, by_app.get(app, ()))] = volume
     for service in services if live else ():
         spec = service.spec
-        if has_dump(spec.backup) or not (recipe := recipe_for(spec.container.image)):
+        if has_dump(spec.backup) or not is_database(spec.container.image):
             continue
         written = (each for each in spec.container.mounts if each.kind == Mount.KIND_VOLUME and not each.read_only)
         keys = (spec.external_volumes.get(e.source) or (tenant_of(service), service.app, e.source) for e in written)
@@ -120,7 +120,8 @@ def _live_copies(
                 f"{name_in_cluster(service)} is a database, and {', '.join(names)} is backed up as a live copy, "
                 "whose files may not fit together"
             )
-            yield shown_note(CHECK, message, f"give the service `x-fairway: {{backup: {recipe}}}`")
+            backup = recipe_for(spec.container.image) or "{dump: COMMAND, load: COMMAND}"
+            yield shown_note(CHECK, message, f"give the service `x-fairway: {{backup: {backup}}}`")
 
 
 def _is_copied_live(volume: Volume) -> bool:

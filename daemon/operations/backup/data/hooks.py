@@ -137,9 +137,13 @@ class Hooks:
             return
         raise StorageFailure(f"the dump command has printed nothing for {_time(silence_s)}{_TIMEOUT_HINT}")
 
-    async def load(self, task_id: str, hooks: BackupHooks, feed: Feed) -> None:
-        """Streams `feed` to the load command. Time spent waiting for `feed` does not count against the timeout."""
-        stall_s = hooks.timeout_ms / 1000 or math.inf
+    async def load(self, task_id: str, hooks: BackupHooks, feed: Feed) -> list[str]:
+        """Streams `feed` to the load command, and returns a recipe's notes for the operator. Time spent waiting for
+        `feed` does not count against the timeout."""
+        stall_s, notes = hooks.timeout_ms / 1000 or math.inf, bytearray()
+
+        async def note(data: bytes) -> None:
+            notes.extend(data[: OUTPUT_BYTES_MAX - len(notes)])
 
         async def timed_feed(write: Write) -> None:
             async def timed(data: bytes) -> None:
@@ -151,8 +155,8 @@ class Hooks:
             stall.deadline = trio.current_time() + stall_s
 
         with trio.CancelScope() as stall:
-            await self._run("load", task_id, hooks.load, feed=timed_feed)
-            return
+            await self._run("load", task_id, hooks.load, note if hooks.recipe else None, timed_feed)
+            return ["".join(filter(str.isprintable, each)) for each in notes.decode(errors="replace").splitlines()]
         raise StorageFailure(f"the load command has neither read nor ended for {_time(stall_s)}{_TIMEOUT_HINT}")
 
     async def _run(

@@ -29,7 +29,7 @@ from proto.process import clock, durable
 from proto.volume_data_pb2 import VolumeTarget
 from spec.volumes.backup_recipes import RECIPES, SUBPATH
 from spec.volumes.backups import DUMP
-from storage import file_dumps, server_folders, volume_import
+from storage import file_dumps, postgres_settings, server_folders, volume_import
 from storage.errors import NotFound, StorageFailure
 from storage.mount_sources import checked_folder
 from storage.restic.process import ResticFailure, Write
@@ -75,16 +75,16 @@ class Restorer:
         run, result = work.job.run, BackupResult()
         fresh = await _unpack(work, path, work.excluded() if run.load else [])
         loads = run.load and not await _unpack_file_dump(work, fresh)
-        settings = await trio.to_thread.run_sync(server_folders.hold_back_settings, fresh) if loads else []
+        settings = await trio.to_thread.run_sync(postgres_settings.hold_back, fresh) if loads else None
         await trio.to_thread.run_sync(server_folders.make_subpaths, fresh, work.job.subpaths)
         async with self._stage(work) as stage:
             await self._stop(work, stage)
-            if loads:
+            if settings is not None:
                 task_id, hooks = await self._start(work, stage, fresh)
                 self.gate.end_checks(task_id)
                 result = await self._load(work, (task_id, hooks))
                 await self._stop(work, stage)
-                await trio.to_thread.run_sync(server_folders.put_back_settings, fresh, settings)
+                result.warnings.extend(await trio.to_thread.run_sync(postgres_settings.put_back, fresh, settings))
             await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
             task_id, hooks = await self._start(work, stage, fresh)
             await self.hooks.check(task_id, hooks, drill=bool(run.drill_of))
@@ -96,8 +96,6 @@ class Restorer:
             stage.folder = path
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(volume_import.commit, path)
-            if run.load and hooks.recipe in RECIPES and (note := RECIPES[hooks.recipe].note):
-                result.warnings.append(note)
             keeps = not work.volume.backup_status.loading
             if keeps and (kept := await trio.to_thread.run_sync(volume_import.keep_replaced, path, clock.unix_ms())):
                 days = volume_import.REPLACED_MS // 86_400_000
@@ -172,8 +170,8 @@ class Restorer:
 
             await work.repository.dump(work.job.run.restore.id, f"/{DUMP_FILE}", counting)
 
-        await self.hooks.load(*loading, feed)
-        return BackupResult(bytes=work.progress.bytes)
+        notes = await self.hooks.load(*loading, feed)
+        return BackupResult(bytes=work.progress.bytes, warnings=notes)
 
 
 def _takes_part(run: BackupRun, hooks: BackupHooks) -> bool:

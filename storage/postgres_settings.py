@@ -1,0 +1,125 @@
+"""Carries PostgreSQL's files of settings through a restore, also to another folder or version. All functions block.
+
+The files are held back while the server initialises its folder and loads the dump. No task runs during either call, but
+tasks have written the files, so no link is followed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import stat
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+
+from spec.formatting import names_text
+from storage.beneath import opened_folder, opened_top
+from storage.server_folders import postgres_folders
+
+FILE_BYTES_MAX = 1 << 20
+SHOWN_MAX, NAME_CHARACTERS_MAX = 20, 100
+_VERSION, _MAIN = "PG_VERSION", "postgresql.conf"
+_RULES = ("pg_hba.conf", "pg_ident.conf")
+_LOCATIONS = ("data_directory", "hba_file", "ident_file", "external_pid_file")
+_LISTED = re.compile(r"^#?(\w+) *=", re.MULTILINE | re.ASCII)  # initdb's file has each parameter, most as comments
+_SETTING = re.compile(r"\s*([\w.]+)\s*=?\s*(?:'(/[^']*)')?", re.ASCII)  # the name, and a value that is a path
+
+
+@dataclass(frozen=True)
+class HeldSettings:
+    """Lists the folders whose settings are held back, and those that the backup has with all their data."""
+
+    folders: list[PurePosixPath]
+    whole: list[PurePosixPath]
+
+
+def hold_back(top: Path) -> HeldSettings:
+    """Takes the folders that have only settings out of the restored files at `top`."""
+    found = postgres_folders(top)
+    whole = [each for each in found if os.path.lexists(top / each / "global")]
+    folders = [each for each in found if each not in whole]
+    for number, folder in enumerate(folders):
+        (held := _held(top, number)).mkdir()
+        for each in [*(top / folder).iterdir()]:
+            each.rename(held / each.name)
+        if folder.parts:  # some images initialise only a folder that does not exist
+            (top / folder).rmdir()
+        if folder.parent.name and folder.parent.name == _read(held / _VERSION).strip():
+            with contextlib.suppress(OSError):  # of 18/docker; it would keep another image from initialising the top
+                (top / folder.parent).rmdir()
+    return HeldSettings(folders, whole)
+
+
+def put_back(top: Path, settings: HeldSettings) -> list[str]:
+    """Replaces the server's new settings with the held ones. Returns a warning if some could not be put back."""
+    made, left_out = [each for each in postgres_folders(top) if each not in settings.whole], list[str]()
+    for number, folder in enumerate(settings.folders):
+        held, goal = _held(top, number), made[0] if len(made) == len(settings.folders) == 1 else folder
+        names = sorted({each.name for each in held.iterdir()} - {_VERSION})
+        if goal not in made:
+            left_out += (str(folder / name) for name in names)
+            continue
+        upgraded = _read(held / _VERSION) != _read(top / goal / _VERSION)
+        if upgraded or goal != folder:
+            known = {*_LISTED.findall(_read(top / goal / _MAIN).lower())} if upgraded else set()
+            left_out += _adapt(held, names, known)
+        left_out += _move(held, names, top, goal)
+    shown = ["".join(filter(str.isprintable, each[:NAME_CHARACTERS_MAX])) for each in left_out]
+    warning = "these settings do not fit the server's present version or folder, and were not put back"
+    return [f"{warning}: {names_text(shown, 'settings', SHOWN_MAX)}"] if shown else []
+
+
+def _adapt(held: Path, names: Collection[str], known: Collection[str]) -> Iterator[str]:
+    """Comments out and yields the parameters that would keep the new server from starting. `known` are those of its
+    version; empty: all. Paths of the held files become relative, so that they lead into the new folder."""
+    for file in _below(held):
+        if file.suffix != ".conf" or file.name in _RULES:
+            continue
+        lines = (text := _read(file)).split("\n")
+        for index, line in enumerate(lines):
+            if (setting := _SETTING.match(line)) is None:
+                continue
+            name, path = setting[1].lower(), PurePosixPath(setting[2] or "")
+            own = next((at for at, part in enumerate(path.parts) if part in names), 0)
+            is_known = not known or name in known or "." in name  # a server accepts any parameter of an extension
+            if name in _LOCATIONS or not is_known:
+                lines[index] = f"#{line}"
+                yield f"{name} in {file.relative_to(held)}"
+            elif own and os.path.lexists(held.joinpath(*path.parts[own:])):
+                lines[index] = line.replace(setting[2], "/".join(path.parts[own:]), 1)
+        if "\n".join(lines) != text:
+            file.write_bytes("\n".join(lines).encode("latin-1"))
+
+
+def _move(held: Path, names: Collection[str], top: Path, folder: PurePosixPath) -> Iterator[str]:
+    """Moves the files to the server, whose user may have changed with the image. Yields those that do not fit."""
+    with opened_top(top) as root, opened_folder(root, [*map(os.fsencode, folder.parts)]) as goal:
+        old, new = (held / _VERSION).lstat(), os.lstat(_VERSION, dir_fd=goal)
+        for each in _below(held) if old.st_uid != new.st_uid else ():
+            if each.lstat().st_uid == old.st_uid:
+                os.lchown(each, new.st_uid, new.st_gid)
+        for name in names:
+            try:
+                os.rename(held / name, name, dst_dir_fd=goal)
+            except OSError:
+                yield name
+
+
+def _below(top: Path) -> Iterator[Path]:
+    for folder, folders, files in os.walk(top):
+        yield from (Path(folder, name) for name in sorted([*folders, *files]))
+
+
+def _read(path: Path) -> str:
+    """Returns the content of a small regular file, or else ""."""
+    with contextlib.suppress(OSError):
+        if stat.S_ISREG((info := path.lstat()).st_mode) and info.st_size <= FILE_BYTES_MAX:
+            with os.fdopen(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+                return file.read(FILE_BYTES_MAX).decode("latin-1")
+    return ""
+
+
+def _held(top: Path, number: int) -> Path:
+    return top.with_name(f"settings-{number}")
