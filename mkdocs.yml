@@ -49,6 +49,7 @@ nav:
       - guides/hosts.md
       - guides/team.md
       - guides/restore.md
+      - guides/databases.md
       - guides/migrate.md
       - guides/troubleshooting.md
   - Reference:
