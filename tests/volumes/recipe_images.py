@@ -97,7 +97,7 @@ def redis() -> RootFilesystem:
     """Returns Redis with a module, which only its entrypoint names."""
     root, tree = base_root(), debian_packages.unpacked("redis", ["redis-server", "redis-tools", "redis-redisearch"])
     add_files(root, tree, "usr/bin/redis-server", "usr/bin/redis-cli", "usr/lib/redis/modules/*")
-    root.add_text("entrypoint", "exec redis-server --dir /data --loadmodule /usr/lib/redis/modules/redisearch.so NOGC")
+    root.add_text("entrypoint", 'exec redis-server --dir /data "$@" --loadmodule /usr/lib/redis/modules/*.so NOGC')
     return root
 
 

@@ -259,14 +259,15 @@ def test_mariadb_keeps_the_present_passwords_and_ignores_the_host_of_clients(clu
     cluster.remove("mariadb")
 
 
-def test_redis_restores_the_keys_of_a_module(cluster: Cluster) -> None:
+def test_redis_restores_the_keys_of_a_module_under_its_present_password(cluster: Cluster) -> None:
     restore = ("volume", "restore", "valkey/data", "--replace")
     database_images.load(cluster, "redis:1", recipe_images.redis())
     deploy(cluster, "valkey", "valkey", image="redis:1", command=["sh", "/entrypoint"])
     run_in_task(cluster, "valkey/db", "redis-cli", "ft.sugadd", "words", "hello", "1")
     cluster.fairway("volume", "backup", "valkey/data")
+    deploy(cluster, "valkey", "valkey", image="redis:1", command=["sh", "/entrypoint", "--requirepass", "new"])
     cluster.fairway(*restore)
-    assert run_in_task(cluster, "valkey/db", "redis-cli", "ft.sugget", "words", "he") == "hello\n"
+    assert run_in_task(cluster, "valkey/db", "redis-cli", "-a", "new", "ft.sugget", "words", "he") == "hello\n"
     deploy(cluster, "valkey", "valkey", image="redis:1", command=["redis-server", "--dir", "/tmp"])
     assert "no matching module" in cluster.refused(*restore)
     cluster.remove("valkey")
