@@ -51,6 +51,7 @@ nav:
       - guides/team.md
       - guides/undo.md
       - guides/restore.md
+      - guides/databases.md
       - guides/migrate.md
       - guides/troubleshooting.md
   - Reference:

@@ -10,12 +10,15 @@ from pathlib import Path
 
 import trio
 
+from daemon.agent.disk_guard.meter import DiskMeter
 from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VIEW_LAG_S_MAX, VolumeServing
 from daemon.operations.backup.data.hooks import Hooks
 from daemon.operations.backup.data.retries import enter_phase
+from daemon.operations.backup.data.room import used_bytes
 from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
 from proto.data_backups_pb2 import BackupResult, BackupSnapshot
+from proto.health_pb2 import HEALTH_UNHEALTHY
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import VolumeSnapshot
 from spec.formatting import bytes_text
@@ -30,6 +33,8 @@ from storage.restic.process import ResticFailure, Write, ignore
 from storage.server_folders import server_patterns
 from storage.trees import is_empty
 
+POLL_S = 0.5
+START_S_MAX = 600.0  # for which a scheduled dump waits for its service
 SNAPSHOT_ID = f"{COPY_PREFIX}+backup"  # always the same, since restic finds the previous backup by its path
 
 
@@ -38,6 +43,7 @@ class BackupMaker:
     host: VolumeHost
     serving: VolumeServing
     hooks: Hooks
+    meter: DiskMeter
 
     async def back_up(self, work: BackupContext) -> BackupResult:
         problems: list[str] = []
@@ -55,6 +61,8 @@ class BackupMaker:
 
     async def _dump(self, work: BackupContext, problems: list[str]) -> BackupResult:
         """Backs up the dump and then the files, so that they include everything that the dump refers to."""
+        if work.job.awaits_service:
+            await self._wait_for_start(work)
         job, hooked = work.job, work.hooked()
         if (dumping := next((each for each in hooked if each[1].HasField("dump")), None)) is None:
             advice = f"scale it to 0 and run `fairway volume backup {full_name(work.volume)}` to copy its files at rest"
@@ -74,13 +82,27 @@ class BackupMaker:
             if not count_bytes:
                 raise StorageFailure("the dump command printed nothing")
 
-        job.labels.kind = DUMP
+        async with self.serving.files(work.volume.meta.id) as path:
+            job.labels.kind, job.labels.disk_bytes = DUMP, await used_bytes(self.meter, path)
         async with self.hooks.around(hooked, problems):
             tell = enter_phase(work.progress, "dumping")
             result = await work.repository.back_up_stream(DUMP_FILE, feed, job.labels, job.time_zone, lambda *_: None)
             if job.labels.link:
                 await self._add_files(work, result, dumping[1].recipe)
         return result
+
+    async def _wait_for_start(self, work: BackupContext) -> None:
+        """Waits until a task that dumps has started, as after a reboot. If none does, the dump says what is wrong."""
+        enter_phase(work.progress, "waits until the service has started")
+        with trio.move_on_after(START_S_MAX), contextlib.suppress(StorageFailure):
+            while True:
+                users = (each for each in work.users() if each.status.ready or each.status.health == HEALTH_UNHEALTHY)
+                started = {each.task.meta.id for each in users}
+                for task_id, hooks in work.hooked():
+                    if task_id in started and hooks.HasField("dump"):
+                        await self.hooks.check(task_id, hooks, drill=False)
+                        return
+                await trio.sleep(POLL_S)
 
     async def _add_files(self, work: BackupContext, result: BackupResult, recipe: str) -> None:
         labels = deepcopy(work.job.labels)

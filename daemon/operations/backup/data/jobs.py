@@ -19,7 +19,7 @@ from daemon.state.volume_release import is_being_released, is_scaled_away
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupJob, BackupSnapshot
 from proto.objects_pb2 import Mount, Service, ServiceSpec, Task, Volume
-from proto.rules.levels import RECOVERY_LEVEL
+from proto.rules.levels import RECOVERY_LEVEL, TRASH_LEVEL
 from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.volumes.backup_recipes import SUBPATH, with_commands
@@ -69,9 +69,10 @@ def _copies_at_rest(store: Store, service: Service, volume: Volume) -> bool:
 
 
 def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
-    cluster = own_cluster(store)
+    cluster, status = own_cluster(store), status_of(subject)
     labels = BackupSnapshot(cluster_id=cluster.meta.id, cluster_name=cluster.meta.name, series=series_of(subject))
-    labels.history, labels.manual = history_of(cluster), not status_of(subject).run.scheduled
+    labels.history, labels.manual = history_of(cluster), not status.run.scheduled
+    labels.stamp_unix_ms, labels.behind = status.stamp_unix_ms, status.HasField("ahead")
     return labels
 
 
@@ -82,6 +83,7 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
     job.labels.tenant, job.labels.volume = tenant_of(volume), full_name(volume)
     if current:
         job.labels.link = job.run.id
+    job.may_grow = feature_level_of(store) >= TRASH_LEVEL
     job.time_zone = policy.time_zone if (policy := policy_of(volume)) else ""
     job.refuse_empty = job.run.scheduled and status.good.files > 0 and status.good.snapshot.series == series_of(volume)
     verification = find_target(store, job.run.target, tenant_of(volume)).verification
@@ -91,6 +93,8 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
     for service, hooks in hooks_of(store, volume):
         if hooks.HasField("dump") and _copies_at_rest(store, service, volume):
             continue
+        if hooks.HasField("dump") and job.run.scheduled and not is_scaled_away(store, service, volume):
+            job.awaits_service = True
         if current and not hooks.timeout_ms:
             hooks.timeout_ms = _default_timeout_ms(volume)
         job.hooks[service.meta.id].CopyFrom(hooks)

@@ -20,6 +20,7 @@ from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.operations.backup.data.hooks import Hooks, TaskHooks
 from daemon.operations.backup.data.retries import enter_phase
+from daemon.operations.backup.data.room import RoomMaker
 from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupResult, BackupRun
@@ -29,7 +30,7 @@ from proto.volume_data_pb2 import VolumeTarget
 from spec.formatting import plural
 from spec.volumes.backup_recipes import RECIPES, SUBPATH
 from spec.volumes.backups import DUMP
-from storage import file_dumps, server_folders, volume_import
+from storage import file_dumps, postgres_settings, server_folders, volume_import
 from storage.errors import NotFound, StorageFailure
 from storage.mount_sources import checked_folder
 from storage.restic.process import ResticFailure, Write
@@ -49,10 +50,11 @@ class Restorer:
     hooks: Hooks
     gate: RestoreGate
     may_have: Callable[[str], bool]
+    room: RoomMaker
 
     async def restore(self, work: BackupContext) -> BackupResult:
         try:
-            return await self._restore(work)
+            return await self.room.run(work, lambda: self._restore(work), lambda: self._stop(work, Stage(frozenset())))
         except (Refused, ResticFailure) as error:
             if not any(isinstance(each, ResticFailure) for each in (error, error.__cause__)):
                 raise
@@ -104,16 +106,16 @@ class Restorer:
         run, result = work.job.run, BackupResult()
         fresh = await _unpack(work, path, work.excluded() if run.load else [])
         loads = run.load and not await _unpack_file_dump(work, fresh)
-        settings = await trio.to_thread.run_sync(server_folders.hold_back_settings, fresh) if loads else []
+        settings = await trio.to_thread.run_sync(postgres_settings.hold_back, fresh) if loads else None
         await trio.to_thread.run_sync(server_folders.make_subpaths, fresh, work.job.subpaths)
         async with self._stage(work) as stage:
             await self._stop(work, stage)
-            if loads:
+            if settings is not None:
                 task_id, hooks = await self._start(work, stage, fresh)
                 self.gate.end_checks(task_id)
                 result = await self._load(work, (task_id, hooks))
                 await self._stop(work, stage)
-                await trio.to_thread.run_sync(server_folders.put_back_settings, fresh, settings)
+                result.warnings.extend(await trio.to_thread.run_sync(postgres_settings.put_back, fresh, settings))
             await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)
             task_id, hooks = await self._start(work, stage, fresh)
             await self.hooks.check(task_id, hooks, drill=bool(run.drill_of))
@@ -127,8 +129,6 @@ class Restorer:
             stage.folder = path
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(volume_import.commit, path)
-            if run.load and hooks.recipe in RECIPES and (note := RECIPES[hooks.recipe].note):
-                result.warnings.append(note)
         return result
 
     @contextlib.asynccontextmanager
@@ -166,13 +166,21 @@ class Restorer:
         raise StorageFailure(f"its tasks have not stopped within {TASK_S_MAX / 60:.0f} minutes")
 
     async def _start(self, work: BackupContext, stage: Stage, folder: Path) -> TaskHooks:
-        stage.folder = folder
-        return await self._ready_task(work, stage.task_ids.__contains__)
+        def has_failed() -> bool:
+            """Leaves other causes than a lack of space to the leader, which ends the restore."""
+            return work.progress.short_of_space and not all(map(self.may_have, stage.task_ids - earlier))
 
-    async def _ready_task(self, work: BackupContext, is_meant: Callable[[str], bool]) -> TaskHooks:
+        stage.folder, earlier = folder, {*stage.task_ids}
+        return await self._ready_task(work, stage.task_ids.__contains__, has_failed)
+
+    async def _ready_task(
+        self, work: BackupContext, is_meant: Callable[[str], bool], has_failed: Callable[[], bool] = lambda: False
+    ) -> TaskHooks:
         enter_phase(work.progress, "waits until the service is healthy")
         with trio.move_on_after(TASK_S_MAX):
             while True:
+                if has_failed():
+                    raise StorageFailure("its service has ended on the restored data")
                 ready = {each.task.meta.id for each in work.users() if each.status.ready} | self.gate.held
                 for task_id, hooks in work.hooked():
                     if task_id in ready and is_meant(task_id) and _takes_part(work.job.run, hooks):
@@ -191,8 +199,8 @@ class Restorer:
 
             await work.repository.dump(work.job.run.restore.id, f"/{DUMP_FILE}", counting)
 
-        await self.hooks.load(*loading, feed)
-        return BackupResult(bytes=work.progress.bytes)
+        notes = await self.hooks.load(*loading, feed)
+        return BackupResult(bytes=work.progress.bytes, warnings=notes)
 
 
 def _takes_part(run: BackupRun, hooks: BackupHooks) -> bool:
