@@ -1,7 +1,8 @@
 """Records, beside a volume's data, the newest point that each other host was sent.
 
 The record is written before the point is sent, and goes back in time with the disk. So a copy that has a later point is
-ahead of these data, and must not be overwritten. Blocks; raises OSError.
+ahead of these data, and must not be overwritten. Hosts go by their names, which outlast a new key.
+Blocks; raises OSError.
 """
 
 from __future__ import annotations
@@ -29,12 +30,12 @@ class SentPoints:
             with contextlib.suppress(OSError):  # the first transfer writes it too
                 self._write(self._points)
 
-    def newest(self, node_id: str) -> str:
-        return self._points.get(node_id, self._points[_ANY_HOST])
+    def newest(self, host: str) -> str:
+        return self._points.get(host, self._points[_ANY_HOST])
 
-    def note(self, node_id: str, point: str) -> None:
+    def note(self, host: str, point: str) -> None:
         with self._lock:
-            self._write(self._points | {node_id: max(point, self.newest(node_id))})
+            self._write(self._points | {host: max(point, self.newest(host))})
 
     def _write(self, points: dict[str, str]) -> None:
         durable.write(self._path, json.dumps(points).encode())

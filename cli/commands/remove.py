@@ -183,7 +183,7 @@ def _trashed(cluster: Cluster, app: str, trash_id: str) -> list[str]:
     while True:
         entries = [each for each in list_trash(cluster, app) if is_meant(each.id, trash_id)]
         if all(each.HasField("size_bytes") for each in entries) or time.monotonic() > deadline_s:
-            return sorted(each.volume for each in entries)
+            return sorted(f"{app}/{each.volume}" for each in entries)
         time.sleep(VOLUMES_LOOK_S)
 
 

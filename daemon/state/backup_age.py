@@ -18,6 +18,7 @@ from daemon.state.tenants import tenant_of
 from proto.data_backups_pb2 import BackupSnapshot, BackupTarget
 from proto.objects_pb2 import Volume
 from proto.rules.levels import TRASH_LEVEL
+from proto.storage_pb2 import DiskSetback
 from raft.cluster_level import feature_level_of
 from spec.volumes.storage import full_name
 
@@ -49,6 +50,15 @@ def _note_forgotten(draft: Draft, subject: Subject, target: str, snapshots: Sequ
     if not (newest.behind and status.HasField("ahead")):
         status.ahead.CopyFrom(brief(newest))
         status.ahead.target, status.ahead.series = target, newest.series
+
+
+def note_setback(volume: Volume, setback: DiskSetback) -> None:
+    """Records in place that the volume's last backup is ahead, if it was made in the time that its disk has lost."""
+    status = volume.backup_status
+    last = status.good.snapshot
+    if setback.to_unix_ms < last.unix_ms < setback.noticed_unix_ms and not status.HasField("ahead"):
+        status.ahead.CopyFrom(brief(last))
+        status.ahead.target, status.ahead.series = last.target, last.series
 
 
 def plan_stamp(draft: Draft, subject: Subject) -> None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import Trashed, VolumeSnapshot
-from spec.volumes.storage import IMAGE, LOCAL, driver_of
+from spec.volumes.storage import DEFAULT_POOL, IMAGE, LOCAL, driver_of
 
 DAY_MS = 86_400_000
 KEPT_DAYS = 7
@@ -118,6 +118,10 @@ def is_named(volume: Volume) -> bool:
 def can_be_kept(volume: Volume) -> bool:
     """Returns whether its data lie in a pool, where they can outlast it."""
     return driver_of(volume.storage) in (LOCAL, IMAGE) and not volume.driver_options
+
+
+def is_in_default_pool(volume: Volume) -> bool:
+    return volume.pool in ("", DEFAULT_POOL) and can_be_kept(volume)
 
 
 def listed_snapshots(volume: Volume) -> list[VolumeSnapshot]:

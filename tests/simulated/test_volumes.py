@@ -94,20 +94,21 @@ def test_a_pool_that_fails_is_a_condition(make_cluster):
     assert not spare.exists()
 
 
-def test_down_returns_when_the_volumes_are_deleted(cluster):
+def test_down_returns_when_the_volumes_are_in_the_trash(cluster):
     data = replicated(cluster, cluster.followers()[0])
     (copy,), file = data.copies, str(cluster.folder / "compose.yaml")
     copy.disks.hang()
     cluster.simulation.later(5, copy.disks.repair)
     cluster.fairway("down", "--volumes", "-f", file)
-    assert not stored_volumes(cluster)
-    assert not any(host.disks.stored() for host in cluster.hosts)
+    assert not cluster.json("volume", "ls")
     cluster.fairway("deploy", file)
     assert not {*Data(cluster, data.name).records()} & {*data.written()}
 
     cluster.fairway("down", "-f", file)
     assert "Removing its volumes: data" in cluster.fairway("down", "--volumes", "-f", file).stdout
-    assert not stored_volumes(cluster)
+    assert not cluster.json("volume", "ls")
+    cluster.fairway("trash", "rm", *cluster.fairway("trash", "ls", "-q").stdout.split())
+    cluster.wait_stored(lambda: not stored_volumes(cluster), "the hosts have deleted them")
     disks = [host.disks for host in cluster.hosts]
     cluster.poll(
         lambda: not any(each.stored() or each.leftovers() or each.fence.runs for each in disks), "all is gone", 1

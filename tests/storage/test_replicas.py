@@ -12,6 +12,7 @@ import trio
 
 from lab import cgroups
 from proto.objects_pb2 import Volume
+from proto.storage_pb2 import FoundVolume
 from storage import fence, image_files, mounting
 from storage.drivers.btrfs import Btrfs
 from storage.drivers.image import Image
@@ -71,8 +72,8 @@ def test_data_are_neither_overwritten_nor_replaced_by_an_empty_volume(replica_of
     trio.run(replica.driver.mount)
     with pytest.raises(StorageFailure, match="still in use"):
         mounting.mount_image(replica.driver.folder / "image", tmp_path / "twice", "xfs", "nouuid")
-    trio.run(replica.become_copy)
-    assert list(tmp_path.glob("pool/.aside-a-*/image"))
+    trio.run(replica.set_aside, FoundVolume(id="aside"))
+    assert list(tmp_path.glob("pool/aside/image"))
     replica.driver.volume.created = True
     with pytest.raises(StorageFailure, match="its data are missing"):
         trio.run(replica.activate)

@@ -20,7 +20,7 @@ from daemon.node.host.disk_space import used_and_total_bytes
 from daemon.node.host.view import HostView
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import TrashReport
-from spec.volumes.storage import DEFAULT_POOL
+from spec.volumes.storage import DEFAULT_POOL, LOCAL, driver_of
 from spec.volumes.trash import Entry, Eviction, eviction_order, in_trash, inner_entries, whole_entry
 from storage.drivers.driver import Driver
 
@@ -61,6 +61,11 @@ class Evictor:
     def in_pool(self, pool: str) -> list[Entry]:
         trashed = filter(in_trash, self._view.volumes)
         return [whole_entry(each) for each in trashed if (each.pool or DEFAULT_POOL) == (pool or DEFAULT_POOL)]
+
+    def evictable_bytes(self, volume: Volume) -> int:
+        """Returns how much more room the trash could give the volume."""
+        entries = self.in_pool(volume.pool) if driver_of(volume.storage) == LOCAL else inner_entries(volume)
+        return sum(each.record.size_bytes for each in eviction_order(entries))
 
     async def pool_status(self, pool: str) -> os.statvfs_result | None:
         place = self._disks.places.get(pool or DEFAULT_POOL)

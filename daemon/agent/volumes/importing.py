@@ -21,7 +21,7 @@ from proto.objects_pb2 import Volume
 from proto.rules.copy_rules import CopyRefused
 from proto.storage_pb2 import Trashed
 from spec.volumes.space import what_is_full
-from spec.volumes.storage import LOCAL, MEMORY, driver_of
+from spec.volumes.storage import MEMORY
 from spec.volumes.trash import entries_of
 from storage import volume_import
 from storage.errors import InvalidMount, NoSpace, StorageFailure
@@ -61,7 +61,7 @@ class VolumeImports:
             nonlocal unchecked_bytes
             if unchecked_bytes >= ROOM_STEP_BYTES:
                 unchecked_bytes = 0
-                await self.make_room(target, ROOM_STEP_BYTES)
+                await self._host.make_room(target.volume_id, ROOM_STEP_BYTES)
             data = await receive()
             unchecked_bytes += len(data or b"")
             return data
@@ -120,14 +120,6 @@ class VolumeImports:
         with trio.move_on_after(STORED_S_MAX):
             while trash_id and self._view.has_trash and not is_stored():  # noqa: ASYNC110 for a moment
                 await trio.sleep(POLL_S)
-
-    async def make_room(self, target: messages.VolumeTarget, size_bytes: int) -> None:
-        """Evicts entries of the trash until that much can be written to the open volume."""
-        volume = self._view.volume(target.volume_id) or Volume()
-        if driver_of(volume.storage) == LOCAL:
-            await self._host.evictor.free_pool(volume.pool, size_bytes)
-        elif (role := self._host.roles.get(target.volume_id)) is not None:
-            await self._host.evictor.free_volume(role.driver, size_bytes)
 
     async def _wait_released(self, target: messages.VolumeTarget) -> None:
         """Waits until this host has heard that the tasks are gone, and an earlier leader's call has ended."""

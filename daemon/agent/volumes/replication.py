@@ -92,8 +92,8 @@ class Sending:
                 sender.has, sender.told.taken_unix_ms = None, 0
                 self._role.changed.set()
             sender.stored_unix_ms = copy.taken_unix_ms
-            if self._sent is not None and sender.has is None:
-                sender.told.ahead = copy.taken_unix_ms > taken_unix_ms(self._sent.newest(copy.node_id))
+            if self._sent is not None and sender.has is None and (node := self._role.host.view.node(copy.node_id)):
+                sender.told.ahead = copy.taken_unix_ms > taken_unix_ms(self._sent.newest(node.meta.name))
 
     def try_again(self) -> None:
         """Forgets failures: the target of a move may just have come back from a reboot."""
@@ -162,7 +162,7 @@ class Sending:
             raise StorageFailure("another machine has this host's key, and keeps the copies")
         channel = role.host.peers.channel(node.meta.id, node.address, node.api_port)
         asked = self._header()
-        asked.sent = self._sent.newest(node.meta.id) if self._sent is not None else ""
+        asked.sent = self._sent.newest(node.meta.name) if self._sent is not None else ""
         there: ListPointsReply = await relay(channel, host_method("ListPoints"), asked, timeout=ANSWER_S_MAX)
         async with role.lock:
             if (point := self.newest) is None:
@@ -179,7 +179,7 @@ class Sending:
         has = {*there.points}
         if there.newest != point.name:
             if self._sent is not None:
-                await trio.to_thread.run_sync(self._sent.note, node.meta.id, point.name)
+                await trio.to_thread.run_sync(self._sent.note, node.meta.name, point.name)
             await self._send(sender, channel, self._header(point.name, parent))
             has = has if parent else set()
         sender.needs, sender.told.taken_unix_ms = {point.name}, point.taken_unix_ms

@@ -12,6 +12,7 @@ from daemon.leader.reports.conditions import merged
 from daemon.leader.reports.task_status import StatusMerge
 from daemon.leader.reports.trash import merge_replaced, merge_trash
 from daemon.leader.reports.volumes import merge_find, merge_report
+from daemon.state.backup_age import note_setback
 from daemon.state.claims import has_held_data
 from daemon.state.draft import Draft
 from daemon.state.site_rules import is_free_key
@@ -21,6 +22,7 @@ from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import DiskAge, DiskSetback, TrashReport, VolumeFind, VolumeReport
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
+from spec.volumes.trash import is_in_default_pool
 
 logger = logging.getLogger(__name__)
 
@@ -71,6 +73,9 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
             told.pop(volume_id, None)
     for node in nodes.values():
         draft.update(node)
+        if node.disk_setback != (store.get(objects.Node, node.meta.id) or node).disk_setback:
+            for each in filter(is_in_default_pool, store.table(objects.Volume).by("node", node.meta.id)):
+                note_setback(volumes.setdefault(each.meta.id, deepcopy(each)), node.disk_setback)
     for stored in (
         *_with_holders(store, held),
         *(volume for volume_id, volume in volumes.items() if volume_id not in told),

@@ -78,7 +78,6 @@ def plan_rollback(
         reply.warnings.extend(_lost_protections(name, app.services[name], running.get(name)))
     _check(store, app, target, running)
     reply.warnings.extend([*data_warnings(store, app.tenant, app.name, app.services), *quota_warnings(store, app)])
-    reply.warnings.extend(anonymous_warnings(draft))
     if target.state == Release.STATE_FAILED:
         reply.warnings.append(f"release {target.number} had failed: {target.message}")
     after = draft.edit(stored)
@@ -99,6 +98,7 @@ def plan_rollback(
     reply.warnings.extend(_interrupted(store, app, running))
     plan_networks(draft, app, reply)
     _WayBack(draft, app, after, reply, cipher, target=target, skipped=skipped).plan()
+    reply.warnings.extend(anonymous_warnings(draft))
     reply.services_skipped.extend(sorted(skipped))
     reply.warnings[:] = dict.fromkeys(reply.warnings)
     release.warnings.extend(reply.warnings[:WARNINGS_KEPT_MAX])

@@ -14,6 +14,7 @@ from daemon.leader.orchestration.placement.volume_failover import VolumePlacemen
 from daemon.leader.orchestration.placement.volume_search import stop_users
 from daemon.node.errors import Kind, Refused
 from daemon.state.anonymous_volumes import clear_holder
+from daemon.state.backup_age import accept_present
 from daemon.state.claims import has_held_data, needs_claim, note_failure
 from daemon.state.draft import Draft
 from daemon.state.quota import check_volumes
@@ -323,7 +324,9 @@ def _returns_snapshot(transfer: Transfer) -> bool:
 
 
 def _note_choice(draft: Draft, volume: Volume) -> None:
-    """Ends the alarm about copies that were ahead of the volume, now that an operator has chosen its data."""
+    """Ends the alarms about copies and backups that were ahead of the volume: an operator has chosen its data."""
+    if len(unfiltered(draft.store).table(BackupTarget)):
+        accept_present(draft, volume)
     for stored in entries_of_app(draft.store, volume.meta.tenant, volume.app):
         was_ahead = stored.record.cause == Trashed.CAUSE_AHEAD and stored.name == volume.meta.name
         if was_ahead and (entry := edited(draft, stored)) is not None:

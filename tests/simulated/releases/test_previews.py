@@ -25,7 +25,14 @@ KINDS = (objects.Service, objects.Volume, objects.Network, objects.TaskFile, obj
 
 
 def left_of(cluster: Cluster, app: str) -> list[str]:
-    found = [kind.__name__ for kind in KINDS if any(each.app == app for each in cluster.store.table(kind))]
+    """Returns the kinds of which the app has objects outside the trash."""
+
+    def is_left(stored: Any) -> bool:
+        return stored.app == app and not (
+            getattr(stored, "kept_until_unix_ms", 0) or getattr(stored, "in_trash", False)
+        )
+
+    found = [kind.__name__ for kind in KINDS if any(map(is_left, cluster.store.table(kind)))]
     return found + ["App"] * any(each.meta.name == app for each in cluster.store.table(objects.App))
 
 
@@ -41,7 +48,7 @@ def test_a_preview_goes_with_all_it_has_unless_it_is_deployed_again(cluster: Clu
     assert "Expires:  in 4m" in cluster.fairway("show", "shop-pr-7").stdout
     assert cluster.wait_stored(lambda: not left_of(cluster, "shop-pr-7"), "it has expired", 400) > 290
     assert (left_of(cluster, "shop"), builder.running(cluster)) == (production, ["main"])
-    assert cluster.fairway("events").stdout.count("expired") == 1
+    assert cluster.fairway("events").stdout.count("the preview is removed") == 1
 
 
 @pytest.mark.usefixtures("builder")
@@ -160,7 +167,9 @@ def test_a_terminal_is_asked_before_volumes_go(cluster: Cluster, monkeypatch: py
     monkeypatch.setattr(questions, "has_terminal", lambda: True)
     arguments = (command, "shop" if command == "rm" else str(cluster.folder / "compose.yaml"), "-v")
     declined = cluster.fairway(*arguments, stdin="\n", ok=False)
-    assert declined.returncode == 1 and "This deletes 1 volume with all data:\n  shop/data\n" in declined.stderr
+    assert (
+        declined.returncode == 1 and "This moves 1 volume with all data to the trash:\n  shop/data\n" in declined.stderr
+    )
     assert not cluster.service("shop/web").removing
     cluster.fairway(*arguments, stdin="y\n")
     cluster.wait_stored(lambda: not left_of(cluster, "shop"), "it is gone")

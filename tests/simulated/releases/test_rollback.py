@@ -325,10 +325,10 @@ def test_a_rollback_warns_of_a_volume_that_a_service_loses(cluster: Cluster) -> 
     assert "/data changes from volume shop/new to volume shop/old" in cluster.fairway("rollback", "shop").stderr
 
 
-def test_a_rollback_warns_of_anonymous_data_that_it_deletes(cluster: Cluster) -> None:
+def test_a_rollback_warns_of_anonymous_data_that_it_removes(cluster: Cluster) -> None:
     cluster.deploy(compose({"web": service(1)}))
     cluster.deploy(compose({"web": service(1), "db": service(2, volumes=["/data"])}))
-    assert "the data in its anonymous volumes are deleted" in cluster.fairway("rollback", "shop").stderr
+    assert "what it wrote to anonymous volumes goes to the trash" in cluster.fairway("rollback", "shop").stderr
 
 
 def test_a_rollback_warns_of_a_quota_that_it_exceeds(cluster: Cluster) -> None:

@@ -171,6 +171,8 @@ def test_a_generated_secret_lives_as_long_as_the_volumes(cluster: Cluster) -> No
     assert password(cluster) == "chosen"
     cluster.fairway("down", str(cluster.folder / "compose.yaml"))
     cluster.fairway("volume", "rm", "shop/data")
+    cluster.poll(lambda: not cluster.json("secret", "ls"), "it follows the volume to the trash")
+    cluster.fairway("trash", "rm", cluster.fairway("trash", "ls", "-q").stdout.strip())
     cluster.wait_stored(lambda: not len(cluster.store.table(TaskFile)), "it goes with the last volume")
 
 

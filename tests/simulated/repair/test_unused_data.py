@@ -83,10 +83,10 @@ def test_data_that_make_way_for_a_move_are_still_named(cluster: Cluster) -> None
     data = deploy_notes(cluster)
     remove_and_join(cluster, host := data.home)
     cluster.fairway("volume", "move", data.name, host.name)
-    (folder,) = map(str, host.config.storage.volumes_folder.glob(".aside-*"))
-    cluster.poll(lambda: folder in cluster.fairway("doctor", ok=False).stdout, "doctor names them", every_s=2)
-    assert folder in cluster.fairway("volume", "why", data.name).stdout
-    assert folder in cluster.fairway("volume", "adopt", data.name, host.name, ok=False).stderr
+    cluster.poll(lambda: "trash restore" in cluster.fairway("doctor", ok=False).stdout, "doctor names them", every_s=2)
+    (entry,) = cluster.json("trash", "ls")
+    assert entry["reason"] == "diverged" and entry["id"] in cluster.fairway("volume", "why", data.name).stdout
+    assert entry["id"] in cluster.fairway("volume", "adopt", data.name, host.name, ok=False).stderr
 
 
 def test_in_a_strict_cluster_the_task_waits_for_them(cluster: Cluster) -> None:

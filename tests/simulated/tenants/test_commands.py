@@ -68,12 +68,12 @@ def test_a_removed_tenant_leaves_nothing_to_the_next_of_its_name(cluster: Cluste
     cluster.wait_stored(lambda: not len(cluster.store.table(objects.App)), "the app is gone")
     assert "still has volumes (shop/data)" in cluster.fairway("tenant", "rm", "red", ok=False).stderr
     red.fairway("volume", "rm", "shop/data")
-    cluster.wait_stored(lambda: not len(cluster.store.table(objects.Volume)), "its data are gone")
+    cluster.poll(lambda: not cluster.json("volume", "ls", "--tenant", "red"), "its volume is gone")
     put(cluster, Certificate(meta={"id": new_id(), "name": "red.example", "tenant": "red"}, not_after_unix_ms=1 << 50))
     assert "secrets and configs: 1" in cluster.fairway("tenant", "rm", "red").stdout
     assert not len(cluster.store.table(Certificate))
     cluster.fairway("tenant", "create", "red")
-    for kind in ("secret", "image", "network"):
+    for kind in ("secret", "image", "network", "trash"):
         assert cluster.json(kind, "ls", "--tenant", "red") == []
     assert cluster.json("allow", "ls") == []
     assert not cluster.store.table(objects.Lease).by("kind", objects.Lease.KIND_NETWORK_ORDINAL)

@@ -6,9 +6,11 @@ import shutil
 
 import pytest
 
-from tests.simulated.data_backups.app import read, stop, write
+from tests.simulated.backups import add_target
+from tests.simulated.data_backups.app import EACH_MINUTE, deployed, read, stop, write
 from tests.simulated.trash.app import (
     entries,
+    exported,
     follow,
     load,
 )
@@ -72,3 +74,20 @@ def test_a_host_that_has_gone_back_is_a_problem_of_its_volumes(cluster, monkeypa
         cluster.make_whole()
         cluster.sleep(25)
         assert ("gone back in time" in cluster.fairway("why").stdout) == goes_back
+
+
+def test_the_old_data_of_such_a_host_do_not_become_the_default_of_a_restore(cluster, monkeypatch):
+    monkeypatch.setattr("daemon.agent.volumes.disk_age.MARK_INTERVAL_S", 10)
+    add_target(cluster)
+    deployed(cluster, EACH_MINUTE, on=(home := cluster.followers()[0]))
+    cluster.sleep(15)
+    put_back = save_disk(home)
+    write(cluster, rows="newer")
+    cluster.sleep(60)
+    home.cut_power()
+    put_back()
+    cluster.make_whole()
+    cluster.sleep(130)
+    stop(cluster)
+    cluster.fairway("volume", "restore", "db/data", "--replace")
+    assert exported(cluster, "db/data", "rows") == "newer"

@@ -93,8 +93,9 @@ def test_each_mistake_is_undone(one):
     restored = one.fairway("trash", "restore", entries(one)[0]["id"], "--into-app", "shop-old")
     assert "shop-old_db-password" in restored.stdout and exported(one, "shop-old/data", "rows") == "mine"
 
+    _, *older = entries(one)
     reader.follow("Delete data for good")
-    assert not entries(one)
+    assert entries(one) == older
 
 
 @pytest.mark.parametrize("deployed_first", [False, True])

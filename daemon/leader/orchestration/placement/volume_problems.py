@@ -24,7 +24,7 @@ from proto.storage_pb2 import Claim, Trashed, VolumeProblem
 from raft.store import Store
 from spec.formatting import bytes_text, duration_text, utc_text
 from spec.volumes.storage import DEFAULT_POOL, IMAGE, INTERVAL_MS_DEFAULT, LOCAL, driver_of, full_name, lag_ms
-from spec.volumes.trash import Entry, can_be_kept, in_trash, is_listed, undo_command, whole_entry
+from spec.volumes.trash import Entry, in_trash, is_in_default_pool, is_listed, undo_command, whole_entry
 
 NOTE, WARNING, ERROR = VolumeProblem.LEVEL_NOTE, VolumeProblem.LEVEL_WARNING, VolumeProblem.LEVEL_ERROR
 LAG_INTERVALS_MAX = 1.5  # the problem begins above this lag and ends within one interval, so it does not flap
@@ -231,7 +231,7 @@ def _unused(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
 
 def _setback(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     setback, home = around.nodes.get(volume.node_id, Node()).disk_setback, around.name_of(volume.node_id)
-    is_on_disk = volume.pool in ("", DEFAULT_POOL) and can_be_kept(volume) and not volume.storage.copies
+    is_on_disk = is_in_default_pool(volume) and not volume.storage.copies
     is_recent = around.draft.now_unix_ms < setback.noticed_unix_ms + SETBACK_MS
     if (entry := around.newer.get(volume.meta.id)) is not None:
         yield VolumeProblem(

@@ -6,16 +6,25 @@ from collections.abc import Iterator
 
 from daemon.monitoring.doctor.findings.builders import format_list, shown_note
 from daemon.state import unused_data
+from daemon.state.tenants import advice_on
+from daemon.state.trash import all_entries
 from proto.doctor_pb2 import Finding
 from proto.objects_pb2 import Volume
+from proto.storage_pb2 import Trashed
 from raft.store import Store
 from spec.volumes.storage import full_name
+from spec.volumes.trash import undo_command
 
 
 def unused_findings(store: Store) -> Iterator[Finding]:
     for volume_id, found in unused_data.set_aside(store).items():
         volume = store.get(Volume, volume_id)
         yield shown_note("volumes", *unused_data.format_set_aside(full_name(volume) if volume else volume_id, found))
+    for entry in all_entries(store):
+        if entry.record.cause == Trashed.CAUSE_DIVERGED and not entry.is_going:
+            advice = f"to use them: `{undo_command(entry.id)}`; to delete them: `fairway trash rm {entry.id}`"
+            message = f"other data of volume {entry.origin} were set aside, and stay in the trash until you decide"
+            yield shown_note("volumes", message, advice_on(entry.volume, advice))
     folders: dict[str, list[str]] = {}
     for node, data in unused_data.all_unused(store):
         if unused_data.meant_for(store, data) is None:

@@ -66,7 +66,7 @@ class Restorer:
         target = VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=run.replace)
         if run.staged:
             async with self.imports.beside(target) as path:
-                await self.imports.make_room(target, run.restore.bytes)
+                await self.room.host.make_room(target.volume_id, run.restore.bytes)
                 result = await self._staged(work, path, target)
             await self.imports.wait_stored(result.trash_id)
             return result
@@ -76,7 +76,7 @@ class Restorer:
             return await self._load(work, await self._ready_task(work, lambda task_id: True))
 
         async def unpack(path: Path) -> None:
-            await self.imports.make_room(target, run.restore.bytes)
+            await self.room.host.make_room(target.volume_id, run.restore.bytes)
             await _restore_as_files(work, path)
 
         return BackupResult(trash_id=(await self.imports.fill(target, unpack)).trash_id)

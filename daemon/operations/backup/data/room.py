@@ -11,6 +11,7 @@ import trio
 
 from daemon.agent.disk_guard.meter import DiskMeter
 from daemon.agent.disk_guard.model import DiskUsage
+from daemon.agent.volumes.eviction import VOLUME_FREE_SHARE_MIN
 from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VolumeServing
 from daemon.agent.volumes.space import RESERVE_INODES
@@ -91,13 +92,21 @@ class RoomMaker:
         return Need(0, min(run.restore.bytes, work.volume.size_bytes))  # files with holes seem larger than they are
 
     async def _provide(self, work: BackupContext, need: Need, stop: Stop) -> str:
-        """Grows the volume if it has less than is wanted. Returns why it cannot have the least, or ""."""
+        """Grows the volume if it has less than is wanted, or else evicts entries of the trash. Returns why it cannot
+        have the least, or ""."""
         free_bytes, volume = await self._free_bytes(work), self._volume(work)
         obstacle = f"only {bytes_text(free_bytes)} are free: {what_is_full(volume)}"
+        if need.wanted_bytes:  # or the old data would be evicted as soon as they are in the trash
+            spare_bytes = VOLUME_FREE_SHARE_MIN * (volume.size_bytes + max(need.wanted_bytes - free_bytes, 0))
+            need = need._replace(wanted_bytes=need.wanted_bytes + int(spare_bytes))
         if free_bytes < need.wanted_bytes and _may_grow(work):
             obstacle = f"the volume has not grown within {GROW_S_MAX / 60:.0f} minutes"
             with trio.move_on_after(GROW_S_MAX):
                 obstacle = await self._grow(work, growth_for(need, volume.size_bytes, free_bytes), stop)
+        if obstacle and free_bytes < need.least_bytes <= free_bytes + self.host.evictor.evictable_bytes(volume):
+            async with self.serving.files(volume.meta.id):
+                await self.host.make_room(volume.meta.id, need.least_bytes)
+            free_bytes = await self._free_bytes(work)
         return obstacle if free_bytes < need.least_bytes else ""
 
     async def _grow(self, work: BackupContext, growth: RestoreGrowth, stop: Stop) -> str:

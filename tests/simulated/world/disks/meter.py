@@ -48,6 +48,8 @@ class FakeDiskMeter:
     def write(self, container: Container, path: str, size_bytes: int, files: int = 0) -> bool:
         """Adds to what is at a path of the container. False where that does not fit."""
         mount = next((each for each in container.request.mounts if f"{path}/".startswith(f"{each.target}/")), None)
+        if mount is not None and mount.source.is_dir():
+            (mount.source / "written").touch()  # or an anonymous volume would count as blank
         self._written[container.id] += max(size_bytes, 0)
         return self.add(mount.source if mount else self._host.folder / "containerd" / container.id, size_bytes, files)
 
