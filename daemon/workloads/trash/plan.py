@@ -69,7 +69,7 @@ def plan_trash(draft: Draft, is_due: Callable[[Expiry], bool]) -> None:
             end_entry(draft, entry, Trashed.END_EXPIRED)
         elif entry.id in evicted:
             end_entry(draft, entry, Trashed.END_EVICTED)
-        elif entry.is_whole:
+        elif entry.is_whole and not is_being_read(store, entry):  # a new claim would end the export
             _drop_lease(draft, entry.volume)
 
     for entry in entries:
