@@ -84,7 +84,7 @@ class AppCommands(Ledger):
     async def deploy(self, app: str = "", **changes) -> None:
         app = app or self.random.choice(APPS)
         if app not in self._declared or not any(each.app == app for each in self.cluster.volumes.values()):
-            kinds = ANONYMOUS if app == ANONYMOUS_APP else [*STORAGES, "plain", "btrfs"]
+            kinds = ANONYMOUS if app == ANONYMOUS_APP else [*STORAGES, "plain", "plain", "ext4", "btrfs"]
             self._declared[app] = _compose_file(self.random.choice(kinds))
         file = self._declared[app] = self._declared[app] | changes
         self._note(app, file)
@@ -193,7 +193,7 @@ class AppCommands(Ledger):
             return False
         async with self._stopped(ANONYMOUS_APP):
             await self.prune()
-        assert self._seen_by(ANONYMOUS_APP) == before
+        assert self._seen_by(ANONYMOUS_APP) == before, (self._seen_by(ANONYMOUS_APP), before)
         self.played[Way.ANONYMOUS_UNUSED] += 1
         return None
 

@@ -180,9 +180,19 @@ async def test_a_disk_that_was_not_mounted_has_not_gone_back(user, cluster):
 async def test_a_restored_cluster_finds_the_entries_of_a_volume_that_was_converted(user, cluster):
     user.cuts = []
     await deployed(user, "a", "ext4")
-    for step in (["import_volume"], ["back_up"], ["convert", "a", "plain"], ["restore_cluster"]):
+    for step in (["import_volume"], ["back_up"], ["convert", "a", "plain"], ["deploy_new", "b", "memory"]):
         await user.play(*step)
+    await user.play("restore_cluster", True)
+    assert {each.origin for each in cluster.entries.values()} == {"a/data"}
     assert not cluster.volumes["a/data"].replaced.entries
+
+
+@with_user
+async def test_a_restored_cluster_opens_an_entry_that_was_restored_and_converted(user, cluster):
+    await deployed(user, "a", "plain")
+    for step in (["down", "a", True], ["back_up"], ["undo"], ["convert", "a", "ext4"], ["restore_cluster"]):
+        await user.play(*step)
+    await user.play("take_all_back")
 
 
 @pytest.mark.parametrize(

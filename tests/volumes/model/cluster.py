@@ -47,15 +47,15 @@ from proto.volume_data_pb2 import ImportVolumeReply, VolumeTarget
 from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.volumes.storage import full_name
-from spec.volumes.trash import Entry, is_listed
+from spec.volumes.trash import Entry, in_trash, is_listed
 from storage.drivers import btrfs
 from tests.daemon.cluster_model import ClusterModel
 from tests.daemon.plans import run_plan
 from tests.volumes.model.machine import DECLARING_DIGEST, Machine
 
-ROUND_S, IDLE_ROUND_S = 0.002, 0.01
-IDLE_PLAN_MS = 100
-SETTLE_S_MAX = 20.0
+ROUND_S, IDLE_ROUND_S = 0.002, 0.015
+IDLE_PLAN_MS = 250
+SETTLE_S_MAX = 60.0
 DECLARING_IMAGE = "docker.io/library/database:1"
 LEASE_MS = 3_600_000
 _QUICK = {
@@ -238,16 +238,19 @@ class VolumeCluster(ClusterModel):
             report = machine.reports.first("") if first else machine.reports.next()
             if report.ByteSize():
                 self.run(plan_reports, [(machine.node_id, report)])
-            machine.renewer.renew(partial(self._leases.renew, machine.node_id))
+        is_due = self._planned_revision != self.store.revision or self.now_unix_ms >= self._plan_at_unix_ms
+        for machine in self.up:
+            if is_due or machine.renewer.is_due:
+                machine.renewer.renew(partial(self._leases.renew, machine.node_id))
             self._last_heard_s[machine.node_id] = self.now_unix_ms / 1000
-        await self._leases.work()
-        if self._planned_revision != self.store.revision or self.now_unix_ms >= self._plan_at_unix_ms:
+        if is_due:
+            await self._leases.work()
             self._planned_revision = self.store.revision
             self.run(plan_trash, lambda expiry: expiry[1] <= self.now_unix_ms)
             wake_at_unix_ms = min(self.plan().wake_at_unix_ms or 0, self.now_unix_ms + 5_000)
             self._plan_at_unix_ms = wake_at_unix_ms or self.now_unix_ms + IDLE_PLAN_MS
             self.now_unix_ms = max(self.now_unix_ms, wake_at_unix_ms)
-        self.now_unix_ms = max(self.now_unix_ms + 1, clock.unix_ms())  # hosts date their copies by the real clock
+        self.now_unix_ms = max(self.now_unix_ms + 15, clock.unix_ms())  # hosts date their copies by the real clock
         for event in (each for batch in self.batches for each in events_of(batch)):
             if event.kind == "volume" and event.action in ("deleted", "expired", "evicted"):
                 self.ends[event.message.split()[1]] = event
@@ -337,6 +340,8 @@ class VolumeCluster(ClusterModel):
             return "has a snapshot under way"
         if any(each.end for each in volume.replaced.entries):
             return "has an entry that is being deleted"
+        if everyone and in_trash(volume) and volume.claim.lease_ms:
+            return "still has its lease"
         if everyone and not len(claims.complete_copies(volume)) == len(volume.copies) == volume.storage.copies:
             return "lacks copies, or has too many"
         return ""

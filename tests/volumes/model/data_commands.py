@@ -35,6 +35,10 @@ def _has_files(volume: objects.Volume) -> bool:
     return volume.storage.driver != BLOCK and not in_trash(volume)
 
 
+def _grows_offline(volume: objects.Volume) -> bool:
+    return _has_files(volume) and volume.storage.file_system == "ext4" and not volume.copies
+
+
 def is_movable(volume: objects.Volume) -> bool:
     return can_be_kept(volume) and is_named(volume)
 
@@ -106,6 +110,8 @@ class DataCommands(AppCommands):
             return False
         volume = self.cluster.volumes[name]
         self.cluster.change(name, remove=True, force=True)
+        if in_trash(volume):  # without --force, the command says that it deletes them for good
+            self.excuse_volume(volume.meta.id)
         self._removed.add(volume.meta.id)
         return None
 
@@ -170,11 +176,10 @@ class DataCommands(AppCommands):
         return None
 
     async def grow(self, name: str = "") -> bool | None:
-        if (name := name or self._volume(lambda each: _has_files(each) and each.storage.file_system == "ext4")) is None:
+        if (name := name or self._volume(_grows_offline)) is None:
             return False
         size_bytes = self.cluster.volumes[name].storage.size_bytes + (8 << 20)
         async with self._stopped(name):
-            await self._until_copied(name)
             self.cluster.change(name, grow_bytes=size_bytes)
             await self.cluster.until(lambda: self.cluster.volumes[name].size_bytes != size_bytes)
         self.played[Way.GROWN_OFFLINE] += 1

@@ -51,7 +51,7 @@ class Ledger(Expectations):
         self._excused |= files.items()
 
     def excuse_volume(self, volume_id: str) -> None:
-        """Gives up all that lay in a folder which the user has lost."""
+        """Gives up all that lay in a folder which the user has lost, or deleted for good."""
         within = [self.kept.pop(key) for key, each in [*self.kept.items()] if each.entry.volume.meta.id == volume_id]
         for files in (self.files[volume_id], *self.snapshots[volume_id].values(), *(each.files for each in within)):
             self.excuse(files)

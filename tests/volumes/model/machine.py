@@ -82,12 +82,14 @@ class _Renewer:
     def __init__(self, holds: Holds) -> None:
         self.plan, self._holds = LeasePlan(holds, fence.now_s()), holds
         self.follow = self.plan.follow
+        self.is_due = True
         self._answered = trio.Event()
 
     def renew_now(self) -> None:
-        pass
+        self.is_due = True
 
     def renew(self, ask) -> None:
+        self.is_due = False
         request, now_s = self.plan.request(), fence.now_s()
         self.plan.granted(request, ask(request), now_s, now_s)
         self._answered.set()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -32,44 +33,45 @@ WEIGHTS = {
     "deploy": 10,
     "rename": 4,
     "toggle_stateful": 3,
-    "scale": 6,
+    "scale": 8,
     "remove_service": 1,
     "remove_volume": 3,
-    "down": 5,
-    "down_and_undo": 2,
+    "down": 6,
+    "down_and_undo": 1,
     "renew_anonymous": 2,
     "leave_unused": 2,
     "expire_preview": 1,
     "run_job": 1,
     "update_project_files": 1,
-    "import_volume": 5,
+    "import_volume": 4,
     "restore_files": 1,
     "restore_path": 3,
     "restore_dump": 3,
     "restore_in_place": 1,
     "export": 3,
-    "move": 7,
+    "move": 5,
     "grow": 2,
     "snapshot": 8,
     "remove_snapshot": 5,
-    "restore_snapshot": 6,
+    "restore_snapshot": 4,
     "convert": 5,
     "prune": 2,
     "undo": 6,
-    "replace_and_undo": 3,
+    "replace_and_undo": 2,
     "take_back": 2,
-    "delete_entry": 5,
-    "wait_days": 5,
+    "delete_entry": 7,
+    "wait_days": 7,
     "fill_disk": 2,
-    "back_up": 2,
+    "back_up": 3,
     "restore_cluster": 2,
     "lose_disk": 1,
     "lose_folder": 2,
-    "power_cut": 4,
+    "power_cut": 3,
     "fail_over": 3,
-    "put_disk_back": 2,
+    "put_disk_back": 1,
     "purge": 1,
 }
+FAULTS = ("restore_cluster", "lose_disk", "lose_folder", "power_cut", "fail_over", "put_disk_back", "purge")
 
 
 class User(DataCommands):
@@ -89,6 +91,7 @@ class User(DataCommands):
                 return
             self.done[kind] += 1
         except Refused as refused:
+            assert kind not in FAULTS, refused
             self._note(f"refused: {refused}")
             self.done["refused"] += 1
         await self.check()
@@ -135,21 +138,19 @@ class User(DataCommands):
         here = {
             key: each for key, each in cluster.volumes.items() if each.node_id == machine.node_id and can_be_kept(each)
         }
-        for key in (key for key, each in here.items() if each.copies):
+        changed = [key for key, each in here.items() if self.files[each.meta.id] != saved[each.meta.id]]
+        for key in (key for key in changed if here[key].copies):
             async with self._stopped(key):
                 await self._until_copied(key)
         await self._cut(machine)
         machine.put_disk_back()
-        changed = [key for key, each in here.items() if self.files[each.meta.id] != saved[each.meta.id]]
         for volume in map(here.get, changed):
             if not volume.copies:
                 self.excuse(dict(self.files[volume.meta.id].items() - saved[volume.meta.id].items()))
             self.expect(volume.meta.id, saved[volume.meta.id])
         await cluster.boot(machine)
         named = [key for key in changed if is_named(here[key])]
-        await cluster.until(
-            lambda: [key for key in named if "went-back" not in cluster.problems(cluster.volumes[key])]
-        )
+        await cluster.until(lambda: [key for key in named if "went-back" not in cluster.problems(cluster.volumes[key])])
         return await self.prune()
 
     async def _until_marked(self, machine: Machine) -> None:
@@ -220,6 +221,8 @@ class User(DataCommands):
             durable.rename(away, folder)
         else:
             await cluster.until(lambda: not cluster.volumes[name].HasField("search"))
+            shutil.rmtree(away)
+            durable.sync(away.parent)
             self.excuse_volume(volume.meta.id)
             self.reset(name)
         return await self._until_found()
@@ -269,6 +272,10 @@ class User(DataCommands):
             await self.check(write=False)
             if prunes:
                 await self.prune()
+        for name, volume in cluster.volumes.items():
+            if volume.HasField("anonymous") and volume.meta.id not in present:
+                with contextlib.suppress(Refused):  # a task has started empty on it
+                    cluster.change(name, remove=True)
         await self._delete_stale_entries()
         for name, volume in cluster.volumes.items():
             if volume.HasField("search"):
