@@ -57,7 +57,10 @@ def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
             return False
         return is_mounted(owner, spec_of(task), image)
 
-    return sorted(filter(is_available, volumes), key=lambda each: each.anonymous.blank)
+    # Where the image's volumes are not known, one at a former mount point must not draw the task to its host.
+    certain = {*map(target_key, anonymous_targets(spec_of(task).container.mounts, image.volumes))}
+    available = filter(is_available, volumes)
+    return sorted(available, key=lambda each: (each.anonymous.blank, each.anonymous.key not in certain))
 
 
 def is_mounted(owner: Anonymous, spec: ServiceSpec, image: Image) -> bool:
