@@ -44,7 +44,7 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
         if report.HasField("csi") and not volume.created:
             volume.csi.CopyFrom(report.csi)
         if in_trash(volume) and not volume.created:  # from now on somebody can look at it
-            volume.kept_until_unix_ms = whole_entry(volume).expiry_from(now_unix_ms)
+            volume.kept_until_unix_ms = max(volume.kept_until_unix_ms, whole_entry(volume).expiry_from(now_unix_ms))
         claim.state, claim.takeover_wait_ms, volume.created = Claim.STATE_ACTIVE, 0, True
         note_detached(volume)
     if report.HasField("full"):

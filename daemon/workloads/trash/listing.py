@@ -63,7 +63,7 @@ def describe(store: Store, entry: Entry) -> TrashEntry:
         node=(unfiltered(store).get(Node, volume.node_id) or Node()).meta.name,
         size_bytes=record.size_bytes if record.HasField("size_bytes") else None,
         since_unix_ms=entry.since_unix_ms,
-        expires_unix_ms=entry.expires_unix_ms if entry.terms.kept_days else 0,
+        expires_unix_ms=entry.expires_unix_ms if entry.expires_unix_ms < NEVER_UNIX_MS else 0,
         secrets=[each.meta.name for each in secrets_of(store, entry)],
     )
 

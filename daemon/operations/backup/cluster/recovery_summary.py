@@ -106,13 +106,13 @@ def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objec
     after.ClearField("refill")
     if volume.removing and volume.HasField("trash") and not in_trash(volume):
         after.trash.cause = Trashed.CAUSE_UNUSED
+    if in_trash(volume) and not volume.removing:  # it may have been restored and used since, so it no longer expires
+        after.kept_until_unix_ms = NEVER_UNIX_MS
+        if not is_listed(volume):
+            after.trash.cause = Trashed.CAUSE_UNUSED
+            after.trash.ClearField("size_bytes")
     if not is_named(volume):
         after.node_id = node_id
-        if (
-            in_trash(volume) and not volume.removing
-        ):  # it may have been restored and used since, so it no longer expires
-            after.trash.cause, after.kept_until_unix_ms = Trashed.CAUSE_UNUSED, NEVER_UNIX_MS
-            after.trash.ClearField("size_bytes")
         if volume.anonymous.blank:
             after.anonymous.blank = False
     if (
