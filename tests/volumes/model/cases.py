@@ -95,6 +95,9 @@ async def test_a_restored_cluster_lists_the_snapshots_that_set_aside_data_have_n
         await cluster.boot(machine)
     await cluster.settle()
     assert [each.name for each in cluster.volumes[lost].snapshots] == ["tuesday"]
+    await user.wait_days(31)
+    await cluster.settle()
+    assert lost in cluster.volumes, "they may have been restored and used since the backup"
 
 
 @with_user
@@ -193,6 +196,14 @@ async def test_a_restored_cluster_opens_an_entry_that_was_restored_and_converted
     for step in (["down", "a", True], ["back_up"], ["undo"], ["convert", "a", "ext4"], ["restore_cluster"]):
         await user.play(*step)
     await user.play("take_all_back")
+
+
+@with_user
+async def test_an_anonymous_volume_at_a_former_mount_point_does_not_draw_its_task_away(user, cluster):
+    await user.play("deploy_new", "d", "anonymous")
+    await user.deploy("d", key="files")
+    await user.play("fail_over", "d/db.1@files")
+    await user.play("leave_unused")
 
 
 @pytest.mark.parametrize(
