@@ -74,8 +74,8 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
     for node in nodes.values():
         draft.update(node)
         if node.disk_setback != (store.get(objects.Node, node.meta.id) or node).disk_setback:
-            for each in filter(is_in_default_pool, store.table(objects.Volume).by("node", node.meta.id)):
-                note_setback(volumes.setdefault(each.meta.id, deepcopy(each)), node.disk_setback)
+            for held_volume in filter(is_in_default_pool, store.table(objects.Volume).by("node", node.meta.id)):
+                note_setback(volumes.setdefault(held_volume.meta.id, deepcopy(held_volume)), node.disk_setback)
     for stored in (
         *_with_holders(store, held),
         *(volume for volume_id, volume in volumes.items() if volume_id not in told),
