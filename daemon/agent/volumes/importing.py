@@ -105,7 +105,7 @@ class VolumeImports:
         if volume is None or volume.storage.driver == MEMORY:
             return ""
         trash_id = target.trash_id
-        if trash_id and await trio.to_thread.run_sync(has_entry, path.parent, trash_id):
+        if trash_id != "" and await trio.to_thread.run_sync(has_entry, path.parent, trash_id):
             trash_id = ""  # a new leader repeats a restore, and the id belongs to what the first one has replaced
         note = new_note(Trashed.CAUSE_REPLACED, volume, trash_id)
         note.trash.path = target.path
