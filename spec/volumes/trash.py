@@ -70,7 +70,8 @@ class Entry:
     @property
     def name(self) -> str:
         """Returns the name within the app that the data had."""
-        return self.volume.settings.name or self.volume.meta.name.partition("@lost-")[0]
+        name = self.volume.settings.name or self.volume.meta.name  # a folder may have that of an earlier entry
+        return name.partition("@lost-")[0].partition("@trash-")[0]
 
     @property
     def origin(self) -> str:

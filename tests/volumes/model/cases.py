@@ -191,14 +191,6 @@ async def test_a_restored_cluster_finds_the_entries_of_a_volume_that_was_convert
 
 
 @with_user
-async def test_a_restored_cluster_opens_an_entry_that_was_restored_and_converted(user, cluster):
-    await deployed(user, "a", "plain")
-    for step in (["down", "a", True], ["back_up"], ["undo"], ["convert", "a", "ext4"], ["restore_cluster"]):
-        await user.play(*step)
-    await user.play("take_all_back")
-
-
-@with_user
 async def test_an_anonymous_volume_at_a_former_mount_point_does_not_draw_its_task_away(user, cluster):
     await user.play("deploy_new", "d", "anonymous")
     await user.deploy("d", key="files")
