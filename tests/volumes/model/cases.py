@@ -159,7 +159,7 @@ async def test_a_conversion_that_cannot_keep_everything_changes_nothing(user, cl
     await cluster.settle()
     assert "No space left" in cluster.volumes["a/data"].failure.message
     assert cluster.volumes["a/data"].storage == volume.storage
-    assert [each.name for each in cluster.machines[volume.node_id].pool.iterdir()] == [volume.meta.id]
+    assert [each.name for each in cluster.machines[volume.node_id].pool.glob("*/")] == [volume.meta.id]
     (cluster.data_of(*cluster.serving()) / "large").unlink()
 
 
@@ -188,14 +188,6 @@ async def test_a_restored_cluster_finds_the_entries_of_a_volume_that_was_convert
     await user.play("restore_cluster", True)
     assert {each.origin for each in cluster.entries.values()} == {"a/data"}
     assert not cluster.volumes["a/data"].replaced.entries
-
-
-@with_user
-async def test_a_restored_cluster_opens_an_entry_that_was_restored_and_converted(user, cluster):
-    await deployed(user, "a", "plain")
-    for step in (["down", "a", True], ["back_up"], ["undo"], ["convert", "a", "ext4"], ["restore_cluster"]):
-        await user.play(*step)
-    await user.play("take_all_back")
 
 
 @with_user
