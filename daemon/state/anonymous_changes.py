@@ -49,7 +49,8 @@ def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterato
 
 def _before_upgrade(draft: Draft, before: Service, after: Service) -> Iterator[str]:
     is_smaller = after.removing or after.spec.replicas < before.spec.replicas
-    may_lose = (is_smaller or after.spec.container.mounts != before.spec.container.mounts) and not is_job(before.spec)
+    old, new = ({(e.kind, e.source, e.target) for e in each.spec.container.mounts} for each in (before, after))
+    may_lose = (is_smaller or old != new) and not is_job(before.spec)
     if may_lose and any(task.status.keeps_data and wanted(task) for task in draft.tasks_of(before.meta.id)):
         yield "hosts that are not upgraded yet delete the data in the anonymous volumes that it no longer mounts"
 

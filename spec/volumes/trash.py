@@ -22,7 +22,7 @@ REMOVAL_CHARACTERS, PART_CHARACTERS = 8, 6  # of an entry's id, before and after
 
 class Eviction(enum.IntEnum):
     FIRST = 0  # removed on purpose
-    LAST = 1  # only when the disk is about to fill up
+    LAST = 1  # only for its own tenant's quota or bound: nobody has asked to remove it
     NEVER = 2
 
 
@@ -146,15 +146,15 @@ def entries_of(volume: Volume) -> list[Entry]:
     return [whole_entry(volume), *inner_entries(volume)] if in_trash(volume) else inner_entries(volume)
 
 
-def eviction_order(entries: Iterable[Entry], up_to: Eviction = Eviction.LAST) -> list[Entry]:
+def eviction_order(entries: Iterable[Entry]) -> list[Entry]:
     """Returns the entries that may make room, the first to go first."""
-    evictable = (each for each in entries if each.terms.eviction <= up_to)
+    evictable = (each for each in entries if each.terms.eviction < Eviction.NEVER)
     return sorted(evictable, key=lambda each: (not each.is_going, each.terms.eviction, each.since_unix_ms, each.id))
 
 
 def is_evictable(volume: Volume) -> bool:
     """Returns whether the volume's space counts as free, because it leaves the trash when that is needed."""
-    return in_trash(volume) and whole_entry(volume).terms.eviction < Eviction.NEVER
+    return in_trash(volume) and whole_entry(volume).terms.eviction is Eviction.FIRST
 
 
 def undo_command(trash_id: str) -> str:

@@ -56,6 +56,7 @@ def test_every_compose_file_is_accepted_without_warnings(page: Path, tmp_path: P
     texts = COMPOSE_FILE.findall(page.read_text())
     assert texts
     for text in map(textwrap.dedent, texts):
-        files = [tmp_path / "compose.yaml", *[tmp_path / "override.yaml"] * text.startswith("#")]
+        overrides = text.startswith("#") and not text.startswith("# compose.yaml")
+        files = [tmp_path / "compose.yaml", *[tmp_path / "override.yaml"] * overrides]
         files[-1].write_text(text)
         assert project.load(files, {"TAG": "1"}).warnings == [], text

@@ -69,7 +69,7 @@ def rename(options: argparse.Namespace) -> int:
         secrets=_SECRETS[options.secrets],
     )
     reply = cluster.ask(operation).RenameVolume(request)
-    return _follow(cluster, options, operation, reply, "Renamed {source} to {volume}")
+    return _follow(cluster, options, operation, reply, "Renamed {source} to {volume}", can_undo=False)
 
 
 def remove(options: argparse.Namespace) -> int:
@@ -87,7 +87,14 @@ def remove(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _follow(cluster: Cluster, options: argparse.Namespace, operation: str, reply: RestoredVolumes, line: str) -> int:
+def _follow(
+    cluster: Cluster,
+    options: argparse.Namespace,
+    operation: str,
+    reply: RestoredVolumes,
+    line: str,
+    can_undo: bool = True,
+) -> int:
     def is_done(volume: Volume) -> bool:
         return not (volume.HasField("refill") or volume.HasField("restore"))
 
@@ -103,5 +110,8 @@ def _follow(cluster: Cluster, options: argparse.Namespace, operation: str, reply
     if reply.secrets:
         print(f"Generated secrets that came along: {', '.join(reply.secrets)}")
     if reply.trash_id and any(is_meant(each.id, reply.trash_id) for each in list_trash(cluster)):
-        print_undo(reply.trash_id, "The data that this replaced are")
+        if can_undo:
+            print_undo(reply.trash_id, "The data that this replaced are")
+        else:  # restoring them would not bring the old name back
+            print(f"The data that this replaced are in the trash as {reply.trash_id}.")
     return EXIT_OK

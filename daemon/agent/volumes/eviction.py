@@ -21,7 +21,7 @@ from daemon.node.host.view import HostView
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import TrashReport
 from spec.volumes.storage import DEFAULT_POOL, LOCAL, driver_of
-from spec.volumes.trash import Entry, Eviction, eviction_order, in_trash, inner_entries, whole_entry
+from spec.volumes.trash import Entry, eviction_order, inner_entries, is_evictable, whole_entry
 from storage.drivers.driver import Driver
 
 POLL_S = 0.25
@@ -45,7 +45,7 @@ def pool_victim(entries: Sequence[Entry], status: os.statvfs_result, high_percen
     if lacks_room(status, FREE_SHARE_MIN):
         return next(iter(eviction_order(entries)), None)
     used, whole = used_and_total_bytes(status)
-    removed = eviction_order(entries, Eviction.FIRST)
+    removed = eviction_order(entries)
     helps = 0 <= used - whole * high_percent / 100 < sum(each.record.size_bytes for each in removed)
     return removed[0] if helps else None
 
@@ -59,7 +59,7 @@ class Evictor:
         self._calls = DiskCalls()
 
     def in_pool(self, pool: str) -> list[Entry]:
-        trashed = filter(in_trash, self._view.volumes)
+        trashed = filter(is_evictable, self._view.volumes)
         return [whole_entry(each) for each in trashed if (each.pool or DEFAULT_POOL) == (pool or DEFAULT_POOL)]
 
     def evictable_bytes(self, volume: Volume) -> int:

@@ -57,7 +57,7 @@ def test_a_volume_that_was_created_anew_names_the_backup_from_before(one: Cluste
     write(one, rows="precious")
     one.fairway(*BACK_UP)
     one.fairway("rm", "db", "--volumes", "--yes")
-    one.wait_stored(lambda: not stored_volumes(one), "the volume is gone")
+    one.wait_stored(lambda: "db/data" not in stored_volumes(one), "the volume is gone")
     database(one)
     write(one, rows="a fresh installation")
     one.fairway(*BACK_UP)

@@ -236,7 +236,7 @@ def test_a_volume_that_was_removed_and_restored_has_its_backup(one: Cluster) -> 
     write(one, rows="first")
     one.fairway(*BACK_UP)
     one.fairway("rm", "db", "--volumes", "--yes")
-    one.poll(lambda: not stored_volumes(one), "the volume is gone")
+    one.poll(lambda: "db/data" not in stored_volumes(one), "the volume is gone")
     deployed(one, YEARLY)
     assert "no backup yet" in one.fairway(*VERIFY, ok=False).stdout
     one.fairway("scale", "db/s=0")

@@ -85,7 +85,7 @@ def test_the_data_of_a_rehearsal_count_in_no_later_cluster(world: World, second:
     assert "Restored db/data" in drill.fairway("volume", "restore", "--all").stdout
     drill.wait_serving("db/s", 1)
     assert read(drill, "rows") == "real"
-    assert "were set aside in" in drill.fairway("doctor", ok=False).stdout
+    assert "were set aside, and stay in the trash" in drill.fairway("doctor", ok=False).stdout
 
 
 def test_a_restore_of_an_earlier_state_advises_the_data_of_that_time(world: World) -> None:

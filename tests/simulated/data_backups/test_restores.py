@@ -269,3 +269,20 @@ def test_a_task_that_mounts_only_the_folder_of_its_server_can_load_a_dump(one: C
     write(one, rows="second")
     one.fairway(*RESTORE)
     assert read(one, "rows") == "first"
+
+
+def test_a_dump_is_not_loaded_over_an_anonymous_volume(one: Cluster) -> None:
+    add_target(one)
+    hooks = {"dump": "cat /data/db/rows", "load": "sh -c 'cat > /data/db/rows'"}
+    database(one, service={"volumes": ["data:/data", "/data/db"]}, **hooks)
+    write(one, db__rows="first")
+    one.fairway("volume", "backup", "db/data")
+    write(one, db__rows="second")
+    assert "fairway volume rm db/s.1@data-db" in refused(one, *RESTORE)
+    one.fairway("scale", "db/s=0")
+    removed = one.fairway("volume", "rm", "db/s.1@data-db")
+    one.fairway(*RESTORE, "--detach")
+    one.fairway("scale", "db/s=1")
+    assert read(one, "db/rows") == "first"
+    follow(one, removed)
+    assert read(one, "db/rows") == "second"

@@ -46,7 +46,7 @@ def test_a_removed_volume_makes_room_in_a_quota_and_belongs_to_its_tenant(one):
     assert not entries(one, *shop) and len(entries(one)) == 1
 
 
-def test_a_full_disk_takes_what_was_removed_on_purpose_first(one):
+def test_a_full_disk_takes_only_what_was_removed_on_purpose(one):
     one.load_image()
     deploy(one, volumes=["data:/data", "/data/db"])
     write(one, db__rows="mine")
@@ -58,8 +58,9 @@ def test_a_full_disk_takes_what_was_removed_on_purpose_first(one):
     one.sleep(30)
     assert len(entries(one)) == 2, "they are too small to help"
     system.disk_used_bytes = system.disk_bytes * 96 // 100
-    wait_entries(one, 0)
-    assert re.findall(r"entry (\S+) of the trash was deleted early", events(one)) == [removed["id"], anonymous["id"]]
+    one.sleep(30)
+    assert [each["id"] for each in entries(one)] == [anonymous["id"]]
+    assert re.findall(r"entry (\S+) of the trash was deleted early", events(one)) == [removed["id"]]
     system.disk_used_bytes = 0
 
 

@@ -24,7 +24,9 @@ def unused_findings(store: Store) -> Iterator[Finding]:
         if entry.record.cause == Trashed.CAUSE_DIVERGED and not entry.is_going:
             advice = f"to use them: `{undo_command(entry.id)}`; to delete them: `fairway trash rm {entry.id}`"
             message = f"other data of volume {entry.origin} were set aside, and stay in the trash until you decide"
-            yield shown_note("volumes", message, advice_on(entry.volume, advice))
+            note = shown_note("volumes", message, advice_on(entry.volume, advice))
+            note.where = "cluster"
+            yield note
     folders: dict[str, list[str]] = {}
     for node, data in unused_data.all_unused(store):
         if unused_data.meant_for(store, data) is None:

@@ -10,10 +10,11 @@ from daemon.leader.orchestration.placement.census import Census
 from daemon.leader.orchestration.placement.filters import availability_refusals
 from daemon.leader.orchestration.placement.scheduler import Candidate
 from daemon.node.errors import Kind, Refused
-from daemon.operations.backup.data.jobs import hooks_of
+from daemon.operations.backup.data.jobs import hooks_of, mounts_of
 from daemon.operations.backup.data.plan import CHANGING, is_running
 from daemon.operations.backup.data.replicated import check_alone, check_newest
-from daemon.state.anonymous_volumes import clear_holder, holder_of
+from daemon.state.anonymous_changes import image_of
+from daemon.state.anonymous_volumes import clear_holder, holder_of, is_mounted, of_service
 from daemon.state.backup_histories import choices, require_one_history
 from daemon.state.backups import series_of
 from daemon.state.claims import has_held_data, needs_claim
@@ -37,6 +38,7 @@ from proto.volume_data_pb2 import VolumeTarget
 from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.formatting import names_text, utc_text
+from spec.volumes.anonymous import normal_target
 from spec.volumes.backups import DUMP, ID_CHARACTERS, is_relative_path
 from spec.volumes.storage import Can, full_name
 
@@ -192,6 +194,21 @@ def _check_loader(draft: Draft, volume: Volume) -> None:
             raise Refused(f"{words}; run {_scale_advice(service, volume)} first", Kind.NOT_POSSIBLE)
 
 
+def _check_not_hidden(draft: Draft, volume: Volume) -> None:
+    """Raises Refused if an anonymous volume lies within the loading service's mount. The load would overwrite it."""
+    for service in (service for service, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")):
+        above = tuple(f"{normal_target(each.target)}/" for each in mounts_of(draft.store, service, volume))
+        for inner in of_service(draft, service):
+            owner = inner.anonymous
+            if owner.target.startswith(above) and is_mounted(owner, service.spec, image_of(draft, service)):
+                raise Refused(
+                    f"service {service.meta.name} keeps {owner.target} in the anonymous volume {full_name(inner)}, "
+                    "which the dump would overwrite with no way back. Move that to the trash first: "
+                    f"`fairway scale {service.app}/{service.meta.name}=0`, then `fairway volume rm {full_name(inner)}`",
+                    Kind.NOT_POSSIBLE,
+                )
+
+
 def _destination(draft: Draft, source: Volume, other_name: str) -> Volume:
     """Returns the volume to restore into, new or existing, for the caller to change in place."""
     app, _, name = (other_name or full_name(source)).rpartition("/")
@@ -260,6 +277,8 @@ def _begin(
     if loads:
         _check_loader(draft, volume)
         check_alone(draft.store, volume)
+    if run.staged:
+        _check_not_hidden(draft, volume)
     if request.in_place and not loads:
         raise Refused("--in-place is for a dump that a service loads")
     if not run.path and snapshot.kind == DUMP and not loads and not (request.name and not users):
