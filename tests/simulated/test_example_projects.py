@@ -49,7 +49,9 @@ def _stand_ins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shell = Program._do_sh
 
     def sh(program: Program, option: str, script: str) -> Steps:
-        return shell(program, option, "echo dump" if "pg_dumpall" in script else script)
+        if "fail() {" in script:  # a recipe's
+            script = "echo dump" if "pg_dumpall" in script else "true"
+        return shell(program, option, script)
 
     def python(program: Program, _file: str, command: str) -> Steps:
         return shell(program, "-c", "sleep infinity" if command == "work" else "true")

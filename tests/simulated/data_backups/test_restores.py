@@ -274,7 +274,8 @@ def test_a_task_that_mounts_only_the_folder_of_its_server_can_load_a_dump(one: C
 def test_a_dump_is_not_loaded_over_an_anonymous_volume(one: Cluster) -> None:
     add_target(one)
     hooks = {"dump": "cat /data/db/rows", "load": "sh -c 'cat > /data/db/rows'"}
-    database(one, service={"volumes": ["data:/data", "/data/db"]}, **hooks)
+    one.load_image("db:1", volumes=["/data/db"])
+    database(one, service={"image": "db:1"}, **hooks)
     write(one, db__rows="first")
     one.fairway("volume", "backup", "db/data")
     write(one, db__rows="second")
@@ -283,6 +284,7 @@ def test_a_dump_is_not_loaded_over_an_anonymous_volume(one: Cluster) -> None:
     removed = one.fairway("volume", "rm", "db/s.1@data-db")
     one.fairway(*RESTORE, "--detach")
     one.fairway("scale", "db/s=1")
+    one.wait_stored(lambda: status(Data(one, "db/data")).HasField("restored"), "it is restored")
     assert read(one, "db/rows") == "first"
     follow(one, removed)
     assert read(one, "db/rows") == "second"

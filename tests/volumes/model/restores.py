@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 
 from daemon.agent.tasks.restore_gate import RestoreGate
 from daemon.operations.backup.data.restore import Restorer
@@ -38,8 +39,9 @@ class _Database:
     def __init__(self, machine: Machine, gate: RestoreGate, volume_id: str) -> None:
         self._machine, self._gate, self._volume_id = machine, gate, volume_id
 
-    async def load(self, _task_id: str, _hooks: BackupHooks, feed) -> None:
+    async def load(self, _task_id: str, _hooks: BackupHooks, feed) -> list[str]:
         await feed(self._take)
+        return []
 
     async def check(self, *_task, drill: bool) -> None:
         pass
@@ -56,7 +58,7 @@ class _Database:
 
 
 class _Restorer(Restorer):
-    async def _ready_task(self, work, is_meant):
+    async def _ready_task(self, work, is_meant, has_failed=None):
         self.gate.held.add(_TASK_ID)
         return _TASK_ID, BackupHooks()
 
@@ -66,6 +68,9 @@ async def restore(machine: Machine, volume_id: str, files: Files, **options) -> 
     run = BackupRun(id="run", replace=True, **options)
     run.restore.id, run.restore.kind = "backup", DUMP if run.load else STOPPED
     view, gate = machine.view, RestoreGate(machine.view, None)
-    restorer = _Restorer(view, machine.imports, _Database(machine, gate, volume_id), gate, machine.open.__contains__)
+    room = SimpleNamespace(host=machine.imports._host, run=lambda _work, attempt, _stop: attempt())  # it never grows
+    restorer = _Restorer(
+        view, machine.imports, _Database(machine, gate, volume_id), gate, machine.open.__contains__, room
+    )
     work = BackupContext(BackupJob(run=run), BackupProgress(), view.volume(volume_id), _Repository(files), list)
     return await restorer.restore(work)
