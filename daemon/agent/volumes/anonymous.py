@@ -22,6 +22,7 @@ from spec.volumes.anonymous import anonymous_targets, target_key
 from spec.volumes.trash import in_trash
 from storage import erase, initial_files
 from storage.mount_plan import anonymous_id
+from storage.replica import find_in
 from storage.volumes import LocalVolume, LocalVolumes
 
 
@@ -102,7 +103,7 @@ class AnonymousVolumes:
             is_held = host.has_task(task_id) or host.view.item(f"task/{task_id}") is not None
             if is_held or volume_id.partition("-")[0] in inherited:
                 continue
-            if await trio.to_thread.run_sync(initial_files.is_unwritten, self._volumes.path(volume_id)):
+            if await trio.to_thread.run_sync(_is_blank, self._volumes.path(volume_id)):
                 found[volume_id] = task_id
             else:
                 self._written.add((volume_id, task_id))
@@ -135,6 +136,11 @@ class AnonymousVolumes:
 
 def _may_be_blank(volume: Volume) -> bool:
     return bool(volume.anonymous.task_id) and not volume.anonymous.blank
+
+
+def _is_blank(data: Path) -> bool:
+    """Returns False for a folder that got a name and other storage, which a restored cluster has forgotten."""
+    return initial_files.is_unwritten(data) and not find_in(data.parent).claim
 
 
 def _drop_outdated(data: Path, image_digest: str) -> None:

@@ -99,7 +99,8 @@ def _may_be_needed(store: Store, entry: Entry) -> bool:
 
 def _drop_lease(draft: Draft, volume: Volume) -> None:
     """Ends the renewals for a volume that no other host can take over any more."""
-    if is_leased(volume) and not (volume.copies or volume.storage.copies) and volume.claim.state == Claim.STATE_ACTIVE:
+    is_open = volume.claim.state == Claim.STATE_ACTIVE and not volume.HasField("search")
+    if is_open and is_leased(volume) and not (volume.copies or volume.storage.copies):
         volume = draft.edit(volume)
         volume.claim.lease_ms = 0
         grant(volume, Node(meta=Meta(id=volume.node_id)), volume.pool)

@@ -198,6 +198,14 @@ async def test_an_anonymous_volume_at_a_former_mount_point_does_not_draw_its_tas
     await user.play("leave_unused")
 
 
+@with_user
+async def test_a_restored_cluster_opens_an_entry_that_was_restored_and_converted(user, cluster):
+    await deployed(user, "a", "plain")
+    for step in (["down", "a", True], ["back_up"], ["undo"], ["convert", "a", "ext4"], ["restore_cluster"]):
+        await user.play(*step)
+    await user.play("take_all_back")
+
+
 @pytest.mark.parametrize(
     ("storage", "command", "leader_fails_too"),
     [

@@ -20,6 +20,7 @@ from proto.objects_pb2 import Node, Task, Volume
 from proto.storage_pb2 import VolumeFind
 from spec.formatting import names_text
 from spec.volumes.storage import full_name, kind_words
+from spec.volumes.trash import in_trash
 
 
 def follow_search(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> None:
@@ -31,6 +32,8 @@ def follow_search(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> No
     elif (best := _newest(volume, finds)) is not None:
         if not search.restored or _may_have_taken_over(volume) & nodes.keys() <= finds.keys():
             take_found(draft, draft.edit(volume), nodes[best])
+    elif search.restored and in_trash(volume) and not volume.copies and finds.keys() == nodes.keys():
+        draft.delete(volume)  # no file is deleted: a folder that turns up later is listed as unused
     elif search.restored:
         _not_found(draft.edit(volume), nodes, everywhere=finds.keys() == nodes.keys())
 

@@ -79,7 +79,7 @@ def restore_plan(
 
 def _add_other_hosts(plan: control.DisasterPlan, store: Store, node: objects.Node, others: list[str]) -> None:
     _add_volumes(plan, store, others)
-    if any(volume.search.restored for volume in store.table(objects.Volume)):
+    if any(volume.search.restored for volume in store.table(objects.Volume).where(is_named)):
         plan.kept.append("Its volumes. Their tasks wait until the data are found on a host that has joined.")
     if others:
         plan.next.append(
@@ -116,19 +116,19 @@ def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objec
         after.node_id = node_id
         if volume.anonymous.blank:
             after.anonymous.blank = False
-    if (
-        driver_of(volume.storage) in (LOCAL, IMAGE)
-        and is_named(volume)
-        and not volume.removing
-        and not in_trash(volume)
-    ):
+    if driver_of(volume.storage) in (LOCAL, IMAGE) and not volume.removing and _is_searched(volume):
         after.node_id, after.problem, after.unchanged = node_id, "", False
         after.search.CopyFrom(VolumeSearch(since_unix_ms=now_unix_ms, restored=True))
         if not volume.conversion.copied:
             after.ClearField("conversion")
-    elif in_trash(volume) and volume.claim.state == Claim.STATE_ACTIVE:
-        after.claim.state = Claim.STATE_GRANTED  # its host opens it again, and reports which snapshots it has by now
     return after
+
+
+def _is_searched(volume: objects.Volume) -> bool:
+    """Returns False for an entry of the trash that its host has yet to open, because no search would find that."""
+    if in_trash(volume):
+        return not volume.HasField("claim") or volume.claim.state == Claim.STATE_ACTIVE
+    return is_named(volume)
 
 
 def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], str]) -> Subject:
