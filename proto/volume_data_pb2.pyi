@@ -58,6 +58,7 @@ class VolumeTarget(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     REPLACE_FIELD_NUMBER: _builtins.int
+    ARCHIVE_BYTES_FIELD_NUMBER: _builtins.int
     VOLUME_ID_FIELD_NUMBER: _builtins.int
     TRASH_ID_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
@@ -69,6 +70,8 @@ class VolumeTarget(_message.Message):
     """name or id; empty: where the volume is, or one that suits"""
     replace: _builtins.bool
     """what the volume holds"""
+    archive_bytes: _builtins.int
+    """the least that will be sent; 0: not known"""
     volume_id: _builtins.str
     """between hosts"""
     trash_id: _builtins.str
@@ -86,6 +89,7 @@ class VolumeTarget(_message.Message):
         volume: _builtins.str = ...,
         node: _builtins.str = ...,
         replace: _builtins.bool = ...,
+        archive_bytes: _builtins.int = ...,
         volume_id: _builtins.str = ...,
         trash_id: _builtins.str = ...,
         path: _builtins.str = ...,
@@ -93,7 +97,7 @@ class VolumeTarget(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "node", b"node", "path", b"path", "replace", b"replace", "swap_id", b"swap_id", "trash_id", b"trash_id", "volume", b"volume", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "archive_bytes", b"archive_bytes", "node", b"node", "path", b"path", "replace", b"replace", "swap_id", b"swap_id", "trash_id", b"trash_id", "volume", b"volume", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -17,10 +17,12 @@ from pathlib import Path, PurePosixPath
 from spec.formatting import names_text
 from storage.beneath import opened_folder, opened_top
 from storage.server_folders import postgres_folders
+from storage.trees import is_empty
 
 FILE_BYTES_MAX = 1 << 20
 SHOWN_MAX, NAME_CHARACTERS_MAX = 20, 100
 _VERSION, _MAIN = "PG_VERSION", "postgresql.conf"
+_LEFTOVERS = "leftovers"
 _RULES = ("pg_hba.conf", "pg_ident.conf")
 _LOCATIONS = ("data_directory", "hba_file", "ident_file", "external_pid_file")
 _LISTED = re.compile(r"^#?(\w+) *=", re.MULTILINE | re.ASCII)  # initdb's file has each parameter, most as comments
@@ -35,9 +37,14 @@ class HeldSettings:
     whole: list[PurePosixPath]
 
 
-def hold_back(top: Path) -> HeldSettings:
-    """Takes the folders that have only settings out of the restored files at `top`."""
+def hold_back(top: Path, is_postgres: bool = False) -> HeldSettings:
+    """Takes the folders that have only settings out of the restored files at `top`. `is_postgres`: PostgreSQL is known
+    to load the dump."""
     found = postgres_folders(top)
+    if is_postgres and not found and all(map(_is_leftover, top.iterdir())):
+        (held := top.with_name(_LEFTOVERS)).mkdir()
+        for each in [*top.iterdir()]:
+            each.rename(held / each.name)
     whole = [each for each in found if os.path.lexists(top / each / "global")]
     folders = [each for each in found if each not in whole]
     for number, folder in enumerate(folders):
@@ -66,9 +73,18 @@ def put_back(top: Path, settings: HeldSettings) -> list[str]:
             known = {*_LISTED.findall(_read(top / goal / _MAIN).lower())} if upgraded else set()
             left_out += _adapt(held, names, known)
         left_out += _move(held, names, top, goal)
+    if (held := top.with_name(_LEFTOVERS)).exists():
+        for each in [each for each in held.iterdir() if not os.path.lexists(top / each.name)]:
+            each.rename(top / each.name)
     shown = ["".join(filter(str.isprintable, each[:NAME_CHARACTERS_MAX])) for each in left_out]
     warning = "these settings do not fit the server's present version or folder, and were not put back"
     return [f"{warning}: {names_text(shown, 'settings', SHOWN_MAX)}"] if shown else []
+
+
+def _is_leftover(path: Path) -> bool:
+    """Returns whether it may be from a time when the volume was mounted above the server's folder: a mount point, or
+    a file such as .psql_history. Once that mount is corrected, initdb would refuse a folder that has it."""
+    return path.name.startswith(".") or (not path.is_symlink() and path.is_dir() and is_empty(path))
 
 
 def _adapt(held: Path, names: Collection[str], known: Collection[str]) -> Iterator[str]:

@@ -67,7 +67,8 @@ def deploy(options: argparse.Namespace) -> int:
     if as_json:
         output.print_json(output.plain(reply))
     else:
-        print("\n".join([f"Deploying {name}: {counts(reply.plan)}", *removed(reply.plan), *_release_lines(reply)]))
+        lines = [*removed(reply.plan), *_release_lines(request.app, reply)]
+        print("\n".join([f"Deploying {name}: {counts(reply.plan)}", *lines]))
     for warning in reply.plan.warnings:
         output.warn(warning)
     if options.detach:
@@ -76,10 +77,11 @@ def deploy(options: argparse.Namespace) -> int:
     return follow_deploy(cluster, following, reply, timeout_ms, stream, f"Deployed {name}", rolls_back)
 
 
-def _release_lines(reply: control_pb2.DeployAppReply) -> list[str]:
+def _release_lines(spec: control_pb2.AppSpec, reply: control_pb2.DeployAppReply) -> list[str]:
     app = reply.app
     expires = f"; it expires with its volumes at {words.timestamp(app.expires_unix_ms)}" * bool(app.expires_unix_ms)
-    is_new = [f"{app.meta.name} is a new app."] * (app.generation == 1 and bool(reply.plan.volumes_created))
+    starts_empty = 0 < len(reply.plan.volumes_created) >= sum(not each.external for each in spec.volumes.values())
+    is_new = [f"{app.meta.name} is a new app."] * (app.generation == 1 and starts_empty)
     return [f"Release {app.release}{expires}", *is_new] if app.release else is_new
 
 

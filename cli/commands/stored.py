@@ -19,6 +19,7 @@ from spec.volumes.storage import full_name, kind_words, state_words
 Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
 
 ADVISED_MAX = 10  # next steps below the table of volumes
+_ANONYMOUS = "@"
 _ONE_FOR_EACH_HOST = (objects_pb2.SERVICE_KIND_GLOBAL, objects_pb2.SERVICE_KIND_GLOBAL_JOB)
 
 
@@ -29,6 +30,7 @@ def ls_volumes(options: argparse.Namespace) -> int:
     hosts = {node.meta.id: node.meta.name for node in list_nodes(cluster)} if as_table else {}
     users: dict[tuple[str, ...], list[str]] = {}
     for service in (view.service for view in (list_services(cluster, "list volumes") if as_table else ())):
+        users[service.meta.tenant, service.app, service.meta.name, _ANONYMOUS] = [service.meta.name]
         for mount in service.spec.container.mounts:
             if mount.kind == objects_pb2.Mount.KIND_VOLUME:
                 external = service.spec.external_volumes.get(mount.source)
@@ -41,9 +43,7 @@ def ls_volumes(options: argparse.Namespace) -> int:
         return (
             full_name(volume),
             hosts.get(volume.node_id, volume.node_id) or "-",
-            ", ".join(dict.fromkeys(name for key in _user_keys(volume) for name in users.get(key, [])))
-            or volume.anonymous.service
-            or "-",
+            ", ".join(dict.fromkeys(name for key in _user_keys(volume) for name in users.get(key, []))) or "-",
             words.age(volume.meta.created_unix_ms, now),
             kind_words(volume.storage),
             bytes_text(volume.storage.size_bytes) if volume.storage.size_bytes else "-",
@@ -61,6 +61,8 @@ def ls_volumes(options: argparse.Namespace) -> int:
 
 def _user_keys(volume: objects_pb2.Volume) -> list[tuple[str, ...]]:
     """Services name it by its id, its name, or as NAME.* if each of their slots has its own."""
+    if volume.HasField("anonymous"):
+        return [(volume.meta.tenant, volume.app, volume.anonymous.service, _ANONYMOUS)]
     stem, _, slot = volume.meta.name.rpartition(".")
     slots = f"{stem}.*" if slot.isdecimal() else "" if volume.node_id else f"{volume.meta.name}.*"
     return [(volume.meta.id,), *((volume.meta.tenant, volume.app, name) for name in (volume.meta.name, slots))]

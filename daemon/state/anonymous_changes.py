@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import itertools
+from collections.abc import Iterable, Iterator, Sequence
+from copy import deepcopy
 
 from daemon.state.anonymous_volumes import is_mounted, of_service
 from daemon.state.draft import Draft
@@ -10,13 +12,15 @@ from daemon.state.images import image_of_digest, scopes_for
 from daemon.state.services import has_own_volumes, is_job
 from daemon.state.task_spec import named_mounts
 from daemon.state.tasks import alive, wanted
-from daemon.state.trash import entries_of_app, has_trash
-from proto.objects_pb2 import Image, Mount, Service, Volume
+from daemon.state.trash import entries_of_app, has_trash, removal_of
+from proto.objects_pb2 import App, Image, Mount, Service, Volume
 from proto.storage_pb2 import Trashed
 from spec.formatting import names_text
-from spec.volumes.anonymous import anonymous_targets, normal_target
+from spec.volumes.anonymous import anonymous_name, anonymous_targets, normal_target
 from spec.volumes.storage import full_name
-from spec.volumes.trash import undo_command
+from spec.volumes.trash import entry_id, undo_command
+
+ADVISED_MAX = 5  # commands for the volumes of one service
 
 
 def anonymous_warnings(draft: Draft) -> Iterator[str]:
@@ -27,6 +31,27 @@ def anonymous_warnings(draft: Draft) -> Iterator[str]:
     yield from _waiting_in_trash(draft, changed)
 
 
+def without_service(draft: Draft, volume: Volume) -> Iterator[str]:
+    """Warns about a restored anonymous volume whose app runs without its service."""
+    services = draft.store.table(Service).by("app", (volume.meta.tenant, volume.app))
+    if services and all(each.meta.name != volume.anonymous.service for each in services):
+        name = full_name(volume)
+        yield f"no task mounts {name}, because the app has no service {volume.anonymous.service}" + "".join(
+            f". If that is now called {service}: `fairway volume rename {name} {target} --replace`"
+            for service, target in _successors(draft, volume, services)
+        )
+
+
+def _successors(draft: Draft, volume: Volume, services: Iterable[Service]) -> Iterator[tuple[str, str]]:
+    """Yields the services that have an anonymous volume at the same mount point, each with that volume's name."""
+    owner = deepcopy(volume.anonymous)
+    for service in sorted(services, key=lambda each: each.meta.name):
+        targets = anonymous_targets(service.spec.container.mounts, image_of(draft, service).volumes)
+        if owner.target in targets and not (owner.blank or service.removing or is_job(service.spec)):
+            owner.service = service.meta.name
+            yield owner.service, f"{volume.app}/{anonymous_name(owner)}"
+
+
 def image_of(draft: Draft, service: Service) -> Image:
     return image_of_digest(draft.store, scopes_for(draft.store, service), service.image_digest) or Image()
 
@@ -35,8 +60,9 @@ def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterato
     if before is not None and not has_trash(draft.store):
         yield from _before_upgrade(draft, before, after)
     if after.removing:
-        if of_service(draft, after):
+        if volumes := of_service(draft, after):
             yield "it is removed, and what it wrote to anonymous volumes goes to the trash; see `fairway trash ls`"
+            yield from itertools.islice(_if_renamed(draft, after, volumes), ADVISED_MAX)
         return
     if before is not None and before.generation == after.generation:
         return
@@ -45,6 +71,17 @@ def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterato
     if before is not None:
         yield from _unmounted(draft, before, after)
         yield from _hidden_files(draft, before, after)
+
+
+def _if_renamed(draft: Draft, removed: Service, volumes: Iterable[Volume]) -> Iterator[str]:
+    changed = filter(None, draft.changed(Service).values())
+    added = [each for each in changed if each.meta.id not in draft.store.table(Service)]
+    stored = draft.store.table(App).unique("name", (removed.meta.tenant, removed.app)) or App()
+    removal = removal_of(draft.get(App, stored.meta.id) or stored)
+    for volume in volumes:
+        for service, target in _successors(draft, volume, added):
+            command = f"{undo_command(entry_id(removal, volume.meta.id))} --into {target}"
+            yield f"if it is now called {service}, bring the data at {volume.anonymous.target} along: `{command}`"
 
 
 def _before_upgrade(draft: Draft, before: Service, after: Service) -> Iterator[str]:

@@ -16,6 +16,7 @@ from daemon.state.trash import new_record, put_in_trash, removal_of
 from proto.objects_pb2 import TASK_STATE_LOST, App, Image, Service, ServiceSpec, Task, Volume
 from proto.storage_pb2 import Anonymous, Trashed
 from spec.volumes.anonymous import anonymous_name, anonymous_targets, normal_target, target_key
+from spec.volumes.storage import full_name
 from spec.volumes.trash import entry_id, in_trash
 
 
@@ -101,6 +102,16 @@ def trash_with_service(draft: Draft, service: Service) -> bool:
         trash_id = entry_id(removal_of(app), volume.meta.id)
         put_in_trash(draft, draft.edit(volume), new_record(draft, volume, Trashed.CAUSE_SERVICE_REMOVED, trash_id))
     return True
+
+
+def overwrite_refusal(volume: Volume) -> str:
+    """Returns why a dump is not loaded by a service that keeps its data in this volume."""
+    owner, name = volume.anonymous, full_name(volume)
+    return (
+        f"service {owner.service} keeps {owner.target} in the anonymous volume {name}, which the dump would overwrite "
+        f"with no way back. Mount the restored volume at {owner.target}, or move those data to the trash first: "
+        f"`fairway scale {volume.app}/{owner.service}=0`, then `fairway volume rm {name}`"
+    )
 
 
 def is_unsettled(volume: Volume) -> bool:

@@ -15,7 +15,7 @@ from daemon.state.backup_retention import brief
 from daemon.state.backups import Subject, policy_of, series_of, status_of
 from daemon.state.draft import Draft
 from daemon.state.tenants import tenant_of
-from proto.data_backups_pb2 import BackupSnapshot, BackupTarget
+from proto.data_backups_pb2 import BackupSnapshot, BackupStatus, BackupTarget
 from proto.objects_pb2 import Volume
 from proto.rules.levels import TRASH_LEVEL
 from proto.storage_pb2 import DiskSetback
@@ -48,8 +48,12 @@ def _note_forgotten(draft: Draft, subject: Subject, target: str, snapshots: Sequ
     status, newest = status_of(draft.edit(subject)), max(found, key=lambda each: (not each.behind, each.stamp_unix_ms))
     status.stamp_unix_ms = max(each.stamp_unix_ms for each in found)
     if not (newest.behind and status.HasField("ahead")):
-        status.ahead.CopyFrom(brief(newest))
-        status.ahead.target, status.ahead.series = target, newest.series
+        _set_ahead(status, newest, target)
+
+
+def _set_ahead(status: BackupStatus, snapshot: BackupSnapshot, target: str) -> None:
+    status.ahead.CopyFrom(brief(snapshot))
+    status.ahead.target, status.ahead.series = target, snapshot.series
 
 
 def note_setback(volume: Volume, setback: DiskSetback) -> None:
@@ -57,8 +61,7 @@ def note_setback(volume: Volume, setback: DiskSetback) -> None:
     status = volume.backup_status
     last = status.good.snapshot
     if setback.to_unix_ms < last.unix_ms < setback.noticed_unix_ms and not status.HasField("ahead"):
-        status.ahead.CopyFrom(brief(last))
-        status.ahead.target, status.ahead.series = last.target, last.series
+        _set_ahead(status, last, last.target)
 
 
 def plan_stamp(draft: Draft, subject: Subject) -> None:

@@ -74,3 +74,12 @@ def test_settings_without_a_new_server_are_named(tmp_path: Path) -> None:
     top = make(tmp_path / "data", "pg/PG_VERSION", "pg/pg_hba.conf", "15/PG_VERSION", "15/global/pg_control")
     (warning,) = put_back(top, hold_back(top))
     assert warning.endswith(": pg/pg_hba.conf") and not (top / "15/pg_hba.conf").exists()
+
+
+def test_what_a_mount_above_the_server_has_left_does_not_hinder_initdb(tmp_path):
+    (top := tmp_path / "restored").mkdir()
+    (top / "data").mkdir()
+    (top / ".psql_history").write_text("table orders")
+    settings = hold_back(top, is_postgres=True)
+    assert not [*top.iterdir()]
+    assert not put_back(top, settings) and (top / ".psql_history").read_text() == "table orders"

@@ -156,3 +156,18 @@ def test_a_database_that_is_mounted_one_folder_too_high_outlasts_down_and_the_co
     shop.deploy()
     assert shop.orders() == ["monday"]
     cluster.let_go("hidden")
+
+
+@pytest.mark.release
+def test_a_dump_spares_a_database_beside_its_volume_and_loads_once_the_mount_is_right(cluster: Cluster) -> None:
+    shop, restore = Shop(cluster, "typo"), ("volume", "restore", "typo/data", "--replace")
+    shop.deploy("/var/lib/postgres")
+    shop.add("monday")
+    cluster.fairway("volume", "backup", "typo/data")
+    shop.add("tuesday")
+    assert f"Mount the restored volume at {DATA}" in cluster.fairway(*restore, ok=False).stderr
+    assert shop.orders() == ["monday", "tuesday"]
+    shop.follow(shop.deploy(), "volume rename")
+    cluster.fairway(*restore)
+    assert shop.orders() == ["monday"]
+    cluster.let_go("typo")

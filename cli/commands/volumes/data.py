@@ -34,6 +34,8 @@ def import_volume(options: argparse.Namespace) -> int:
     operation = f"import the volume {options.volume}"
     target = messages.VolumeTarget(app=app, volume=volume, node=options.node, replace=options.replace)
     with _opened(operation, options.file) as file:
+        with contextlib.suppress(OSError):
+            target.archive_bytes = os.fstat(file.fileno()).st_size
         sending, cluster = _Sending(target, file), connect(options)
         if options.replace:
             warn_unless_kept(cluster, options.volume, MEMORY, "its present data are replaced")

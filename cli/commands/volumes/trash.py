@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 import time
 
 from cli.commands.undo import list_trash, origin_of, print_undo
@@ -11,6 +12,7 @@ from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import output, words
+from cli.printing.hints import with_tenant
 from cli.printing.plain_text import harmless
 from cli.questions import agrees, asks_first
 from proto.objects_pb2 import Volume
@@ -24,7 +26,7 @@ from proto.trash_pb2 import (
     RestoreTrashRequest,
     TrashEntry,
 )
-from spec.volumes.trash import is_meant
+from spec.volumes.trash import is_meant, undo_command
 
 _SECRETS = {None: SECRET_CHOICE_UNSPECIFIED, "restore": SECRET_CHOICE_RESTORE, "keep": SECRET_CHOICE_KEEP}
 
@@ -55,7 +57,9 @@ def restore(options: argparse.Namespace) -> int:
         ids=options.ids, into=options.into, into_app=options.into_app, secrets=_SECRETS[options.secrets]
     )
     reply = cluster.ask(operation).RestoreTrash(request)
-    return _follow(cluster, options, operation, reply, "Restored {volume} from {source}")
+    if _follow(cluster, options, operation, reply, "Restored {volume} from {source}"):
+        print_undo(reply.trash_id, "The data that this replaced are")
+    return EXIT_OK
 
 
 def rename(options: argparse.Namespace) -> int:
@@ -69,7 +73,12 @@ def rename(options: argparse.Namespace) -> int:
         secrets=_SECRETS[options.secrets],
     )
     reply = cluster.ask(operation).RenameVolume(request)
-    return _follow(cluster, options, operation, reply, "Renamed {source} to {volume}", can_undo=False)
+    if _follow(cluster, options, operation, reply, "Renamed {source} to {volume}"):
+        first = f"run `fairway rm {options.new}`" if options.app else "deploy the earlier file"
+        back = f"fairway volume rename {'--app ' * options.app}{options.new} {options.old} --replace"
+        print(f"The data that this replaced are in the trash as {reply.trash_id}.", flush=True)
+        print(with_tenant(f"To undo: {first}, then `{back}` and `{undo_command(reply.trash_id)}`"), file=sys.stderr)
+    return EXIT_OK
 
 
 def remove(options: argparse.Namespace) -> int:
@@ -87,14 +96,9 @@ def remove(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _follow(
-    cluster: Cluster,
-    options: argparse.Namespace,
-    operation: str,
-    reply: RestoredVolumes,
-    line: str,
-    can_undo: bool = True,
-) -> int:
+def _follow(cluster: Cluster, options: argparse.Namespace, operation: str, reply: RestoredVolumes, line: str) -> bool:
+    """Waits for the volumes, and prints the result. Returns whether to say how to get replaced data back."""
+
     def is_done(volume: Volume) -> bool:
         return not (volume.HasField("refill") or volume.HasField("restore"))
 
@@ -106,12 +110,7 @@ def _follow(
             print(line.format(volume=each.volume, source=each.source))
     if options.output == "json":
         output.print_json(output.plain(reply))
-        return EXIT_OK
+        return False
     if reply.secrets:
         print(f"Generated secrets that came along: {', '.join(reply.secrets)}")
-    if reply.trash_id and any(is_meant(each.id, reply.trash_id) for each in list_trash(cluster)):
-        if can_undo:
-            print_undo(reply.trash_id, "The data that this replaced are")
-        else:  # restoring them would not bring the old name back
-            print(f"The data that this replaced are in the trash as {reply.trash_id}.")
-    return EXIT_OK
+    return bool(reply.trash_id) and any(is_meant(each.id, reply.trash_id) for each in list_trash(cluster))

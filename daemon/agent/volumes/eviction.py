@@ -39,6 +39,14 @@ def lacks_room(status: os.statvfs_result, share_min: float, more_bytes: int = 0)
     return whole - used - more_bytes < share_min * whole or status.f_favail < share_min * status.f_files
 
 
+def is_futile(entries: Sequence[Entry], status: os.statvfs_result, more_bytes: int) -> bool:
+    """Returns whether that much would not fit even without these entries. Pure."""
+    if not all(each.record.HasField("size_bytes") for each in entries):
+        return False
+    sizes = (max(each.record.size_bytes, each.is_whole * each.volume.size_bytes) for each in entries)
+    return more_bytes > status.f_bfree * status.f_frsize + sum(sizes)
+
+
 def pool_victim(entries: Sequence[Entry], status: os.statvfs_result, high_percent: int) -> Entry | None:
     """Returns the entry that a pool's disk needs to be rid of. Above the watermark, entries go only if that helps to
     get below it: a disk that is always that full still has a trash. Pure."""
@@ -62,10 +70,13 @@ class Evictor:
         trashed = filter(is_evictable, self._view.volumes)
         return [whole_entry(each) for each in trashed if (each.pool or DEFAULT_POOL) == (pool or DEFAULT_POOL)]
 
-    def evictable_bytes(self, volume: Volume) -> int:
-        """Returns how much more room the trash could give the volume."""
+    def evictable_for(self, volume: Volume) -> list[Entry]:
+        """Returns the entries that could make room for the volume."""
         entries = self.in_pool(volume.pool) if driver_of(volume.storage) == LOCAL else inner_entries(volume)
-        return sum(each.record.size_bytes for each in eviction_order(entries))
+        return eviction_order(entries)
+
+    def evictable_bytes(self, volume: Volume) -> int:
+        return sum(each.record.size_bytes for each in self.evictable_for(volume))
 
     async def pool_status(self, pool: str) -> os.statvfs_result | None:
         place = self._disks.places.get(pool or DEFAULT_POOL)
@@ -75,33 +86,37 @@ class Evictor:
         if entry is not None and not entry.is_going:
             self._reports.trash(TrashReport(evict={entry.id: True}))
 
-    async def free_pool(self, pool: str, more_bytes: int) -> None:
-        """Returns when the pool has room for that much, or its trash has nothing more to give."""
-        await self._free(partial(self.in_pool, pool), partial(self.pool_status, pool), more_bytes)
+    async def free_pool(self, pool: str, more_bytes: int) -> bool:
+        """Returns when the pool has room for that much, or its trash has nothing more to give. Returns False, and
+        evicts nothing, if the trash has entries and all of them would not be enough."""
+        return await self._free(partial(self.in_pool, pool), partial(self.pool_status, pool), more_bytes)
 
-    async def free_volume(self, driver: Driver, more_bytes: int) -> None:
+    async def free_volume(self, driver: Driver, more_bytes: int) -> bool:
         """Does the same within a mounted volume. The caller must not hold the lock of its role."""
 
         def entries() -> list[Entry]:
             return inner_entries(self._view.volume(driver.volume.meta.id) or Volume())
 
-        await self._free(entries, partial(space.measure, driver), more_bytes)
+        return await self._free(entries, partial(space.measure, driver), more_bytes)
 
     async def _free(
         self,
         entries: Callable[[], list[Entry]],
         measure: Callable[[], Awaitable[os.statvfs_result | None]],
         more_bytes: int,
-    ) -> None:
+    ) -> bool:
         restored = {each.refill.entry_id for each in self._view.volumes} if entries() else set()
         for entry in eviction_order(each for each in entries() if each.id not in restored):
             status = await measure()
             if status is None or not lacks_room(status, FREE_SHARE_MIN, more_bytes):
-                return
+                break
+            if is_futile(entries(), status, more_bytes):
+                return False
             with trio.move_on_after(ENTRY_S_MAX) as waiting:
                 while present := next((each for each in entries() if each.id == entry.id), None):
                     self.ask(present)
                     await trio.sleep(POLL_S)
             if waiting.cancelled_caught:
-                return
+                break
             await trio.sleep(FREED_S)
+        return True

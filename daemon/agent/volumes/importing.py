@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from proto.formats.tar_in import Unpacking
 from proto.objects_pb2 import Volume
 from proto.rules.copy_rules import CopyRefused
 from proto.storage_pb2 import Trashed
+from spec.formatting import bytes_text
 from spec.volumes.space import what_is_full
 from spec.volumes.storage import MEMORY
 from spec.volumes.trash import entries_of
@@ -67,9 +68,17 @@ class VolumeImports:
             return data
 
         async def unpack(path: Path) -> None:
-            done = await unpack_stream(path, receive_with_room, self._threads)
+            kept_ids = self._evictable_ids(target)
+            if target.archive_bytes > 0 and not await self._host.make_room(target.volume_id, target.archive_bytes):
+                raise NoSpace(f"the archive of {bytes_text(target.archive_bytes)} does not fit")
+            try:
+                done = await unpack_stream(path, receive_with_room, self._threads)
+            except NoSpace as error:
+                raise NoSpace("; ".join([str(error), *self._evicted(target, kept_ids)])) from error
             reply.files, reply.bytes = done.file_count, done.byte_count
-            reply.warnings.extend(done.warnings)
+            reply.warnings.extend([*done.warnings, *self._evicted(target, kept_ids)])
+            if not done.file_count:
+                reply.warnings.append("the archive has no files, so the volume is now empty")
 
         if not self._imports.available_tokens:
             raise Refused(f"its host fills {IMPORTS_MAX} volumes already; try again when one is done", Kind.EXHAUSTED)
@@ -120,6 +129,14 @@ class VolumeImports:
         with trio.move_on_after(STORED_S_MAX):
             while trash_id and self._view.has_trash and not is_stored():  # noqa: ASYNC110 for a moment
                 await trio.sleep(POLL_S)
+
+    def _evictable_ids(self, target: messages.VolumeTarget) -> set[str]:
+        entries = self._host.evictor.evictable_for(self._view.volume(target.volume_id) or Volume())
+        return {each.id for each in entries if not each.is_going}
+
+    def _evicted(self, target: messages.VolumeTarget, kept_ids: set[str]) -> Iterator[str]:
+        if count := len(kept_ids - self._evictable_ids(target)):
+            yield f"the trash has given up {count} of its entries meanwhile, as `fairway events` shows"
 
     async def _wait_released(self, target: messages.VolumeTarget) -> None:
         """Waits until this host has heard that the tasks are gone, and an earlier leader's call has ended."""

@@ -71,13 +71,13 @@ class VolumeHost:
     def evictor(self) -> Evictor:
         return Evictor(self.view, self.reports, self.disks, self.statvfs)
 
-    async def make_room(self, volume_id: str, size_bytes: int) -> None:
-        """Evicts entries of the trash until that much can be written to an open volume."""
+    async def make_room(self, volume_id: str, size_bytes: int) -> bool:
+        """Evicts entries of the trash until that much can be written to an open volume; False if that is futile."""
         volume = self.view.volume(volume_id) or Volume()
         if driver_of(volume.storage) == LOCAL:
-            await self.evictor.free_pool(volume.pool, size_bytes)
-        elif (role := self.roles.get(volume_id)) is not None:
-            await self.evictor.free_volume(role.driver, size_bytes)
+            return await self.evictor.free_pool(volume.pool, size_bytes)
+        role = self.roles.get(volume_id)
+        return role is None or await self.evictor.free_volume(role.driver, size_bytes)
 
     @contextlib.contextmanager
     def pinned(self, volume_id: str) -> Iterator[None]:

@@ -46,7 +46,7 @@ def merge_trash(draft: Draft, node_id: str, report: TrashReport) -> bool:
             volume.removing = volume.removing or in_trash(volume)
     for key in sorted({*report.sizes, *report.evict}):
         for entry in entries_with_id(store, key):
-            if entry.volume.node_id != node_id or draft.full:
+            if entry.volume.node_id != node_id or entry.volume.search.restored or draft.full:
                 continue
             if key in report.evict and eviction_order([entry]):
                 end_entry(draft, entry, Trashed.END_EVICTED)
@@ -159,6 +159,7 @@ def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
     volume.meta.name = anonymous_name(owner)
     if is_job(spec) or mount.kind == Mount.KIND_SHIPPED:
         put_in_trash(draft, volume, new_record(draft, volume, Trashed.CAUSE_TASK_ENDED))
+        volume.removing = spec.job.once and spec.HasField("backup")  # a drill has only data from a backup
     elif task.service_id not in draft.store.table(Service):
         put_in_trash(draft, volume, new_record(draft, volume, Trashed.CAUSE_SERVICE_REMOVED))
     else:

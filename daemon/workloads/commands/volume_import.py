@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
@@ -13,6 +13,7 @@ from daemon.state.claims import needs_claim, storage_of
 from daemon.state.draft import Draft
 from daemon.state.quota import check_volumes
 from daemon.state.storage_changes import require
+from daemon.state.tasks import named_volumes
 from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import is_template, users_of
 from daemon.state.volumes import bind, check_found, check_unused
@@ -21,8 +22,9 @@ from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store
 from raft.view import caller_view
 from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
+from spec.formatting import names_text
 from spec.volumes.storage import Can, full_name
-from spec.volumes.trash import is_listed
+from spec.volumes.trash import is_listed, is_named
 
 
 def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT) -> objects.Volume:
@@ -56,6 +58,14 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
     elif volume != before:
         draft.update(volume)
     return volume
+
+
+def unmounted_warnings(store: Store, volume: objects.Volume) -> Iterator[str]:
+    """Warns if the volume's app mounts only other volumes, as after a mistake in the name."""
+    services = store.table(objects.Service).by("app", (volume.meta.tenant, volume.app))
+    mounted = sorted({name for each in services for name in named_volumes(each.spec)})
+    if mounted and is_named(volume) and not any(users_of(Draft(store, 0, str), volume)):
+        yield f"no service mounts {full_name(volume)}; the app uses {names_text(mounted, 'volumes')}"
 
 
 def plan_imported(draft: Draft, volume_id: str) -> None:

@@ -280,7 +280,8 @@ def _remove(draft: Draft, volume: Volume, force: bool) -> None:
     for service, _ in users_of(draft, volume):
         own = has_own_volumes(service.spec) and slot.isdecimal()
         if not own or int(slot) in slots_of(service, nodes, draft.tasks_of(service.meta.id)):
-            raise _refusal(volume, f"is used by {service.app}/{service.meta.name}; remove that service first")
+            advice = f"remove that service first, for example with `fairway rm {service.app}`, which keeps the volumes"
+            raise _refusal(volume, f"is used by {service.app}/{service.meta.name}; {advice}")
     check_unused(volume, draft.store.table(objects.Task))
     _check_uncloned(draft.store, volume)
     if in_trash(volume) and not force:

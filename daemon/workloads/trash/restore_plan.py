@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from daemon.leader.orchestration.placement.volume_failover import VolumePlacement
 from daemon.leader.orchestration.placement.volume_search import stop_users
 from daemon.node.errors import Kind, Refused
+from daemon.state.anonymous_changes import without_service
 from daemon.state.anonymous_volumes import clear_holder
 from daemon.state.backup_age import accept_present
 from daemon.state.claims import has_held_data, needs_claim, note_failure
@@ -84,6 +85,9 @@ def plan_restore_entries(draft: Draft, request: RestoreTrashRequest, is_admin: b
             raise Refused(f"entry {entry.id} is being restored already", Kind.NOT_POSSIBLE)
         if not has_held_data(entry.volume):
             raise Refused(f"the host of entry {entry.id} has not set it aside yet; start that host", Kind.NOT_POSSIBLE)
+        if entry.volume.search.restored:
+            words = f"the data of entry {entry.id} have not been found since the cluster was restored"
+            raise Refused(f"{words}; join or remove the hosts that are down in `fairway host ls`", Kind.NOT_POSSIBLE)
     return plan_transfers(draft, transfers, request.secrets, reseal)
 
 
@@ -235,6 +239,7 @@ class _Restoring:
         if owner is not None and (target is not None or _stays_anonymous(transfer)):
             volume.anonymous.CopyFrom(owner)
             clear_holder(volume)
+            self.reply.warnings.extend(without_service(draft, volume))
         self._apply(volume, settings)
         _note_choice(draft, volume)
         return volume

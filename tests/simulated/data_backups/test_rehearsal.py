@@ -28,6 +28,7 @@ from tests.simulated.backups import access, add_target
 from tests.simulated.data_backups.app import deployed, read, refused, write
 from tests.simulated.receivers import Receivers, create
 from tests.simulated.stretched import NAT, form, new_host
+from tests.simulated.trash.app import entries, load, wait_entries
 from tests.simulated.volumes import Data, compose, image
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.regions import World
@@ -356,3 +357,19 @@ def test_other_regions_hear_nothing_of_it(make_world: Callable[..., World], monk
     drill.fairway(*END)
     world.wait_state("us", "prod", Region.STATE_ANSWERING)
     world.wait(lambda: view.count("import"), "its tasks can call the export")
+
+
+def test_a_restored_cluster_lists_no_entry_whose_data_are_gone(world: World) -> None:
+    prod = world["prod"]
+    add_target(prod)
+    load(prod, "old/data", rows="mine")
+    prod.fairway("volume", "rm", "old/data")
+    wait_entries(prod, 1)
+    prod.fairway("backup", "cluster", "--to", "offsite")
+    prod.hosts[0].cut_power()
+    new = spare(world)
+    new.fairway("restore", *access(new, "offsite"), "--yes")
+    new.sleep(20)
+    assert "have not been found" in refused(new, "trash", "restore", entries(new)[0]["id"])
+    new.fairway("node", "rm", "--force", prod.hosts[0].name)
+    wait_entries(new, 0)

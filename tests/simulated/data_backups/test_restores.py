@@ -279,12 +279,15 @@ def test_a_dump_is_not_loaded_over_an_anonymous_volume(one: Cluster) -> None:
     write(one, db__rows="first")
     one.fairway("volume", "backup", "db/data")
     write(one, db__rows="second")
+    one.fairway("backup", "verify", "--drill", "--volume", "db/data")
+    one.sleep(15)
+    assert not entries(one)
     assert "fairway volume rm db/s.1@data-db" in refused(one, *RESTORE)
     one.fairway("scale", "db/s=0")
     removed = one.fairway("volume", "rm", "db/s.1@data-db")
     one.fairway(*RESTORE, "--detach")
     one.fairway("scale", "db/s=1")
-    one.wait_stored(lambda: status(Data(one, "db/data")).HasField("restored"), "it is restored")
+    one.wait_stored(lambda: not status(Data(one, "db/data")).HasField("run"), "it is restored")
     assert read(one, "db/rows") == "first"
     follow(one, removed)
     assert read(one, "db/rows") == "second"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.simulated.backups import add_target
@@ -145,3 +147,15 @@ def test_it_is_backed_up_and_restored(one):
     assert read(one, "db/rows") == "mine"
     follow(one, restored)
     assert read(one, "db/rows") == "later" and Data(one, NAME).volume.backup.cron
+
+
+@pytest.mark.parametrize("reads_the_deploy", [True, False])
+def test_a_renamed_service_is_told_how_to_get_its_data(one, reads_the_deploy):
+    filled(one, named={})
+    told = one.deploy((one.folder / "compose.yaml").read_text().replace('"s":', '"pg":'), "--settle", "0s")
+    if not reads_the_deploy:
+        told = one.fairway("trash", "restore", wait_entries(one, 1)[0]["id"])
+        assert re.search(rf"{NAME} +host-1 +- ", one.fairway("volume", "ls").stdout)
+    follow(one, told)
+    one.wait_serving("db/pg", 1)
+    assert one.container(one.serving("db/pg")[0]).read("/data/db/rows") == b"mine"

@@ -89,3 +89,13 @@ def test_an_entry_expires_with_its_secret_but_not_by_a_wrong_date(one, monkeypat
     assert len(entries(one)) == 1
     one.poll(lambda: not stored_volumes(one) and not len(one.store.table(TaskFile)), "all is gone", 40)
     assert not one.hosts[0].disks.stored() and "has expired" in events(one)
+
+
+def test_an_archive_that_cannot_fit_evicts_nothing(one):
+    load(one, "old/data", rows="mine")
+    one.fairway("volume", "rm", "old/data")
+    one.sleep(5)
+    with (path := one.folder / "large.tar").open("wb") as file:
+        file.truncate(one.hosts[0].kernel.system.disk_bytes + (1 << 30))
+    assert "does not fit" in refused(one, "volume", "import", "new/data", str(path))
+    assert len(entries(one)) == 1

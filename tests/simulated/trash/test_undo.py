@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -211,3 +212,32 @@ def test_a_folder_that_no_volume_uses_is_an_entry(one, pruned):
     one.fairway("trash", "restore", entries(one)[0]["id"])
     assert exported(one, "db/data", "rows") == "old"
     wait_entries(one, 0)
+
+
+def test_a_rename_is_taken_back_as_it_says(one):
+    one.load_image()
+    deploy(one)
+    write(one, rows="old")
+    deploy(one, named={"files": {}}, volumes=["files:/data"])
+    write(one, rows="new")
+    renamed = one.fairway("volume", "rename", "db/data", "db/files", "--replace")
+    assert read(one, "rows") == "old"
+    deploy(one)
+    for command in re.findall("`fairway ([^`]+)`", renamed.stderr):
+        one.fairway(*command.split())
+    assert (read(one, "rows"), exported(one, "db/files", "rows")) == ("old", "new")
+
+
+def test_an_import_names_a_likely_mistake(one):
+    one.load_image()
+    deploy(one, scale=0)
+    assert not load(one, "db/data", rows="mine").stderr
+    assert "no service mounts db/dat; the app uses data" in load(one, "db/dat", rows="mine").stderr
+    assert "is now empty" in load(one, "db/data", "--replace").stderr
+
+
+def test_an_app_that_has_some_of_its_data_is_not_new(one):
+    one.load_image()
+    deploy(one)
+    down(one)
+    assert "new app" not in deploy(one, named={"data": {}, "files": {}}).stdout

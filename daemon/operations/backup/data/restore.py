@@ -22,6 +22,7 @@ from daemon.operations.backup.data.hooks import Hooks, TaskHooks
 from daemon.operations.backup.data.retries import enter_phase
 from daemon.operations.backup.data.room import RoomMaker
 from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
+from daemon.state.anonymous_volumes import overwrite_refusal
 from daemon.state.volumes import uses
 from proto.data_backups_pb2 import BackupHooks, BackupResult, BackupRun
 from proto.objects_pb2 import DESIRED_STATE_RUNNING, HEALTH_HEALTHY, Volume
@@ -30,10 +31,11 @@ from proto.volume_data_pb2 import VolumeTarget
 from spec.formatting import plural
 from spec.volumes.backup_recipes import RECIPES, SUBPATH
 from spec.volumes.backups import DUMP
-from storage import file_dumps, postgres_settings, server_folders, volume_import
+from storage import file_dumps, initial_files, postgres_settings, server_folders, volume_import
 from storage.errors import NotFound, StorageFailure
 from storage.mount_sources import checked_folder
 from storage.restic.process import ResticFailure, Write
+from storage.trees import is_empty
 
 POLL_S = 0.25
 SETTLE_S = 3.0  # a service without a health check is ready at once
@@ -104,14 +106,17 @@ class Restorer:
 
     async def _staged(self, work: BackupContext, path: Path, target: VolumeTarget) -> BackupResult:
         run, result = work.job.run, BackupResult()
+        await self._check_data_inside(work, path)
         fresh = await _unpack(work, path, work.excluded() if run.load else [])
         loads = run.load and not await _unpack_file_dump(work, fresh)
-        settings = await trio.to_thread.run_sync(postgres_settings.hold_back, fresh) if loads else None
+        is_postgres = any(each.recipe == "postgres" for each in work.job.hooks.values())
+        settings = await trio.to_thread.run_sync(postgres_settings.hold_back, fresh, is_postgres) if loads else None
         await trio.to_thread.run_sync(server_folders.make_subpaths, fresh, work.job.subpaths)
         async with self._stage(work) as stage:
             await self._stop(work, stage)
             if settings is not None:
                 task_id, hooks = await self._start(work, stage, fresh)
+                await self._check_data_inside(work, path)  # again, for a service that had no task before
                 self.gate.end_checks(task_id)
                 result = await self._load(work, (task_id, hooks))
                 await self._stop(work, stage)
@@ -130,6 +135,18 @@ class Restorer:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(volume_import.commit, path)
         return result
+
+    async def _check_data_inside(self, work: BackupContext, path: Path) -> None:
+        """Raises StorageFailure if the volume is empty while the loading task has data in an anonymous one. That is
+        then where the load would go, and only the volume's own data are set aside."""
+        run, task_ids = work.job.run, {task_id for task_id, hooks in work.hooked() if hooks.HasField("load")}
+        if not run.load or work.volume.backup_status.loading:
+            return
+        for other in [each for each in self.view.volumes if each.anonymous.task_id in task_ids]:
+            if other.meta.created_unix_ms <= run.started_unix_ms and await trio.to_thread.run_sync(is_empty, path):
+                async with self.room.serving.files(other.meta.id) as data:
+                    if not await trio.to_thread.run_sync(initial_files.is_unwritten, data):
+                        raise StorageFailure(overwrite_refusal(other))
 
     @contextlib.asynccontextmanager
     async def _stage(self, work: BackupContext) -> AsyncIterator[Stage]:

@@ -14,7 +14,7 @@ from daemon.operations.backup.data.jobs import hooks_of, mounts_of
 from daemon.operations.backup.data.plan import CHANGING, is_running
 from daemon.operations.backup.data.replicated import check_alone, check_newest
 from daemon.state.anonymous_changes import image_of
-from daemon.state.anonymous_volumes import clear_holder, holder_of, is_mounted, of_service
+from daemon.state.anonymous_volumes import clear_holder, holder_of, is_mounted, of_service, overwrite_refusal
 from daemon.state.backup_histories import choices, require_one_history
 from daemon.state.backups import series_of
 from daemon.state.claims import has_held_data, needs_claim
@@ -41,6 +41,7 @@ from spec.formatting import names_text, utc_text
 from spec.volumes.anonymous import normal_target
 from spec.volumes.backups import DUMP, ID_CHARACTERS, is_relative_path
 from spec.volumes.storage import Can, full_name
+from spec.volumes.trash import in_trash
 
 PATH_BYTES_MAX = 4096
 
@@ -120,7 +121,7 @@ def restore_choice(
 def lacks_data(volume: Volume) -> bool:
     status = volume.backup_status
     sought = volume.HasField("search") and bool(volume.node_id)  # after a restore, also those without data are sought
-    return not volume.removing and (status.awaited or status.loading or sought)
+    return not (volume.removing or in_trash(volume)) and (status.awaited or status.loading or sought)
 
 
 def is_orphaned(volume: Volume, nodes: Mapping[str, Node]) -> bool:
@@ -201,12 +202,7 @@ def _check_not_hidden(draft: Draft, volume: Volume) -> None:
         for inner in of_service(draft, service):
             owner = inner.anonymous
             if owner.target.startswith(above) and is_mounted(owner, service.spec, image_of(draft, service)):
-                raise Refused(
-                    f"service {service.meta.name} keeps {owner.target} in the anonymous volume {full_name(inner)}, "
-                    "which the dump would overwrite with no way back. Move that to the trash first: "
-                    f"`fairway scale {service.app}/{service.meta.name}=0`, then `fairway volume rm {full_name(inner)}`",
-                    Kind.NOT_POSSIBLE,
-                )
+                raise Refused(overwrite_refusal(inner), Kind.NOT_POSSIBLE)
 
 
 def _destination(draft: Draft, source: Volume, other_name: str) -> Volume:

@@ -14,7 +14,7 @@ from daemon.state import lookup
 from daemon.state.draft import Draft
 from daemon.state.trash import added_entry_id
 from daemon.state.volume_release import is_being_released
-from daemon.workloads.commands.volume_import import plan_import, plan_imported
+from daemon.workloads.commands.volume_import import plan_import, plan_imported, unmounted_warnings
 from proto import storage_pb2 as storage
 from proto import volume_data_pb2 as messages
 from proto.process import clock
@@ -39,6 +39,7 @@ class ControlVolumes:
         passed = messages.ImportVolumeRequest()
         passed.start.app, passed.start.volume = volume.app, volume.meta.name
         passed.start.volume_id, passed.start.replace = volume.meta.id, first.start.replace
+        passed.start.archive_bytes = first.start.archive_bytes
         reply: messages.ImportVolumeReply = await call.forward_to(
             volume.node_id, "ImportVolume", with_first(passed, receive)
         )
@@ -46,6 +47,7 @@ class ControlVolumes:
             await call.commit(lambda draft: plan_imported(draft, volume.meta.id))
         reply.node = call.node_name(volume.node_id)
         reply.volume = full_name(volume)
+        reply.warnings.extend(unmounted_warnings(call.store, volume))
         return reply
 
     async def export_volume(self, request: storage.ExportVolumeRequest, call: Call, send: Send) -> None:

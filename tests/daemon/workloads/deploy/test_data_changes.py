@@ -168,14 +168,17 @@ def test_a_rollback_names_both_volumes():
     ("first", "words"),
     [
         (app(replicas=2, **STATEFUL), "no task mounts volume shop/data.2 any more; the data are kept"),
-        (app("", replicas=2), "hosts that are not upgraded yet delete the data"),
+        (
+            app("", replicas=2),
+            "hosts that are not upgraded yet delete the data in the anonymous volumes that it no longer mounts",
+        ),
     ],
 )
 def test_scaling_down_says_what_becomes_of_the_data(first, words):
     model = running(first)
     after = plan_scale(draft := Draft(model.store, 0, str), model.service("db"), 1)
     (warning,) = *service_data_warnings(model.store, after), *anonymous_warnings(draft)
-    assert warning.startswith(f"service db: {words}")
+    assert warning == f"service db: {words}"
 
 
 def test_the_volumes_of_an_app_that_is_down_can_be_removed():
