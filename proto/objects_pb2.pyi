@@ -1760,6 +1760,26 @@ Global___Link: _TypeAlias = Link  # noqa: Y015
 class Service(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class HostnamesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     META_FIELD_NUMBER: _builtins.int
     APP_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
@@ -1779,6 +1799,8 @@ class Service(_message.Message):
     ACTOR_FIELD_NUMBER: _builtins.int
     SKIPPED_FIELD_NUMBER: _builtins.int
     RENEWED_GENERATION_FIELD_NUMBER: _builtins.int
+    HOSTNAMES_FIELD_NUMBER: _builtins.int
+    REMOVED_IN_ORDER_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     """App's name"""
     generation: _builtins.int
@@ -1803,6 +1825,8 @@ class Service(_message.Message):
     """a rollback of its app brought this version without running it; needs feature level 10"""
     renewed_generation: _builtins.int
     """its tasks begin with new anonymous volumes; needs feature level 13"""
+    removed_in_order: _builtins.bool
+    """it is removed with a dependency or a dependant, and keeps its name until it is gone"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: the service's key in the file"""
@@ -1827,6 +1851,10 @@ class Service(_message.Message):
 
     @_builtins.property
     def autoscaling(self) -> _autoscale_pb2.Autoscaling: ...
+    @_builtins.property
+    def hostnames(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
+        """by slot, of those whose tasks are forgotten; needs feature level 14"""
+
     def __init__(
         self,
         *,
@@ -1849,10 +1877,12 @@ class Service(_message.Message):
         actor: _builtins.str = ...,
         skipped: _builtins.bool = ...,
         renewed_generation: _builtins.int = ...,
+        hostnames: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
+        removed_in_order: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "meta", b"meta", "rollout", b"rollout", "spec", b"spec", "traffic", b"traffic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removing", b"removing", "renewed_generation", b"renewed_generation", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "hostnames", b"hostnames", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removed_in_order", b"removed_in_order", "removing", b"removing", "renewed_generation", b"renewed_generation", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2238,6 +2268,7 @@ class Task(_message.Message):
     PERMISSION_SCOPE_FIELD_NUMBER: _builtins.int
     ZONE_FIELD_NUMBER: _builtins.int
     HAND_OVER_UNIX_MS_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
     REVISION_ID_FIELD_NUMBER: _builtins.int
     SPEC_REPLICAS_FIELD_NUMBER: _builtins.int
     SPEC_RESTARTED_FIELD_NUMBER: _builtins.int
@@ -2281,6 +2312,8 @@ class Task(_message.Message):
     """where its slot belongs, of a service with replicas for each zone"""
     hand_over_unix_ms: _builtins.int
     """when the leader asked it to hand its primary role over; 0: it is not asked"""
+    hostname: _builtins.str
+    """the default that it inherits from its slot; empty: the start of its id"""
     revision_id: _builtins.str
     """Only in the store, from feature level 9. Replies and hosts get `spec` instead.
     of the TaskRevision that has its spec
@@ -2350,13 +2383,14 @@ class Task(_message.Message):
         permission_scope: _permissions_pb2.PermissionScope.ValueType = ...,
         zone: _builtins.str = ...,
         hand_over_unix_ms: _builtins.int = ...,
+        hostname: _builtins.str = ...,
         revision_id: _builtins.str = ...,
         spec_replicas: _builtins.int = ...,
         spec_restarted: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "hostname", b"hostname", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__interrupted: _TypeAlias = _typing.Literal["interrupted"]  # noqa: Y015
     _WhichOneofArgType__interrupted: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted"]  # noqa: Y015
@@ -2471,6 +2505,8 @@ class TaskStatus(_message.Message):
     PRIMARY_FIELD_NUMBER: _builtins.int
     HAND_OVER_PROBLEM_FIELD_NUMBER: _builtins.int
     FILLED_TARGETS_FIELD_NUMBER: _builtins.int
+    SILENT_PORTS_FIELD_NUMBER: _builtins.int
+    UNTRIED_PORTS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     ready: _builtins.bool
     """may get traffic"""
@@ -2508,6 +2544,16 @@ class TaskStatus(_message.Message):
     def filled_targets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """mount points of its volumes that began with files of an image"""
 
+    @_builtins.property
+    def silent_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Declared TCP ports. The leader presets both from the task's predecessor, from feature level 14.
+        nothing answers there, and readiness does not wait for them
+        """
+
+    @_builtins.property
+    def untried_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """no task has shown yet whether it listens there"""
+
     def __init__(
         self,
         *,
@@ -2531,10 +2577,12 @@ class TaskStatus(_message.Message):
         primary: _builtins.bool = ...,
         hand_over_problem: _builtins.str = ...,
         filled_targets: _abc.Iterable[_builtins.str] | None = ...,
+        silent_ports: _abc.Iterable[_builtins.int] | None = ...,
+        untried_ports: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk_stop", b"disk_stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "silent_ports", b"silent_ports", "started_unix_ms", b"started_unix_ms", "state", b"state", "untried_ports", b"untried_ports"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2579,7 +2627,7 @@ class Endpoint(_message.Message):
     http_port: _builtins.int
     """of its task, which may differ from the service's during a rollout"""
     hostname: _builtins.str
-    """of its task, if its service sets one"""
+    """of its task, unless that is the start of its id"""
     kept: _builtins.bool
     """its host restarts it, and it gets traffic whenever that host finds it ready"""
     away: _builtins.bool

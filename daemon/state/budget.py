@@ -21,6 +21,7 @@ from daemon.state.cordons import cordons_of
 from daemon.state.draft import Draft
 from daemon.state.primaries import hand_over_first, hand_over_wait
 from daemon.state.services import gets_traffic, is_global, slots_of
+from daemon.state.stop_order import waits_in_drain
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, assigned, done_well, ended, serving, wanted
 from daemon.state.update_order import stops_first
@@ -123,7 +124,9 @@ def missing_member(
 def may_disrupt(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     """Returns whether a planner may stop the task, given the draft, before another is ready in its slot. If only its
     primary role is in the way, it is asked to hand that over."""
-    return not (draft_refusal(draft, task, nodes) or hand_over_first(draft, task, leaves=True))
+    return not (
+        draft_refusal(draft, task, nodes) or waits_in_drain(draft, task) or hand_over_first(draft, task, leaves=True)
+    )
 
 
 def update_wait(draft: Draft, service: objects.Service, old: objects.Task) -> str:

@@ -93,7 +93,7 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
 
 def _hostname(task: objects.Task, node: objects.Node) -> str:
     if not spec_of(task).container.hostname:
-        return ""
+        return task.hostname
     try:
         return spec_of(render_task_templates(task, node.meta.name, node.description.architecture)).container.hostname
     except TemplateError:
@@ -117,18 +117,30 @@ def weight_of(store: Store, task: objects.Task, node: objects.Node) -> int:
 
 
 def frontend_of(store: Store, service: objects.Service) -> objects.Frontend | None:
-    """Returns the service's frontend, or None if it has no network or is being removed."""
-    if service.removing or not service.spec.networks:
+    """Returns the service's frontend, or None if it has no network, or is being removed and no longer needed."""
+    if (service.removing and not service.removed_in_order) or not service.spec.networks:
         return None
     found = {
         name: network_of(store, service.meta.tenant, service.app, service.spec, name) for name in service.spec.networks
     }
     network_ids = {name: network.meta.id for name, network in found.items() if network is not None}
     frontend = frontend_with(service, network_ids, export_of(store, service))
+    if service.removing:
+        _unpublish(frontend)
     if service.spec.HasField("stateful"):
         lost = (task for task in store.table(objects.Task).by("service", service.meta.id) if _is_lost(store, task))
         frontend.lost_members.update({task.slot: task.address for task in sorted(lost, key=age_key)})
     return frontend
+
+
+def _unpublish(frontend: objects.Frontend) -> None:
+    """Takes away, in place, what another service may have claimed already."""
+    frontend.ClearField("export")
+    frontend.ClearField("fixed_addresses")
+    if frontend.http.routes:
+        frontend.http.ClearField("routes")
+    for port in frontend.ports:
+        port.published = 0
 
 
 def _is_lost(store: Store, task: objects.Task) -> bool:

@@ -6,6 +6,7 @@ import difflib
 from collections.abc import Iterable
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import caller_view
@@ -101,6 +102,8 @@ def find_tasks(store: Store, target: str) -> list[objects.Task]:
     if named:
         _require_one_tenant(target, named)
         return sorted(named, key=lambda task: task.meta.created_unix_ms)
+    if heirs := [task for task in tasks if target and task.hostname == target and not ended(task)]:
+        return heirs  # a default host name is the short id of an earlier task
     starting = [task for task in tasks if len(target) >= 4 and task.meta.id.startswith(target)]
     if len(starting) == 1:
         return starting

@@ -39,7 +39,7 @@ def is_scaled_to_zero(service: objects.Service) -> bool:
 
 
 def declared_tcp_ports(spec: objects.ServiceSpec) -> set[int]:
-    """Returns the ports on which a task must listen to be ready."""
+    """Returns the ports on which the spec says that its tasks listen."""
     return {port.target for port in spec.ports if port.protocol == "tcp"} | {spec.http.port} - {0}
 
 

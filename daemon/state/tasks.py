@@ -18,6 +18,7 @@ ENDED_STATES = frozenset(
     {objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED, objects.TASK_STATE_LOST},
 )
 _SYSTEM_PATHS = ("/etc/", "/dev/", "/proc/", "/sys/", "/run/", "/var/run/")
+STOP_GRACE_MS_DEFAULT = 10_000
 SETTLE_MS = 1_000  # a replacement without a health check is relied on only after running this long
 SETTLE_WITH_UPDATE_MS = 300  # the same, if the service has update settings, which handle later failures
 
@@ -95,6 +96,10 @@ def settled(task: objects.Task, now_unix_ms: int) -> bool:
         return serving(task)
     at = settled_at_unix_ms(task)
     return at is not None and at <= now_unix_ms
+
+
+def stop_grace_ms(spec: objects.ServiceSpec) -> int:
+    return spec.container.stop_grace_ms or STOP_GRACE_MS_DEFAULT
 
 
 def data_mounts(spec: objects.ServiceSpec) -> list[str]:

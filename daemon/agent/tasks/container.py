@@ -42,7 +42,7 @@ from daemon.agent.tasks.volumes import (
 from daemon.node.host.view import HostView
 from daemon.node.identity.variable_sealing import is_sealed
 from daemon.state.services import declared_tcp_ports
-from daemon.state.tasks import gone
+from daemon.state.tasks import gone, stop_grace_ms
 from net.addresses import GATEWAY_ADDRESS
 from net.errors import NetworkError
 from net.network import Network
@@ -62,7 +62,6 @@ from storage.volumes import LocalVolumes
 
 logger = logging.getLogger(__name__)
 
-STOP_GRACE_MS_DEFAULT = 10_000
 AFTER_HOOKS_MS_MIN = 2_000  # of the grace period, however long the pre_stop hooks took
 HOST_GATEWAY = "host-gateway"  # in extra_hosts: the host, whichever runs the task
 LISTEN_POLL_S_MIN = 0.02
@@ -186,7 +185,7 @@ class ContainerHost:
         around = (
             spec if owner is task else expand_templates(owner, self._view).spec.container
         )  # DNS follows the network
-        hostname = host_name(around, owner.meta.id)
+        hostname = host_name(around, owner)
         names, gateway = "", LOOPBACK
         if owner.spec.networks:
             gateway = GATEWAY_ADDRESS
@@ -434,8 +433,7 @@ class ContainerHost:
 
     async def stop(self, task: objects.Task) -> ObservedContainer | None:
         """See TaskHost."""
-        spec = task.spec.container
-        grace_ms = spec.stop_grace_ms or STOP_GRACE_MS_DEFAULT
+        grace_ms = stop_grace_ms(task.spec)
         left_ms = max(grace_ms - await self._hooks.pre_stop(task, grace_ms), min(grace_ms, AFTER_HOOKS_MS_MIN))
         try:
             exit = await self._runtime.stop(task.meta.id, await self._stop_signal(task), left_ms)

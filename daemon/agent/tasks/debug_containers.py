@@ -111,7 +111,7 @@ class DebugContainers:
                 spec=spec_of(start),
                 resources=objects.Resources(memory_limit_bytes=MEMORY_BYTES_MAX),
                 labels={LABEL_DEBUG: task.meta.id, LABEL_TASK: task.meta.name, LABEL_APP: task.app},
-                hostname=host_name(expand_templates(task, self._view).spec.container, task.meta.id),
+                hostname=host_name(expand_templates(task, self._view).spec.container, task),
                 files=self._files(task.meta.id),
                 joined=Joins(task.meta.id, joining.ALL),
                 confined=apparmor.confines(process_id),  # else it could not look at the task's processes

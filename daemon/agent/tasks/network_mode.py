@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from pathlib import Path
 
+from daemon.state.succession import default_hostname
 from proto import objects_pb2 as objects
 
 LOOPBACK = "127.0.0.1"
@@ -17,9 +18,9 @@ def address_within(task: objects.Task) -> str:
     return task.address if task.spec.networks else LOOPBACK
 
 
-def host_name(spec: objects.ContainerSpec, task_id: str) -> str:
+def host_name(spec: objects.ContainerSpec, task: objects.Task) -> str:
     """Returns the container's host name. As in Docker, it defaults to the host's if it shares the host's network."""
-    return spec.hostname or (socket.gethostname() if spec.host_network else task_id[:12])
+    return spec.hostname or (socket.gethostname() if spec.host_network else default_hostname(task))
 
 
 def resolv_conf(spec: objects.ContainerSpec, path: Path = RESOLV_CONF) -> str:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from copy import deepcopy
+from collections.abc import Iterable, Sequence
 
 from daemon.node.errors import Kind, Refused
 from daemon.state import anonymous_volumes
@@ -11,6 +10,7 @@ from daemon.state.draft import Draft
 from daemon.state.lookup import find_app
 from daemon.state.routes import losing_https
 from daemon.state.services import Part, external_ids, external_name, is_global, is_job
+from daemon.state.stop_order import needs_of
 from daemon.state.trash import Cause, added_entry_id, mark_removed, removal_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -67,8 +67,7 @@ def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects
 
 def plan_remove_service(draft: Draft, service: objects.Service) -> None:
     """Marks a service as being removed, unless it already is."""
-    if not service.removing:
-        draft.update(mark_removing(service))
+    mark_removing(draft, [service])
 
 
 def removal_warnings(store: Store, request: control.RemoveAppRequest) -> list[str]:
@@ -87,11 +86,9 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest, cause: Caus
     check_removable(store, app, store.table(objects.Network).by("app", key))
     if request.volumes:
         check_removable(store, app, store.table(objects.Volume).by("app", key))
-    names = []
-    for service in sorted(store.table(objects.Service).by("app", key), key=lambda one: one.meta.name):
-        names.append(service.meta.name)
-        if not service.removing:
-            draft.update(mark_removing(service))
+    services = sorted(store.table(objects.Service).by("app", key), key=lambda one: one.meta.name)
+    names = [service.meta.name for service in services]
+    mark_removing(draft, services)
     if request.volumes:
         unowned = (each for each in anonymous_volumes.of_app(draft, *key) if each.anonymous.service not in names)
         for volume in (*store.table(objects.Volume).by("app", key), *unowned):
@@ -122,11 +119,15 @@ def _app_or_its_volumes(store: Store, request: control.RemoveAppRequest) -> obje
     return find_app(store, request.app)
 
 
-def mark_removing(service: objects.Service) -> objects.Service:
-    """Returns a copy of the service that is marked as being removed."""
-    after = deepcopy(service)
-    after.removing = True
-    return after
+def mark_removing(draft: Draft, services: Sequence[objects.Service]) -> list[objects.Service]:
+    """Marks services of one app as being removed together. Returns the drafts of those that were not marked yet."""
+    needs = needs_of((service.meta.name, service.spec) for service in services)
+    needed = set().union(*needs.values())
+    marked = [draft.edit(service) for service in services if not service.removing]
+    for service in marked:
+        service.removing = True
+        service.removed_in_order = service.meta.name in needed or not needs[service.meta.name].isdisjoint(needs)
+    return marked
 
 
 def check_removable(store: Store, app: objects.App, parts: Iterable[Part]) -> None:

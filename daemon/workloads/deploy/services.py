@@ -64,14 +64,11 @@ class ServiceChanges:
             else:
                 self._create(name)
         self.reply.changes.sort(key=lambda change: change.service)
-        for service in removed:
-            if not service.removing:
-                marked = mark_removing(service)
-                marked.deployed = self.stored_app.generation
-                self.draft.update(marked)
-                self.reply.changes.add(
-                    action=Change.REMOVE, service=service.meta.name, replicas_before=self._count(service.spec)
-                )
+        for service in mark_removing(self.draft, removed):
+            service.deployed = self.stored_app.generation
+            self.reply.changes.add(
+                action=Change.REMOVE, service=service.meta.name, replicas_before=self._count(service.spec)
+            )
         self._ports.settle(self.draft, {service.meta.id for service in removed})
         check_listeners(self.store, self.app, {service.meta.id for service in stored})
 
@@ -128,7 +125,8 @@ class ServiceChanges:
         spec = with_restart(before.spec, self.app.services[name])
         after = deepcopy(before)
         after.spec.CopyFrom(spec)
-        after.removing, after.skipped = False, self.is_skipped(name)
+        after.removing = after.removed_in_order = False
+        after.skipped = self.is_skipped(name)
         of_spec, quiet_reasons = spec_changes(before.spec, spec)
         if (labels := self._labels(name)) or before.meta.labels:
             set_labels(after.meta, labels)

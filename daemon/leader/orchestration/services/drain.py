@@ -1,14 +1,15 @@
 """Stops the last tasks of a draining host: those tied to it by a volume, or that no other host can take. Pure.
 
 They cannot be replaced elsewhere first, so they are stopped once every movable task has moved, as far as their
-services' disruption budgets allow. Their successors stay pending, with a reason, until the host accepts tasks again.
+services' disruption budgets allow, and each after its dependants. Their successors stay pending, with a reason, until
+the host accepts tasks again.
 
 If the host is expected back, as in maintenance, its bind mounts and anonymous volumes tie tasks to it too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from daemon.state.allocator import host_ports
 from daemon.state.budget import may_disrupt
@@ -16,6 +17,7 @@ from daemon.state.cordons import cordons_of, is_temporarily_cordoned
 from daemon.state.draft import Draft
 from daemon.state.pending_reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Obstacles, hindered_by
 from daemon.state.services import is_global
+from daemon.state.stop_order import waits_in_drain
 from daemon.state.task_spec import spec_of
 from daemon.state.task_steps import stop_and_replace, stop_task
 from daemon.state.tasks import age_key, alive, assigned, has_local_data, named_volumes
@@ -46,8 +48,10 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
         if not tied:
             continue
         moving = [each for each in draft.volumes() if each.node_id == node.meta.id and each.HasField("move")]
-        for task in sorted(tied, key=age_key):
-            draft.isolate(task.service_id, _stop_tied_task, draft, task, nodes, moving)
+        # The others stop when most of their data have moved.
+        due = {task.meta.id: task for task in tied if not any(uses(task, volume) for volume in moving)}
+        for task in sorted(due.values(), key=age_key):
+            draft.isolate(task.service_id, _stop_tied_task, draft, task, nodes, due)
 
 
 def _can_move(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
@@ -55,12 +59,12 @@ def _can_move(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
 
 
 def _stop_tied_task(
-    draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node], moving: list[objects.Volume]
+    draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node], due_ids: Container[str]
 ) -> None:
     service, node = draft.get(objects.Service, task.service_id), nodes[task.node_id]
-    if service is None or service.removing or draft.full or not may_disrupt(draft, task, nodes):
+    if service is None or service.removing or draft.full or waits_in_drain(draft, task, due_ids):
         return
-    if not any(uses(task, volume) for volume in moving):  # else it stops when most of their data have moved
+    if may_disrupt(draft, task, nodes):
         stop_and_replace(draft, task, f"drain of {node.meta.name}", _inherits(task, node))
 
 

@@ -12,6 +12,7 @@ from daemon.state.anonymous_volumes import trash_with_service
 from daemon.state.claims import has_held_data
 from daemon.state.draft import Draft
 from daemon.state.services import external_ids, is_ordered, uses_external
+from daemon.state.stop_order import waits_for_dependants
 from daemon.state.task_spec import spec_of, spec_of_any
 from daemon.state.task_steps import mark_lost_tasks, stop_task
 from daemon.state.tasks import assigned, ended, gone, named_volumes
@@ -23,7 +24,7 @@ from spec.volumes.trash import in_trash
 
 
 def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
-    """Stops the service's tasks and, once none runs, deletes them, its leases and the service.
+    """Stops the service's tasks after those of its dependants, and then deletes them, its leases and the service.
 
     Tasks lost with a host do not block this: they stay, without a service, until the host is back and has cleaned
     up, or is removed.
@@ -34,13 +35,14 @@ def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, o
     lowest = 0
     if is_ordered(service.spec):
         lowest = max((task.slot for task in tasks if assigned(task) and not _over(draft, task)), default=0)
+    has_turn = not waits_for_dependants(draft, service, lambda other, _: other.removing)
     for task in tasks:
         if draft.full:
             return
-        if task.slot >= lowest or not assigned(task):
+        if (has_turn and task.slot >= lowest) or not assigned(task):
             stop_task(draft, task, "its service is removed")
         running = running or not _over(draft, task)
-    if running or not trash_with_service(draft, service):
+    if running or not has_turn or not trash_with_service(draft, service):
         return
     for task in draft.tasks_of(service.meta.id):
         if draft.full:

@@ -68,6 +68,7 @@ from daemon.state.services import (
     slots_of,
     zone_of_slot,
 )
+from daemon.state.succession import remember_hostnames
 from daemon.state.task_spec import spec_of
 from daemon.state.task_steps import create_task, mark_lost_tasks, prune_tasks, stop_task
 from daemon.state.tasks import (
@@ -191,6 +192,7 @@ def plan_service(
     slots.limits = limits_of_rollout(service, len(filled))
     if slots.limits.has_failure_action:
         slots.halted = False
+    remember_hostnames(draft, service, slots.tasks, remembered)
     in_turn = is_ordered(service.spec) and any(slot not in filled for slot in slots.stopping)
     for slot in sorted(slots.wanted, reverse=True):
         if slot not in filled:

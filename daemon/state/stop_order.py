@@ -1,0 +1,77 @@
+"""Orders the stops of tasks that end together: a service stops after those that depend on it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable
+
+from daemon.state.draft import Draft
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import ended, stop_grace_ms, wanted
+from proto.objects_pb2 import Service, ServiceSpec, Task
+
+OVERDUE_MS = 30_000  # beyond its grace period; a task that has not ended by then holds up nothing
+
+Needs = dict[str, set[str]]  # the names in `depends_on`, by service name
+
+
+def needs_of(specs: Iterable[tuple[str, ServiceSpec]]) -> Needs:
+    needs: Needs = {}
+    for name, spec in specs:
+        needs.setdefault(name, set()).update(each.service for each in spec.depends_on)
+    return needs
+
+
+def dependants_of(name: str, needs: Needs) -> set[str]:
+    """Returns the services that depend on this one, also through others. Versions from different deploys can form a
+    cycle, whose members do not count."""
+    needed_by: Needs = {}
+    for dependant, dependencies in needs.items():
+        for dependency in dependencies:
+            needed_by.setdefault(dependency, set()).add(dependant)
+    return _reachable(name, needed_by) - _reachable(name, needs)
+
+
+def _reachable(start: str, edges: Needs) -> set[str]:
+    found, waiting = {start}, [start]
+    while waiting:
+        fresh = edges.get(waiting.pop(), set()) - found
+        found |= fresh
+        waiting.extend(fresh)
+    return found
+
+
+def waits_for_dependants(draft: Draft, service: Service, stops_too: Callable[[Service, Task], bool]) -> bool:
+    """Returns whether a dependant has a task that must end first. `stops_too` selects those that end with the service;
+    the caller must see to it that they are told to stop."""
+    stored = draft.store.table(Service).grouped(_app_of_dependant, (service.meta.tenant, service.app))
+    others = {each.meta.name: draft.get(Service, each.meta.id) or each for each in stored}
+    names = dependants_of(service.meta.name, needs_of((name, each.spec) for name, each in others.items()))
+    for other in (others[name] for name in sorted(names)):
+        for task in draft.tasks_of(other.meta.id):
+            if task.node_id and not ended(task) and stops_too(other, task) and _is_awaited(draft, task):
+                return True
+    return False
+
+
+def waits_in_drain(draft: Draft, task: Task, due_ids: Container[str] = ()) -> bool:
+    """Returns whether a dependant on the task's host is being stopped, or is among the tasks that are due for it."""
+
+    def stops_too(_: Service, other: Task) -> bool:
+        return other.node_id == task.node_id and (other.meta.id in due_ids or not wanted(other))
+
+    service = draft.get(Service, task.service_id)
+    return service is not None and waits_for_dependants(draft, service, stops_too)
+
+
+def _is_awaited(draft: Draft, task: Task) -> bool:
+    stored = draft.store.get(Task, task.meta.id) or task
+    if wanted(stored):
+        return True
+    until_unix_ms = stored.meta.updated_unix_ms + stop_grace_ms(spec_of(task)) + OVERDUE_MS
+    if draft.now_unix_ms < until_unix_ms:
+        draft.wake_at(until_unix_ms)
+    return draft.now_unix_ms < until_unix_ms
+
+
+def _app_of_dependant(service: Service) -> list[tuple[str, str]]:
+    return [(service.meta.tenant, service.app)] if service.spec.depends_on else []

@@ -1,0 +1,78 @@
+"""Passes a slot's host name, and what is known of its ports, from one task to the next. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from daemon.state.draft import Draft
+from daemon.state.services import declared_tcp_ports, has_own_volumes, is_job, is_scaled_to_zero
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import assigned, ended, gone, serving, wanted
+from net.dns.docker_names import SHORT_ID_CHARACTERS
+from proto.objects_pb2 import TASK_STATE_LOST, Service, Task
+from proto.rules.levels import LIFE_CYCLE_LEVEL
+from raft.cluster_level import feature_level_of
+
+REMEMBERED_SLOTS_MAX = 100  # of a service, whose host names outlast the records of their tasks
+
+
+def default_hostname(task: Task) -> str:
+    return task.hostname or task.meta.id[:SHORT_ID_CHARACTERS]
+
+
+def succeed(draft: Draft, task: Task) -> None:
+    """Gives a task that is being assigned, in place, what it inherits."""
+    if feature_level_of(draft.store) < LIFE_CYCLE_LEVEL or is_job(spec_of(task)):
+        return
+    others = [each for each in draft.tasks_of(task.service_id, (task.slot,)) if each.meta.id != task.meta.id]
+    before = _predecessor(others, task.generation)
+    service = draft.get(Service, task.service_id) or Service()
+    name = default_hostname(before) if before is not None else service.hostnames.get(task.slot, "")
+    if not any(_may_run(each) and default_hostname(each) == name for each in others):
+        task.hostname = name
+    if declared := declared_tcp_ports(spec_of(task)):
+        if before is None and task.slot > 1:
+            before = _predecessor(draft.tasks_of(task.service_id, (1,)), task.generation)
+        _expect_ports(task, declared, before or Task())
+
+
+def remember_hostnames(draft: Draft, service: Service, tasks: Iterable[Task], filled: Collection[int]) -> None:
+    """Stores the host names of emptied slots, before their tasks are forgotten. As in Compose, a service that is only
+    scaled down gets new ones, unless each slot has its own data."""
+    if not (is_scaled_to_zero(service) or has_own_volumes(service.spec)):
+        return
+    emptied: dict[int, list[Task]] = {}
+    for task in tasks:
+        if task.slot not in filled and task.slot <= REMEMBERED_SLOTS_MAX and wanted(task):
+            emptied.setdefault(task.slot, []).append(task)
+    for slot in emptied:
+        last = _predecessor(draft.tasks_of(service.meta.id, (slot,)), service.generation)
+        is_new = last is not None and service.hostnames.get(slot) != default_hostname(last)
+        if last is not None and is_new and feature_level_of(draft.store) >= LIFE_CYCLE_LEVEL:
+            draft.edit(service).hostnames[slot] = default_hostname(last)
+
+
+def _predecessor(tasks: Iterable[Task], generation: int) -> Task | None:
+    """Returns the task that ran last, of that generation if any is. After a failed update, that is not the newest."""
+
+    def rank(task: Task) -> tuple[bool, bool, bool, int, str]:
+        is_certain = task.status.state != TASK_STATE_LOST or not gone(task)  # a host that returns updates it late
+        last_unix_ms = task.meta.updated_unix_ms if is_certain else task.meta.created_unix_ms
+        return task.generation == generation, serving(task), not ended(task), last_unix_ms, task.meta.id
+
+    return max(filter(assigned, tasks), key=rank, default=None)
+
+
+def _may_run(task: Task) -> bool:
+    return not (gone(task) or task.fenced) and (not ended(task) or task.status.state == TASK_STATE_LOST)
+
+
+def _expect_ports(task: Task, declared: set[int], before: Task) -> None:
+    """Leaves the ports required on which the predecessor answered. If a change drops all of those, its new ports are
+    required instead, so that a wrong number fails the update."""
+    silent = set(before.status.silent_ports)
+    answered = declared_tcp_ports(spec_of(before)) - silent - set(before.status.untried_ports)
+    optional = declared - answered - {spec_of(task).http.port}
+    task.status.silent_ports[:] = sorted(optional & silent)
+    if not answered or answered & declared:
+        task.status.untried_ports[:] = sorted(optional - silent)
