@@ -288,6 +288,9 @@ class Network:
         """Whether a service has a ready endpoint."""
         return any(each.ready for each in self._index.endpoints_of(service_id))
 
+    def has_endpoints(self, service_id: str) -> bool:
+        return bool(self._index.endpoints_of(service_id))
+
     async def reset_clients(self, service_id: str, address: str, process_id: int) -> None:
         """Resets the connections to a task of this host, except those of its service's tasks. Raises NetworkError."""
         members = {address, *(each.address for each in self._index.endpoints_of(service_id))}

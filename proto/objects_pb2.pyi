@@ -2507,6 +2507,7 @@ class TaskStatus(_message.Message):
     FILLED_TARGETS_FIELD_NUMBER: _builtins.int
     SILENT_PORTS_FIELD_NUMBER: _builtins.int
     UNTRIED_PORTS_FIELD_NUMBER: _builtins.int
+    SPARED_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     ready: _builtins.bool
     """may get traffic"""
@@ -2532,6 +2533,8 @@ class TaskStatus(_message.Message):
     """it passes its primary probe; of a lost task, it did"""
     hand_over_problem: _builtins.str
     """why its hand_over command has failed, while it is asked for"""
+    spared: _builtins.bool
+    """it is unhealthy, and its host lets it run for the reason in `message`"""
     @_builtins.property
     def hindrances(self) -> _containers.RepeatedScalarFieldContainer[Global___Hindrance.ValueType]:
         """of a pending task: what keeps hosts from it, as far as planners act on it"""
@@ -2579,10 +2582,11 @@ class TaskStatus(_message.Message):
         filled_targets: _abc.Iterable[_builtins.str] | None = ...,
         silent_ports: _abc.Iterable[_builtins.int] | None = ...,
         untried_ports: _abc.Iterable[_builtins.int] | None = ...,
+        spared: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk_stop", b"disk_stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "silent_ports", b"silent_ports", "started_unix_ms", b"started_unix_ms", "state", b"state", "untried_ports", b"untried_ports"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "state", b"state", "untried_ports", b"untried_ports"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2778,6 +2782,7 @@ class Frontend(_message.Message):
     CANARY_FIELD_NUMBER: _builtins.int
     FOLLOWS_PRIMARY_FIELD_NUMBER: _builtins.int
     LOST_MEMBERS_FIELD_NUMBER: _builtins.int
+    DEPENDS_ON_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service: _builtins.str
     app: _builtins.str
@@ -2827,6 +2832,10 @@ class Frontend(_message.Message):
     def lost_members(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
         """of a stateful service: slot -> address of a task whose host is down"""
 
+    @_builtins.property
+    def depends_on(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """names of the services that it needs while it runs"""
+
     def __init__(
         self,
         *,
@@ -2849,10 +2858,11 @@ class Frontend(_message.Message):
         canary: _http_pb2.Canary | None = ...,
         follows_primary: _builtins.bool = ...,
         lost_members: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
+        depends_on: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "export", b"export", "http", b"http", "policy", b"policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "export", b"export", "fixed_addresses", b"fixed_addresses", "follows_primary", b"follows_primary", "http", b"http", "labels", b"labels", "lost_members", b"lost_members", "network_aliases", b"network_aliases", "networks", b"networks", "policy", b"policy", "ports", b"ports", "scraped", b"scraped", "service", b"service", "service_id", b"service_id", "tenant", b"tenant", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "depends_on", b"depends_on", "export", b"export", "fixed_addresses", b"fixed_addresses", "follows_primary", b"follows_primary", "http", b"http", "labels", b"labels", "lost_members", b"lost_members", "network_aliases", b"network_aliases", "networks", b"networks", "policy", b"policy", "ports", b"ports", "scraped", b"scraped", "service", b"service", "service_id", b"service_id", "tenant", b"tenant", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -193,6 +193,8 @@ def _slot_mark(task: objects_pb2.Task, tries: int = TRIES_WITH_OTHERS_MAX) -> st
     state, restart = task.status.state, task.spec.restart
     if state == objects_pb2.TASK_STATE_RUNNING and task.status.ready:
         return "ready"
+    if state == objects_pb2.TASK_STATE_RUNNING and task.status.spared:
+        return "failed"
     policy = objects_pb2.RestartPolicy
     if state == objects_pb2.TASK_STATE_EXITED and task.status.exit_code == 0:
         return "going" if restart.condition == policy.CONDITION_ANY else "completed"

@@ -33,6 +33,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.host.saved_view import SavedView
 from daemon.node.host.view import HostView
 from daemon.node.process.watchdog import watched
+from daemon.state.stop_order import dependants_of, needs_of
 from daemon.state.volumes import uses
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport, HostState
@@ -109,6 +110,7 @@ class Agent:
         self._unsaved = trio.Event()
         self._nursery: trio.Nursery | None = None
         self._leaving = False
+        self._shuts_down = False
 
     # ---- what the leader's session calls ------------------------------------------------------------
 
@@ -288,6 +290,29 @@ class Agent:
         for runner in runners:
             await runner.finished.wait()
 
+    async def stop_for_shutdown(self) -> None:
+        """Stops the running containers, each after those that depend on it, and starts no others."""
+        self._shuts_down = True
+        apps: dict[tuple[str, str], list[TaskRunner]] = {}
+        for runner in self._runners.values():
+            apps.setdefault((runner.task.meta.tenant, runner.task.app), []).append(runner)
+        stopped = {runner: trio.Event() for runner in self._runners.values()}
+
+        async def stop(runner: TaskRunner, earlier: Sequence[TaskRunner]) -> None:
+            for other in earlier:
+                await stopped[other].wait()
+            await runner.end_with_host()
+            stopped[runner].set()
+
+        async with trio.open_nursery() as nursery:
+            for app, runners in apps.items():
+                needs = needs_of((each.task.service, each.task.spec) for each in runners)
+                for frontend in self.view.frontends_of(*app):  # a link of the chain may run on another host
+                    needs.setdefault(frontend.service, set(frontend.depends_on))
+                for runner in runners:
+                    names = dependants_of(runner.task.service, needs)
+                    nursery.start_soon(stop, runner, [each for each in runners if each.task.service in names])
+
     def _view_changed(self, kinds: Collection[str]) -> None:
         self._network.changed()  # even if the network is unchanged: it must report the new revision
         for follower in self._followers:
@@ -309,7 +334,7 @@ class Agent:
 
     def _reconcile(self) -> None:
         """Ensures a runner for every task of the view and every orphaned container. Never blocks."""
-        if not self._containers_known or self._nursery is None or self._leaving:
+        if not self._containers_known or self._nursery is None or self._leaving or self._shuts_down:
             return
         if not self.view.complete and not self._trusts_saved_view:
             return

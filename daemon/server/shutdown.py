@@ -17,11 +17,12 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.2
 LEADERLESS_S_MAX = 10.0  # longer than an election; when all hosts shut down, nobody is left to move tasks
+STOP_TASKS_S_MAX = 300
 AFTER_DRAIN_S_MAX = 20  # as TimeoutStopSec= of the unit
 
 
 async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
-    """Reports the stop to the leader and waits for a drain if one is due, in bounded time."""
+    """Reports the stop to the leader in bounded time. If the host shuts down, its tasks move or stop first."""
     view, drain_ms_max = parts.agent.view, parts.config.host.shutdown_drain_ms_max
     stop = DaemonLife.STOP_DAEMON
     if await parts.machine.system.shuts_down():
@@ -35,6 +36,17 @@ async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
         await parts.host_volumes.renewer.extend(stop_id)
     if stop == DaemonLife.STOP_HOST_DRAINED:
         await _wait_drained(parts, drain_ms_max / 1000)
+    if stop != DaemonLife.STOP_DAEMON:
+        await _stop_tasks(parts)
+
+
+async def _stop_tasks(parts: Parts) -> None:
+    """Otherwise systemd would send SIGTERM to all their processes at once, after the network has gone."""
+    notify(f"EXTEND_TIMEOUT_USEC={(STOP_TASKS_S_MAX + AFTER_DRAIN_S_MAX) * 1_000_000}\nSTATUS=stopping tasks")
+    with trio.move_on_after(STOP_TASKS_S_MAX):
+        await parts.agent.stop_for_shutdown()
+        return
+    logger.warning("shutting down after %d s, although some tasks have not stopped", STOP_TASKS_S_MAX)
 
 
 async def _wait_drained(parts: Parts, seconds_max: float) -> None:

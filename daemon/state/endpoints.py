@@ -184,6 +184,7 @@ def frontend_with(
         http=service.spec.http if service.spec.HasField("http") else None,
         export=export,
         canary=_canary_of(service) if service.spec.HasField("http") else None,
+        depends_on=[each.service for each in service.spec.depends_on if each.condition != each.CONDITION_COMPLETED],
         follows_primary=has_primary_probe(service.spec),
     )
 

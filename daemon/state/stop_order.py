@@ -31,6 +31,10 @@ def dependants_of(name: str, needs: Needs) -> set[str]:
     return _reachable(name, needed_by) - _reachable(name, needs)
 
 
+def dependencies_of(name: str, needs: Needs) -> set[str]:
+    return _reachable(name, needs) - {name}
+
+
 def _reachable(start: str, edges: Needs) -> set[str]:
     found, waiting = {start}, [start]
     while waiting:

@@ -26,6 +26,18 @@ Probe = Callable[[Sequence[str], int], Awaitable[tuple[int, bytes]]]
 class HealthReport:
     health: objects_pb2.Health.ValueType
     message: str  # of the last probe that failed; empty when healthy
+    spared: bool = False  # it is unhealthy, and has an excuse
+
+
+@dataclass(frozen=True)
+class Excuse:
+    """Says why a container whose check fails should run on."""
+
+    reason: str
+    is_starting: bool = False  # it does not count as unhealthy yet
+
+
+FindExcuse = Callable[[bool], Excuse | None]  # is told after each probe whether that has passed
 
 
 async def run_healthcheck(
@@ -33,14 +45,19 @@ async def run_healthcheck(
     probe: Probe,
     report: Callable[[HealthReport], None],
     health: objects_pb2.Health.ValueType = Health.HEALTH_STARTING,
+    find_excuse: FindExcuse | None = None,
 ) -> None:
     """Reports `health` (what is known of it, after a restart of the daemon) at once and then each change; returns
     when the container is gone.
 
     `probe` raises NotFound for that. A containerd that does not answer says nothing about the container.
+    When an excuse ends, the container gets all its retries again.
     """
     state = HealthState(started_ms=_now_ms(), health=health)
     report(HealthReport(state.health, ""))
+    excuse: Excuse | None = None
+    told: tuple[int, Excuse | None] = state.health, None
+    unexcused_count = 0
     while True:
         await trio.sleep(health_plan.wait_ms(check, state, _now_ms()) / 1000)
         try:
@@ -55,10 +72,22 @@ async def run_healthcheck(
             passed, message = False, f"no answer within {check.timeout_ms} ms"
         except RuntimeFailure as error:
             passed, message = False, str(error)
-        after = health_plan.after_probe(check, state, passed, _now_ms())
-        if after.health != state.health:
-            report(HealthReport(after.health, "" if after.health == Health.HEALTH_HEALTHY else message))
-        state = after
+        state = health_plan.after_probe(check, state, passed, _now_ms())
+        found = find_excuse(passed) if find_excuse is not None else None
+        unexcused_count = 0 if passed or found else unexcused_count + 1
+        if passed or found or unexcused_count >= check.retries:
+            excuse = found
+        verdict = state.health, excuse if state.health == Health.HEALTH_UNHEALTHY else None
+        if verdict != told:
+            told = verdict
+            report(_report_of(*verdict, message))
+
+
+def _report_of(health: objects_pb2.Health.ValueType, excuse: Excuse | None, message: str) -> HealthReport:
+    if excuse is None:
+        return HealthReport(health, "" if health == Health.HEALTH_HEALTHY else message)
+    message = f"it runs on, since {excuse.reason}; {message}"
+    return HealthReport(Health.HEALTH_STARTING if excuse.is_starting else health, message, not excuse.is_starting)
 
 
 def _now_ms() -> int:
@@ -69,4 +98,4 @@ def _readable(output: bytes) -> str:
     return output.decode(errors="replace").strip()[:OUTPUT_LENGTH_MAX]
 
 
-__all__ = ["Check", "HealthReport", "Probe", "effective", "run_healthcheck"]
+__all__ = ["Check", "Excuse", "FindExcuse", "HealthReport", "Probe", "effective", "run_healthcheck"]

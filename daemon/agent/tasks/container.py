@@ -15,14 +15,15 @@ from daemon.agent.images.agent import ImageAgent
 from daemon.agent.project_files import ProjectFilesAgent
 from daemon.agent.secrets import SecretAgent
 from daemon.agent.task_failure import TaskFailure
-from daemon.agent.tasks import etc_files
+from daemon.agent.tasks import etc_files, excuses
 from daemon.agent.tasks.attachments import GONE, Attachments
 from daemon.agent.tasks.etc_files import TaskFolders
 from daemon.agent.tasks.hooks import TaskHooks
 from daemon.agent.tasks.init_tasks import InitTasks
+from daemon.agent.tasks.listeners import Listeners
 from daemon.agent.tasks.network_mode import LOOPBACK, SELF, address_within, host_name, resolv_conf
 from daemon.agent.tasks.permissions import HostGuard
-from daemon.agent.tasks.probes import TaskProbes
+from daemon.agent.tasks.probes import SEEN_READY, TaskProbes
 from daemon.agent.tasks.restore_gate import RestoreGate
 from daemon.agent.tasks.runner import Readiness
 from daemon.agent.tasks.saved_state import SavedTaskState
@@ -35,20 +36,20 @@ from daemon.agent.tasks.volumes import (
     TaskVolume,
     fill_from_image,
     filled_targets,
+    has_empty_data,
     runtime_mount,
     volume_ids,
     with_volumes,
 )
 from daemon.node.host.view import HostView
 from daemon.node.identity.variable_sealing import is_sealed
-from daemon.state.services import declared_tcp_ports
 from daemon.state.tasks import gone, stop_grace_ms
 from net.addresses import GATEWAY_ADDRESS
 from net.errors import NetworkError
 from net.network import Network
 from proto import objects_pb2 as objects
 from runtime.errors import AlreadyExists, CannotStart, NotFound, RuntimeFailure
-from runtime.health.healthcheck import Check, HealthReport, effective, run_healthcheck
+from runtime.health.healthcheck import effective
 from runtime.health.probes import AT_ONCE_MAX as PROBES_AT_ONCE_MAX
 from runtime.health.probes import Way
 from runtime.model import BindMount, ContainerExit, ContainerRequest, ObservedContainer, TmpfsMount
@@ -64,8 +65,6 @@ logger = logging.getLogger(__name__)
 
 AFTER_HOOKS_MS_MIN = 2_000  # of the grace period, however long the pre_stop hooks took
 HOST_GATEWAY = "host-gateway"  # in extra_hosts: the host, whichever runs the task
-LISTEN_POLL_S_MIN = 0.02
-LISTEN_POLL_S_MAX = 0.5
 IDLE_POLL_S = 0.1
 ADMISSION_S_USUAL = 1.0
 LINGER_S = 1.2  # a first packet that got lost on its way here comes again after one second (RFC 6298)
@@ -269,6 +268,8 @@ class ContainerHost:
                 paths,
                 subpaths,
             )
+            if await trio.to_thread.run_sync(has_empty_data, task.spec, prepared):
+                self._notes.note_new_volume(task.meta.id)
             if fresh := [mount for mount in prepared if mount.wants_image_content]:
                 await self._runtime.images.with_files(
                     task.image_digest, partial(fill_from_image, fresh, task.image_digest)
@@ -328,21 +329,31 @@ class ContainerHost:
         config = await self._runtime.images.config(task.image_digest)
         own = task.spec.container.healthcheck if task.spec.container.HasField("healthcheck") else None
         check = effective(own, config.healthcheck)
-        if task.spec.container.HasField("probes"):
-            await self._watch_probes(task, pid, check, known, report)
-            return
-        if not known.ready:
-            await self._wait_listening(task, pid, report)
-            await self._wait_admitted(task, report)
-        if check is not None:
-            await self._wait_unhealthy(task.meta.id, check, known, report)
-            return
-        report(Readiness(ready=True))
-        await trio.sleep_forever()
+        listeners = Listeners(self._network, task, pid, known, report)
 
-    async def _watch_probes(
-        self, task: objects.Task, pid: int, check: Check | None, known: Readiness, report: Callable[[Readiness], None]
-    ) -> None:
+        async def reachable(tell: Callable[[Readiness], None]) -> None:
+            await listeners.wait(tell)
+            await self._wait_admitted(task, tell)
+
+        def circumstances() -> excuses.Circumstances:
+            if self._restore_gate.is_closed(task):  # the failure ends the restore, and brings the old data back
+                return excuses.Circumstances()
+            has_new_volume = self._notes.has_new_volume(task.meta.id)
+            return excuses.observe(task, self._view, self._network, has_new_volume, listeners.all_silent)
+
+        find_excuse = excuses.Excuses(circumstances, known.ready or known.health in SEEN_READY).after_check
+        probes, way = task.spec.container.probes, self._way_into(task, pid)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(listeners.follow)
+            if check is None and not task.spec.container.HasField("probes"):
+                if not known.ready:
+                    await reachable(listeners.report)
+                listeners.report(Readiness(ready=True))
+                await trio.sleep_forever()
+            await TaskProbes(probes, check, way, known, listeners.report, find_excuse).run(reachable)
+            nursery.cancel_scope.cancel()
+
+    def _way_into(self, task: objects.Task, pid: int) -> Way:
         async def connect(port: int) -> trio.abc.Stream:
             try:
                 return await self._network.inside.connect(pid, address_within(task), port)
@@ -352,52 +363,7 @@ class ContainerHost:
         async def execute(command: Sequence[str], timeout_ms: int) -> tuple[int, bytes]:
             return await self._runtime.run_check(task.meta.id, command, timeout_ms)
 
-        async def reachable(tell: Callable[[Readiness], None]) -> None:
-            await self._wait_listening(task, pid, tell)
-            await self._wait_admitted(task, tell)
-
-        way = Way(address_within(task), connect, execute, self._probe_limiter)
-        await TaskProbes(task.spec.container.probes, check, way, known, report).run(reachable)
-
-    async def _wait_unhealthy(
-        self, task_id: str, check: Check, known: Readiness, report: Callable[[Readiness], None]
-    ) -> None:
-        failed = trio.Event()
-
-        def note(health: HealthReport) -> None:
-            words = f"unhealthy: {health.message}" if health.message else ""
-            if health.health == objects.HEALTH_STARTING:
-                words = words or "running; its health check has not passed yet"
-            report(Readiness(health.health == objects.HEALTH_HEALTHY, health.health, words))
-            if health.health == objects.HEALTH_UNHEALTHY:
-                failed.set()
-
-        async def probe(command: Sequence[str], timeout_ms: int) -> tuple[int, bytes]:
-            return await self._runtime.run_check(task_id, command, timeout_ms)
-
-        async with trio.open_nursery() as nursery:
-            # A task that was healthy under the previous daemon stays so until a probe says otherwise.
-            before = objects.HEALTH_HEALTHY if known.ready else objects.HEALTH_STARTING
-            nursery.start_soon(run_healthcheck, check, probe, note, before)
-            await failed.wait()
-            nursery.cancel_scope.cancel()
-
-    async def _wait_listening(self, task: objects.Task, pid: int, report: Callable[[Readiness], None]) -> None:
-        """Waits until every declared TCP port answers on the task's own address, so that no request is refused."""
-        wanted = declared_tcp_ports(task.spec)
-        if not wanted or task.spec.container.network_shared:  # those who share it may start once it is ready
-            return
-        poll_s = LISTEN_POLL_S_MIN
-        with await self._network.inside.sockets(pid) as sockets:
-            reached = sockets.answering if task.spec.networks else sockets.listening
-            while missing := wanted - reached():
-                ports = ", ".join(map(str, sorted(missing)))
-                message = f"running; nothing listens on port {ports} yet"
-                if missing <= sockets.listening():
-                    message = f"running; port {ports} answers on 127.0.0.1 only: have it listen on 0.0.0.0"
-                report(Readiness(False, message=message))
-                await trio.sleep(poll_s)
-                poll_s = min(poll_s * 1.5, LISTEN_POLL_S_MAX)
+        return Way(address_within(task), connect, execute, self._probe_limiter)
 
     async def _wait_admitted(self, task: objects.Task, report: Callable[[Readiness], None]) -> None:
         """Waits until this host's firewall admits traffic to the task, or its first clients would be refused."""

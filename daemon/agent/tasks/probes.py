@@ -1,8 +1,8 @@
 """Runs one task's start, live, ready and primary probes, together with its health check.
 
 A task is ready when it is reachable, its start probe has passed once, and its ready probe and health check pass. It
-is replaced when its start probe, live probe or health check fails. With a primary probe, it is ready only once its role
-is known.
+is replaced when its start probe, live probe or health check fails; excuses.py has the exceptions for the last. With a
+primary probe, it is ready only once its role is known.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import trio
 
 from daemon.agent.tasks.runner import Readiness
 from proto import objects_pb2 as objects
-from runtime.health.healthcheck import Check, HealthReport, run_healthcheck
+from runtime.health.healthcheck import Check, FindExcuse, HealthReport, run_healthcheck
 from runtime.health.probe_plan import Kind, ProbeState
 from runtime.health.probes import Way, run_probe
 
@@ -24,7 +24,17 @@ Report = Callable[[Readiness], None]
 class TaskProbes:
     """Derives readiness from probes. `known`, the previous daemon's result, applies until a probe changes it."""
 
-    def __init__(self, probes: objects.Probes, check: Check | None, way: Way, known: Readiness, report: Report) -> None:
+    def __init__(
+        self,
+        probes: objects.Probes,
+        check: Check | None,
+        way: Way,
+        known: Readiness,
+        report: Report,
+        find_excuse: FindExcuse | None = None,
+    ) -> None:
+        self._find_excuse = find_excuse
+        self._is_spared = False
         self._probes = probes
         self._check = check
         self._way = way
@@ -76,7 +86,9 @@ class TaskProbes:
                 self._report_readiness()
             if self._check is not None:
                 before = objects.HEALTH_STARTING if "check" in self._waits else objects.HEALTH_HEALTHY
-                nursery.start_soon(run_healthcheck, self._check, self._execute_check, self._note_check, before)
+                nursery.start_soon(
+                    run_healthcheck, self._check, self._execute_check, self._note_check, before, self._find_excuse
+                )
 
     async def _execute_check(self, command: object, timeout_ms: int) -> tuple[int, bytes]:
         assert self._check is not None
@@ -110,13 +122,16 @@ class TaskProbes:
 
     def _note_check(self, now: HealthReport) -> None:
         self._tolerated = ""
-        if now.health == objects.HEALTH_UNHEALTHY and self._probes.keep_unhealthy:
+        self._is_spared = now.spared and not self._probes.keep_unhealthy
+        if now.health == objects.HEALTH_UNHEALTHY and (now.spared or self._probes.keep_unhealthy):
             self._tolerated = f"unhealthy: {now.message}"
             self._set("check", f"its health check fails ({now.message})" if "check" in self._waits else None)
         elif now.health == objects.HEALTH_UNHEALTHY:
             self._end(now.message)
+        elif now.health == objects.HEALTH_HEALTHY:
+            self._set("check", None)
         else:
-            self._set("check", None if now.health == objects.HEALTH_HEALTHY else "its health check has not passed yet")
+            self._set("check", "its health check has not passed yet" + (f" ({now.message})" if now.message else ""))
 
     def _set(self, part: str, words: str | None) -> None:
         if words is None:
@@ -136,7 +151,9 @@ class TaskProbes:
         elif not self._waits:
             self._was_ready = True
             health = objects.HEALTH_UNHEALTHY if self._tolerated else objects.HEALTH_HEALTHY
-            self._report(Readiness(True, health, self._tolerated, self._primary))
+            self._report(Readiness(True, health, self._tolerated, self._primary, self._is_spared))
+        elif self._is_spared and not self._was_ready:
+            self._report(Readiness(False, objects.HEALTH_UNHEALTHY, self._tolerated, self._primary, spared=True))
         else:
             health = objects.HEALTH_NOT_READY if self._was_ready else objects.HEALTH_STARTING
             words = "; ".join(filter(None, self._waits.values()))

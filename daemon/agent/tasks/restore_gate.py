@@ -71,13 +71,13 @@ class RestoreGate:
         if task_id in self._checks:
             self._checks[task_id].cancel()
 
-    def _is_closed(self, task: Task) -> bool:
+    def is_closed(self, task: Task) -> bool:
         restored = (each for each in self._view.volumes if each.backup_status.loading or is_staging(each))
         return any(uses(task, each) for each in restored)
 
     async def watch(self, task: Task, watch: Callable[[Report], Awaitable[None]], report: Report) -> None:
         """Runs `watch` and forwards its reports, withholding readiness during a restore."""
-        if not task.spec.container.mounts or not self._is_closed(task):
+        if not task.spec.container.mounts or not self.is_closed(task):
             await watch(report)
             return
         closed, last, task_id = True, Readiness(False), task.meta.id
@@ -90,7 +90,7 @@ class RestoreGate:
 
         async def open_later() -> None:
             nonlocal closed
-            while self._is_closed(task):  # noqa: ASYNC110 only during a restore
+            while self.is_closed(task):  # noqa: ASYNC110 only during a restore
                 await trio.sleep(POLL_S)
             closed = False
             if not checks.cancel_called and self._is_wanted(task_id):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 import trio
@@ -17,6 +17,7 @@ import trio
 from daemon.agent.disconnected.restarts import Restarts
 from daemon.agent.task_failure import TaskFailure
 from daemon.agent.tasks.plan import ENDED, Container, Observation, Step, next_step
+from daemon.agent.tasks.ports import Ports
 from daemon.agent.tasks.role import RoleHost, TaskRole
 from daemon.agent.tasks.start_progress import StartProgress
 from daemon.agent.tasks.volumes import FenceKill
@@ -50,6 +51,8 @@ class Readiness:
     health: objects.Health.ValueType = NO_HEALTH
     message: str = ""
     primary: bool = False  # it passes its primary probe
+    spared: bool = False  # it is unhealthy, and runs on
+    ports: Ports | None = None  # None: as before
 
 
 class TaskHost(RoleHost, Protocol):
@@ -130,6 +133,7 @@ class TaskRunner:
         self._failing = ""
         self._ended_by_operator = False
         self._grace_ms = 0
+        self._ends_with_host = False
         self._restarts = restarts if is_kept(task.spec) else None
         self._restart: Restart | None = None  # that is due
         self._attempt = task.attempt
@@ -185,6 +189,25 @@ class TaskRunner:
         self._ended_by_operator, self._grace_ms = True, grace_ms
         self._wake.set()
         return True
+
+    async def end_with_host(self) -> None:
+        """Stops the container, because the host shuts down. The cluster hears only that the task is not ready, and so
+        treats it like any task that ends with its host, whatever its exit code and restart policy."""
+        self._ends_with_host = True
+        self._wake.set()
+        if self._container is Container.RUNNING:
+            await self.over.wait()
+
+    async def _stop_with_host(self) -> None:
+        self.status.ready = False
+        self._progress("its host shuts down")
+        try:
+            if self._was_ready:
+                await self._await_withdrawal()
+            await self._host.stop(self.task)
+        finally:
+            self.over.set()
+        await trio.sleep_forever()
 
     def observe(self, container: ObservedContainer | None) -> None:
         """Records the container's current state in containerd; None means that there is no container."""
@@ -246,6 +269,8 @@ class TaskRunner:
                 await self._start()
             case Step.RESTART:
                 await self._start_again()
+            case Step.WATCH if self._ends_with_host:
+                await self._stop_with_host()
             case Step.WATCH:
                 await self._watch()
             case Step.AWAIT_WITHDRAWAL:
@@ -358,7 +383,9 @@ class TaskRunner:
 
     @property
     def _readiness(self) -> Readiness:
-        return Readiness(self.status.ready, self.status.health, self.status.message, self.status.primary)
+        status = self.status
+        ports = Ports(frozenset(status.silent_ports), frozenset(status.untried_ports))
+        return Readiness(status.ready, status.health, status.message, status.primary, status.spared, ports)
 
     async def _watch_readiness(self, pid: int, scope: trio.CancelScope) -> None:
         await self._host.wait_ready(self.task, pid, self._readiness, self._report_ready)
@@ -371,10 +398,15 @@ class TaskRunner:
         self._was_ready = self._was_ready or now.ready
         if now.ready:
             self._withdrawn = False
+        now = replace(now, message=now.message[:MESSAGE_CHARACTERS_MAX], ports=now.ports or before.ports)
         if now != before:
+            assert now.ports is not None
+            self.status.silent_ports[:] = sorted(now.ports.silent)
+            self.status.untried_ports[:] = sorted(now.ports.untried)
+            self.status.spared = now.spared
             self.status.ready = now.ready
             self.status.health = now.health
-            self.status.message = now.message[:MESSAGE_CHARACTERS_MAX]
+            self.status.message = now.message
             self.status.primary = now.primary
             self._reported(self)
             self._role.update(self.task, now.primary)

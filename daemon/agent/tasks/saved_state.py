@@ -19,6 +19,7 @@ from proto.objects_pb2 import TaskStatus
 logger = logging.getLogger(__name__)
 
 _UNSTARTED = "unstarted"
+_NEW_VOLUME = "new-volume"
 _END = ".end"  # beside the task's folder, which may be removed before the leader has heard of the end
 
 
@@ -38,6 +39,13 @@ class SavedTaskState:
     def unstarted(self, task_id: str) -> bool:
         """Returns whether the task's container, if it has one, is known not to have run its program."""
         return (self.folder / task_id / _UNSTARTED).exists()
+
+    def note_new_volume(self, task_id: str) -> None:
+        """Marks a task that is being created as the first on one of its volumes. Raises OSError."""
+        (self.folder / task_id / _NEW_VOLUME).touch()
+
+    def has_new_volume(self, task_id: str) -> bool:
+        return (self.folder / task_id / _NEW_VOLUME).exists()
 
     def note_end(self, task_id: str, status: TaskStatus) -> None:
         """Saves the final status before the container is removed. A failure is only logged."""

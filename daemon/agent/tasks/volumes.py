@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -9,13 +10,16 @@ from pathlib import Path
 from typing import Protocol
 
 from daemon.node.host.view import HostView
-from daemon.state.tasks import named_volumes
+from daemon.state.tasks import data_mounts, named_volumes
 from proto import objects_pb2 as objects
+from proto.objects_pb2 import ServiceSpec
 from runtime.model import BindMount, ContainerRequest, TmpfsMount
+from spec.volumes.anonymous import normal_target
 from spec.volumes.storage import Can, capabilities
 from storage import initial_files
 from storage.errors import InvalidMount
 from storage.population import populate
+from storage.trees import is_empty
 from storage.volumes import PreparedMount
 
 FENCE_VARIABLE = "FAIRWAY_FENCE"
@@ -101,3 +105,16 @@ def fill_from_image(mounts: Sequence[PreparedMount], image_digest: str, image_ro
 def filled_targets(volumes: Sequence[PreparedMount]) -> list[str]:
     """Returns the mount points of the volumes that began with files of an image. Blocks."""
     return [each.target for each in volumes if each.source and initial_files.read(each.source).has_files]
+
+
+def has_empty_data(spec: ServiceSpec, mounts: Iterable[PreparedMount]) -> bool:
+    """Returns whether the task is the first to write to one of its volumes, or to a folder of the host. Blocks."""
+    volumes = (each for each in spec.container.mounts if each.kind == each.KIND_VOLUME)
+    paths = (each for each in spec.container.mounts if each.source.rstrip("/") in data_mounts(spec))
+    targets = {normal_target(each.target) for each in (*volumes, *paths)}
+    for mount in mounts:
+        if mount.source is not None and not mount.read_only and (mount.wants_image_content or mount.target in targets):
+            with contextlib.suppress(OSError):
+                if is_empty(mount.source):
+                    return True
+    return False

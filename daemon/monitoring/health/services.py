@@ -117,16 +117,14 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
         yield problem(names.OOM_KILL, oom)
         causes += [(own, names.OOM_KILL)] if oom.task is health.crashes[-1] else []
     if loop := health.restart_loop():
-        yield problem(names.RESTART_LOOP, loop, excused=planned, causes=causes)
+        yield problem(names.RESTART_LOOP, _with_idle_dependency(loop, service, context), excused=planned, causes=causes)
         causes = [*causes, (own, names.RESTART_LOOP)]
     elif health.crashes:
         still = health.last_crash() if (own, names.RESTART_LOOP) in context.firing else None
         yield problem(names.RESTART_LOOP, still or ServiceProblem("", ""), excused=True)
     if short := health.shortfall():
         starting = _is_starting(health)
-        if stopped := next((each for each in _dependencies(service, context) if is_scaled_to_zero(each.service)), None):
-            message = f"{short.message}; it depends on {stopped.name}, which is scaled to 0"
-            short = replace(short, message=message, advice=advice_on(service, f"run `fairway scale {stopped.name}=1`"))
+        short = _with_idle_dependency(short, service, context)
         yield problem(names.BELOW_REPLICAS, short, excused=planned or starting, starting=starting, causes=causes)
     elif _has_clients(service) and (over := health.completion()):
         yield problem(names.BELOW_REPLICAS, over, critical=not health.ready)
@@ -150,6 +148,15 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
         )
 
 
+def _with_idle_dependency(trouble: ServiceProblem, service: objects.Service, context: HealthContext) -> ServiceProblem:
+    """Names a dependency that is scaled to 0 as the cause, since that has no problem of its own to refer to."""
+    for other in _dependencies(service, context):
+        if is_scaled_to_zero(other.service):
+            message = f"{trouble.message}; it depends on {other.name}, which is scaled to 0"
+            return replace(trouble, message=message, advice=advice_on(service, f"run `fairway scale {other.name}=1`"))
+    return trouble
+
+
 def _of_autoscaling(health: ServiceHealth) -> Iterator[Problem]:
     service, found = health.service, health.service.autoscaling
     is_blind = service.spec.HasField("autoscale") and found.state == found.STATE_UNKNOWN
@@ -168,10 +175,22 @@ def _of_serving_tasks(health: ServiceHealth, context: HealthContext) -> Iterator
     """Reports tasks that get traffic although their health check fails, or nobody can tell whether they run."""
     service, ready = health.service, health.ready_tasks
     if found := health.tolerated_failure():
+        found = _with_idle_dependency(found, service, context)
+        planned, causes = _outside_causes(health, context)
         assert found.task is not None
         critical = all(task.status.health == objects.HEALTH_UNHEALTHY for task in ready)
         host = context.name_of(found.task.node_id)
-        yield Problem(names.TASKS_UNHEALTHY, service, found.message, found.advice, critical, task=found.task, node=host)
+        yield Problem(
+            names.TASKS_UNHEALTHY,
+            service,
+            found.message,
+            found.advice,
+            critical,
+            task=found.task,
+            node=host,
+            excused=planned,
+            causes=causes,
+        )
     elif ids := sorted({task.node_id for task in ready} & context.without_runtime):
         hosts = names_text(sorted(map(context.name_of, ids)), "hosts")
         yield Problem(

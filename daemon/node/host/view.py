@@ -181,6 +181,10 @@ class HostView:
         item = self.item(f"frontend/{service_id}")
         return None if item is None else item.frontend
 
+    def frontends_of(self, tenant: str, app: str) -> list[Frontend]:
+        frontends = (item.frontend for item in self._of("frontend"))
+        return [each for each in frontends if each.app == app and each.tenant == tenant]
+
     def alert_rules(self, service_id: str) -> Sequence[AlertRule]:
         item = self.item(f"alerts/{service_id}")
         return () if item is None else item.alerts.rules

@@ -8,6 +8,7 @@ from daemon.node.host.conditions import PROXY
 from daemon.state.cluster_addresses import proxy_fails
 from daemon.state.primaries import why_without_primary
 from daemon.state.routes import has_routes, serves_ingress
+from daemon.state.tasks import serving
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.faults_pb2 import CheckServingReply, PlannerFault
@@ -71,7 +72,14 @@ def check_app_serving(
         reply.errors.extend(refusing)
     elif any(map(needs_other_hosts, services)):
         _check_hosts(store, services, confirmed, reply)
+        reply.warnings.extend(filter(None, (_silent_ports(store, service) for service in services)))
     return reply
+
+
+def _silent_ports(store: Store, service: objects.Service) -> str:
+    tasks = store.table(objects.Task).by("service", service.meta.id) if service.spec.ports else ()
+    ports = ", ".join(map(str, sorted({port for task in tasks if serving(task) for port in task.status.silent_ports})))
+    return f"service {service.meta.name}: nothing answers on port {ports}, so its clients are refused" if ports else ""
 
 
 def _check_hosts(

@@ -149,6 +149,8 @@ class _Judge:
         for task in tasks:
             if serving(task) or done_well(task) or kept(task):
                 continue
+            if task.status.spared and not ended(task):
+                return f"{task.meta.name}: {task.status.message}"
             given_up = ended(task) and next_restart(task, 0) is None
             if given_up or task.attempt >= tries_max(service.spec, task.slot in unhealthy):
                 last = max((each for each in over if each.slot == task.slot), key=age_key, default=task)

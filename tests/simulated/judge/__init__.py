@@ -9,6 +9,7 @@ from tests.simulated.judge.budgets import Budgets
 from tests.simulated.judge.commands import Commands
 from tests.simulated.judge.endpoints import Endpoints
 from tests.simulated.judge.holders import Holders
+from tests.simulated.judge.hostnames import Hostnames
 from tests.simulated.judge.kept import Kept
 from tests.simulated.judge.migrations import Migrations
 from tests.simulated.judge.record import Record, Rule
@@ -27,7 +28,7 @@ class Judge:
         self.checks = record.checks
         self.running = record.running
         self.commands = Commands(record)
-        for rules in (Endpoints, Holders, Budgets, Migrations, Kept):
+        for rules in (Endpoints, Holders, Hostnames, Budgets, Migrations, Kept):
             rules(record)
 
     def judge_truth(self, receivers: Receivers) -> Truth:

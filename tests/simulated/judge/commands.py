@@ -197,6 +197,8 @@ class Commands:
         lives = (life for life in self._record.lives.values() if life.task.service_id == service.meta.id)
         if any(not life.container.running and not life.signalled for life in lives):
             return True
+        if any(task.status.spared and not self._record.lives[task.meta.id].container.healthy for task in tasks):
+            return True
         if service.rollout.check_state == objects.CHECK_STATE_BAD or service.spec.job.deadline_ms:
             return True
         return any(task.status.state in (objects.TASK_STATE_FAILED, objects.TASK_STATE_LOST) for task in tasks)

@@ -6,7 +6,7 @@ import enum
 import math
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
@@ -33,6 +33,7 @@ class Rule(enum.StrEnum):
     PARALLELISM = "update parallelism"
     ORDER = "update order"
     MIGRATION = "migration first"
+    HOSTNAME = "one task of each host name"
     KEPT = "kept tasks stay"
     WORDS = "truthful commands"
     HARM_REPORTED = "lasting harm is reported"
@@ -51,7 +52,7 @@ class Life:
     started_s: float
     ended_s: float = math.inf
     signalled: bool = False
-    listened: bool = False  # on all TCP ports that its service declares
+    listened: set[int] = field(default_factory=set)  # TCP ports on which others could reach it
 
     @property
     def name(self) -> str:
@@ -64,7 +65,10 @@ class Life:
     @property
     def was_ready(self) -> bool:
         checked = self.task.spec.container.healthcheck.test[:1] not in ([], ["NONE"])
-        return self.listened and (self.container.healthy or not checked)
+        spec, status = self.task.spec, self.task.status
+        expected = {port.target for port in spec.ports if port.protocol == "tcp"} - set(status.silent_ports)
+        listens = expected <= self.listened or spec.container.probes.HasField("ready")
+        return listens and (self.container.healthy or not checked)
 
 
 def name_of(task: objects.Task) -> str:
@@ -157,8 +161,7 @@ class Record:
         life = self.lives.get(container.id)
         if life is None or life.container is not container or self.cluster.simulation.ending:
             return
-        declared = {port.target for port in life.task.spec.ports if port.protocol == "tcp"}
-        life.listened |= declared <= (set() if container.loopback_only else container.listening)
+        life.listened |= set() if container.loopback_only else container.listening
         if event == "exited":
             life.ended_s = self.now_s
         for observer in self.on_container:

@@ -115,15 +115,16 @@ class ServiceHealth:
         )
 
     def tolerated_failure(self) -> ServiceProblem | None:
-        """Reports tasks that stay in service despite their health check, as `on_unhealthy: keep` asks."""
+        """Reports tasks that stay in service despite their health check."""
         failing = sorted(
             (each for each in self.ready_tasks if each.status.health == objects.HEALTH_UNHEALTHY), key=age_key
         )
         if not failing:
             return None
         names = format_list(sorted(task.meta.name for task in failing))
+        why = "" if failing[0].status.spared else ", and `on_unhealthy: keep` lets it serve"
         return self._trouble(
-            f"the health check of {names} fails, and `on_unhealthy: keep` lets it serve ({failing[0].status.message})",
+            f"the health check of {names} fails{why} ({failing[0].status.message})",
             "see `fairway logs {name}`; `fairway restart {name}` replaces the tasks",
             failing[0],
         )
@@ -150,7 +151,17 @@ class ServiceHealth:
         last, others = looping[-1], len({task.slot for task in looping}) - 1
         who = f"{last.meta.name} and {plural(others, 'other task')} keep" if others else f"{last.meta.name} keeps"
         advice = GIVEN_UP_ADVICE if wanted(last) and self._is_given_up(last) else FAILURE_ADVICE
+        if all(self._is_back(slot) for slot in {task.slot for task in looping}):
+            return self._trouble(
+                f"{last.meta.name} is ready again, after it kept failing: {end_reason(last)}", advice, last
+            )
         return self._trouble(f"{who} failing: {end_reason(last)}", advice, last)
+
+    def _is_back(self, slot: int) -> bool:
+        """Returns whether the slot has been ready for clearly longer than any of its failed tasks ran."""
+        longest_ms = max(ran_for_ms(task) for task in self.crashes if task.slot == slot)
+        ready_ms = (self.now_unix_ms - task.meta.updated_unix_ms for task in self.ready_tasks if task.slot == slot)
+        return max(ready_ms, default=0) > longest_ms + WINDOW_MS_DEFAULT
 
     def last_crash(self) -> ServiceProblem:
         """Describes the last crash of a loop whose earlier ones the store has forgotten."""

@@ -1,0 +1,90 @@
+"""Decides when a task runs on although its health check fails, because a restart would do harm or could not help."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import trio
+
+from daemon.node.host.view import HostView
+from daemon.state.stop_order import dependencies_of
+from daemon.state.tasks import has_local_data
+from net.network import Network
+from proto.objects_pb2 import Mount, Task
+from runtime.health.healthcheck import Excuse
+
+STARTING_S_MAX = 240.0  # then a task that has never been healthy fails its release, even if it runs on
+NEVER_HEALTHY_S_MAX = 600.0  # then it is replaced, unless it fills a new volume
+
+
+@dataclass(frozen=True)
+class Circumstances:
+    """Describes a task's surroundings at one check. The sets have names of direct and indirect dependencies."""
+
+    down: frozenset[str] = frozenset()  # also those that have completed
+    starting: frozenset[str] = frozenset()  # those of `down` that have a task
+    is_alone: bool = True  # no task of its own service is ready
+    has_data: bool = False
+    has_new_volume: bool = False
+    all_ports_silent: bool = False
+
+
+def observe(
+    task: Task, view: HostView, network: Network, has_new_volume: bool, all_ports_silent: bool
+) -> Circumstances:
+    frontends = view.frontends_of(task.meta.tenant, task.app) if task.spec.depends_on else []
+    names = dependencies_of(task.service, {each.service: set(each.depends_on) for each in frontends})
+    ids = {each.service: each.service_id for each in frontends if each.service in names}
+    down = frozenset(name for name in ids if not network.serves(ids[name]))
+    has_volume = any(each.kind == Mount.KIND_VOLUME and not each.read_only for each in task.spec.container.mounts)
+    return Circumstances(
+        down=down,
+        starting=frozenset(name for name in down if network.has_endpoints(ids[name])),
+        is_alone=not network.serves(task.service_id),
+        has_data=has_volume or has_local_data(task),
+        has_new_volume=has_new_volume,
+        all_ports_silent=all_ports_silent,
+    )
+
+
+def excuse_at_start(around: Circumstances, age_s: float) -> Excuse | None:
+    """Returns the excuse of a task that has never been healthy. Pure."""
+    is_early = age_s < STARTING_S_MAX
+    if around.has_new_volume:
+        return Excuse("it may still be filling its new volume", is_early and around.is_alone)
+    if around.down and (around.starting or age_s < NEVER_HEALTHY_S_MAX):
+        return Excuse(_is_down(around.down), is_early and bool(around.starting))
+    if age_s >= NEVER_HEALTHY_S_MAX:
+        return None
+    if around.all_ports_silent:
+        return Excuse("it does not listen yet", is_early)
+    return Excuse("it may still be recovering its data") if around.has_data else None
+
+
+class Excuses:
+    """Follows the results of one task's health check."""
+
+    def __init__(self, observe: Callable[[], Circumstances], was_healthy: bool) -> None:
+        self._observe = observe
+        self._was_healthy = was_healthy
+        self._began_s = trio.current_time()
+        self._needless: frozenset[str] = frozenset()  # dependencies without which the last two good checks passed
+        self._absent: frozenset[str] | None = None  # at the last good check; one may pass just as its dependency ends
+
+    def after_check(self, passed: bool) -> Excuse | None:
+        around = self._observe()
+        if passed:
+            self._was_healthy = True
+            absent = around.down - around.starting
+            self._needless = absent if self._absent is None else absent & self._absent
+            self._absent = absent
+            return None
+        if not self._was_healthy:
+            return excuse_at_start(around, trio.current_time() - self._began_s)
+        missed = around.down - self._needless
+        return Excuse(_is_down(missed)) if missed else None
+
+
+def _is_down(names: frozenset[str]) -> str:
+    return f"its dependency {min(names)} is down"

@@ -1,0 +1,83 @@
+"""Watches on which of its declared ports a task listens."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from dataclasses import replace
+
+import trio
+
+from daemon.agent.tasks.ports import Ports, port_wait
+from daemon.agent.tasks.runner import Readiness
+from daemon.state.services import declared_tcp_ports
+from net.errors import NetworkError
+from net.network import Network
+from net.tasks.sockets import TaskSockets
+from proto.objects_pb2 import Task
+
+POLL_S_MIN, POLL_S_MAX = 0.02, 0.5
+SILENT_POLL_S_MAX = 10.0
+POLL_GROWTH = 1.5
+
+Report = Callable[[Readiness], None]
+
+
+class Listeners:
+    """Adds what it knows of the ports to each readiness that passes through its `report`."""
+
+    def __init__(self, network: Network, task: Task, pid: int, known: Readiness, report: Report) -> None:
+        self._network = network
+        self._task = task
+        self._pid = pid
+        self._report = report
+        self._last = known
+        self._ports = known.ports or Ports()
+        # Those who share its network may start, and listen, only once it is ready.
+        self._declared = frozenset(() if task.spec.container.network_shared else declared_tcp_ports(task.spec))
+        self._waited = trio.Event()
+        if known.ready or task.spec.container.probes.HasField("ready") or not self._declared:
+            self._waited.set()
+
+    @property
+    def all_silent(self) -> bool:
+        return bool(self._declared) and self._declared <= self._ports.silent
+
+    def report(self, now: Readiness) -> None:
+        self._last = now
+        self._report(replace(now, ports=self._ports))
+
+    async def wait(self, report: Report) -> None:
+        """Waits for the ports that the task is expected to listen on. A ready probe decides without them."""
+        if self._waited.is_set():
+            return
+        poll_s = POLL_S_MIN
+        since_s: dict[tuple[frozenset[int], bool], float] = {}
+        with await self._network.inside.sockets(self._pid) as sockets:
+            while True:
+                answering = self._answering(sockets)
+                is_alone = bool(self._task.spec.networks) and not self._network.serves(self._task.service_id)
+                wait = port_wait(self._task.spec, self._ports, answering, sockets.listening(), is_alone)
+                began_s = since_s.setdefault((self._declared & answering, bool(answering)), trio.current_time())
+                if trio.current_time() >= began_s + wait.seconds_max:
+                    break
+                report(Readiness(False, message=wait.message))
+                await trio.sleep(poll_s)
+                poll_s = min(poll_s * POLL_GROWTH, POLL_S_MAX)
+        self._ports = Ports(silent=self._declared - answering)
+        self._waited.set()
+
+    async def follow(self) -> None:
+        """Reports the silent ports that begin to answer, which the task's successor must then listen on."""
+        await self._waited.wait()
+        poll_s = POLL_S_MAX
+        while self._ports.silent:
+            await trio.sleep(poll_s)
+            poll_s = min(poll_s * POLL_GROWTH, SILENT_POLL_S_MAX)
+            with contextlib.suppress(NetworkError, OSError), await self._network.inside.sockets(self._pid) as sockets:
+                self._ports = replace(self._ports, silent=self._ports.silent - self._answering(sockets))
+                self.report(self._last)
+
+    def _answering(self, sockets: TaskSockets) -> set[int]:
+        """On the host's network, the ports that are not declared may be any program's."""
+        return sockets.answering() if self._task.spec.networks else sockets.listening() & self._declared

@@ -1,0 +1,54 @@
+"""Decides for how long a task's declared ports hold back its readiness. Pure.
+
+Files often list a port that the program does not use, so only the ports on which the task's predecessor answered are
+required (daemon/state/succession.py). The others get a while, and then count as silent.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Set
+from dataclasses import dataclass
+
+from daemon.state.services import declared_tcp_ports
+from proto.objects_pb2 import ServiceSpec
+
+# Each counts from when the task last began to answer on a declared port, or on its first other one.
+FURTHER_PORT_S_MAX = 5.0
+FIRST_PORT_S_MAX = 60.0
+FIRST_DECLARED_PORT_S_MAX = 20.0
+REQUIRED_PORT_S_MAX = 30.0  # while no other task serves the ports that do answer
+
+
+@dataclass(frozen=True)
+class Ports:
+    """Holds the declared ports that a task need not listen on, as in TaskStatus."""
+
+    silent: frozenset[int] = frozenset()
+    untried: frozenset[int] = frozenset()
+
+
+@dataclass(frozen=True)
+class PortWait:
+    seconds_max: float
+    message: str = ""
+
+
+def port_wait(spec: ServiceSpec, ports: Ports, answering: Set[int], listening: Set[int], is_alone: bool) -> PortWait:
+    """`listening` also has the ports on loopback addresses. `is_alone`: no other task of the service is ready."""
+    declared = declared_tcp_ports(spec)
+    missing = declared - answering - ports.silent
+    if not missing:
+        return PortWait(0)
+    numbers = ", ".join(map(str, sorted(missing)))
+    message = f"running; nothing listens on port {numbers} yet"
+    if is_hidden := missing <= listening:
+        message = f"running; port {numbers} answers on 127.0.0.1 only: have it listen on 0.0.0.0"
+    serves_some = not declared.isdisjoint(answering)
+    if spec.http.port in missing or (is_hidden and not answering):
+        return PortWait(math.inf, message)
+    if missing - ports.untried:
+        return PortWait(REQUIRED_PORT_S_MAX if is_alone and serves_some else math.inf, message)
+    if serves_some:
+        return PortWait(FURTHER_PORT_S_MAX, message)
+    return PortWait(FIRST_DECLARED_PORT_S_MAX if answering else FIRST_PORT_S_MAX, message)

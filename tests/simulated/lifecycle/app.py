@@ -1,0 +1,35 @@
+"""The app `shop`, whose services are shell scripts."""
+
+from __future__ import annotations
+
+import json
+
+SERVE = "exec httpd -f -p 8000 -h /www"
+DATA = ["data:/data"]
+
+
+def service(script=SERVE, **keys):
+    return {"image": "static-web:1", "init": True, "entrypoint": ["sh", "-c", script], **keys}
+
+
+def deploy(cluster, *options, ok=True, **services):
+    volumes = {mount.partition(":")[0]: {} for each in services.values() for mount in each.get("volumes", ())}
+    file = json.dumps({"name": "shop", "services": services, "volumes": volumes})
+    return cluster.deploy(file, "--settle", "0s", *options, ok=ok)
+
+
+def container(cluster, name):
+    """Waits until the service has one ready task, and returns its container."""
+
+    def running():
+        return [each for each in map(cluster.container, cluster.serving(f"shop/{name}")) if each.running]
+
+    cluster.poll(lambda: len(running()) == 1, f"{name} is ready")
+    return running()[0]
+
+
+def reboot(cluster, host):
+    boots = host.boots
+    host.kernel.shell.reboot()
+    cluster.poll(lambda: host.boots > boots and host.daemon_runs, "it has booted", 200)
+    cluster.wait_steady()
