@@ -1077,6 +1077,8 @@ class Trashed(_message.Message):
     END_FIELD_NUMBER: _builtins.int
     FOREIGN_FIELD_NUMBER: _builtins.int
     NEW_INODE_FIELD_NUMBER: _builtins.int
+    REVIEWED_FIELD_NUMBER: _builtins.int
+    DISPLACED_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """the entries of one removal share the part before the dash"""
     cause: Global___Trashed.Cause.ValueType
@@ -1091,6 +1093,10 @@ class Trashed(_message.Message):
     """its tenant is not known, so only admins of the cluster see it"""
     new_inode: _builtins.int
     """on a disk, during a swap: of the data that take its place"""
+    reviewed: _builtins.bool
+    """an operator has since restored this entry, or another one of its volume"""
+    displaced: _builtins.bool
+    """it was left behind without a deploy, as by a drain or the loss of its host"""
     @_builtins.property
     def secret_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the generated secrets that its app had then"""
@@ -1107,10 +1113,12 @@ class Trashed(_message.Message):
         end: Global___Trashed.End.ValueType = ...,
         foreign: _builtins.bool = ...,
         new_inode: _builtins.int = ...,
+        reviewed: _builtins.bool = ...,
+        displaced: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "cause", b"cause", "end", b"end", "foreign", b"foreign", "id", b"id", "new_inode", b"new_inode", "path", b"path", "secret_ids", b"secret_ids", "since_unix_ms", b"since_unix_ms", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "cause", b"cause", "displaced", b"displaced", "end", b"end", "foreign", b"foreign", "id", b"id", "new_inode", b"new_inode", "path", b"path", "reviewed", b"reviewed", "secret_ids", b"secret_ids", "since_unix_ms", b"since_unix_ms", "size_bytes", b"size_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

@@ -57,6 +57,7 @@ class TrashEntry(_message.Message):
     SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     SECRETS_FIELD_NUMBER: _builtins.int
+    REVIEWED_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     tenant: _builtins.str
     app: _builtins.str
@@ -77,6 +78,8 @@ class TrashEntry(_message.Message):
     """0: not known"""
     expires_unix_ms: _builtins.int
     """0: never"""
+    reviewed: _builtins.bool
+    """as in Trashed"""
     @_builtins.property
     def secrets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """names of the generated secrets that it brings back"""
@@ -97,10 +100,11 @@ class TrashEntry(_message.Message):
         since_unix_ms: _builtins.int = ...,
         expires_unix_ms: _builtins.int = ...,
         secrets: _abc.Iterable[_builtins.str] | None = ...,
+        reviewed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "app", b"app", "cause", b"cause", "expires_unix_ms", b"expires_unix_ms", "id", b"id", "node", b"node", "path", b"path", "reason", b"reason", "secrets", b"secrets", "since_unix_ms", b"since_unix_ms", "size_bytes", b"size_bytes", "snapshot", b"snapshot", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "app", b"app", "cause", b"cause", "expires_unix_ms", b"expires_unix_ms", "id", b"id", "node", b"node", "path", b"path", "reason", b"reason", "reviewed", b"reviewed", "secrets", b"secrets", "since_unix_ms", b"since_unix_ms", "size_bytes", b"size_bytes", "snapshot", b"snapshot", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

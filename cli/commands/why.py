@@ -48,17 +48,18 @@ def why(options: argparse.Namespace) -> int:
 
 def _print_left_behind(cluster: Cluster, target: str) -> None:
     """Says where the data are that a task had in an anonymous volume before it started with an empty one."""
-    newest: dict[str, TrashEntry] = {}
+    found: list[TrashEntry] = []
     with contextlib.suppress(CommandFailed):  # an older cluster has no trash
         for entry in list_trash(cluster) if target else ():
             task = entry.volume.partition("@")[0]
             names = {task, slot_stem(task)}
             is_meant = target in {entry.app, *names, *(f"{entry.app}/{each}" for each in names)}
-            if is_meant and entry.cause == Trashed.CAUSE_LEFT_BEHIND:
-                newest.setdefault(origin_of(entry), entry)
-    for name, entry in [*newest.items()][:_NAMES_SHOWN_MAX]:
-        place = f"The anonymous volume {name} has started anew; its old data are in the trash on {entry.node}."
-        print(with_tenant(f"\n{place} To get them back: {undo_command(entry.id)}"))
+            if is_meant and entry.cause == Trashed.CAUSE_LEFT_BEHIND and not entry.reviewed:
+                found.append(entry)
+    for entry in reversed(found[:_NAMES_SHOWN_MAX]):
+        when = f"The anonymous volume {origin_of(entry)} started anew at {words.timestamp(entry.since_unix_ms)}"
+        place = f"its data until then are in the trash on {entry.node}"
+        print(with_tenant(f"\n{when}; {place}. To get them back: {undo_command(entry.id)}"))
 
 
 def _print_tasks(target: str, reply: why_pb2.WhyReply) -> None:

@@ -69,6 +69,8 @@ def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterato
     known = {*_hidden_parts(draft, before)} if before is not None else set()
     yield from (each for each in _hidden_parts(draft, after) if each not in known)
     if before is not None:
+        if after.renewed_generation == after.generation and of_service(draft, after):
+            yield f"its anonymous volumes go to the trash; `fairway why {after.app}/{after.meta.name}` has the undo"
         yield from _unmounted(draft, before, after)
         yield from _hidden_files(draft, before, after)
 

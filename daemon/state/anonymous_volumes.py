@@ -13,7 +13,18 @@ from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, gone, resumable, serving
 from daemon.state.trash import new_record, put_in_trash, removal_of
-from proto.objects_pb2 import TASK_STATE_LOST, App, Image, Service, ServiceSpec, Task, Volume
+from proto.objects_pb2 import (
+    AVAILABILITY_ACTIVE,
+    NODE_STATE_READY,
+    TASK_STATE_LOST,
+    App,
+    Image,
+    Node,
+    Service,
+    ServiceSpec,
+    Task,
+    Volume,
+)
 from proto.storage_pb2 import Anonymous, Trashed
 from spec.volumes.anonymous import anonymous_name, anonymous_targets, normal_target, target_key
 from spec.volumes.storage import full_name
@@ -133,12 +144,21 @@ def settle(draft: Draft, volume: Volume) -> None:
         if current:
             if other.HasField("backup") and not current[0].HasField("backup"):
                 draft.edit(current[0]).backup.CopyFrom(other.backup)
-            put_in_trash(draft, draft.edit(other), new_record(draft, other, Trashed.CAUSE_LEFT_BEHIND))
+            record = new_record(draft, other, Trashed.CAUSE_LEFT_BEHIND)
+            record.displaced = _is_displaced(draft, other, current[0])
+            put_in_trash(draft, draft.edit(other), record)
         elif other.anonymous.blank and not other.HasField("backup"):
             put_in_trash(draft, draft.edit(other), new_record(draft, other, Trashed.CAUSE_LEFT_BEHIND))
     if _owners(draft.get(Volume, volume.meta.id) or Volume()):
         name_if_free(draft, draft.edit(volume))
         draft.forget_unchanged(Volume, volume.meta.id)
+
+
+def _is_displaced(draft: Draft, old: Volume, new: Volume) -> bool:
+    """Returns whether the slot has changed hosts for another reason than an update that starts first or renews."""
+    node = draft.store.get(Node, old.node_id) or Node()
+    is_open = node.state == NODE_STATE_READY and node.availability == AVAILABILITY_ACTIVE
+    return old.node_id != new.node_id and (not is_open or old.anonymous.generation == new.anonymous.generation)
 
 
 def name_if_free(draft: Draft, volume: Volume) -> None:

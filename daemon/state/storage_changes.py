@@ -77,7 +77,8 @@ def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
         driver = kind_words(volume.storage)
         words = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
         if can is Can.SNAPSHOT:
-            words += f"; snapshots need `driver: image` with `filesystem: btrfs`: {_REIMPORT_ADVICE}"
+            way = "`fairway volume convert` changes that" if is_convertible(volume.storage) else _REIMPORT_ADVICE
+            words += f"; snapshots need `driver: image` with `filesystem: btrfs`: {way}"
         raise Refused(words, Kind.NOT_POSSIBLE)
 
 

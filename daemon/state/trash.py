@@ -71,7 +71,8 @@ def new_record(draft: Draft, volume: Volume, cause: Cause, trash_id: str = "") -
 
 def mark_removed(draft: Draft, volume: Volume, cause: Cause = Trashed.CAUSE_REMOVED, trash_id: str = "") -> None:
     """Marks a volume, in place, to go to the trash when nothing uses it. What cannot be kept is deleted then."""
-    if has_trash(draft.store) and can_be_kept(volume) and not (volume.removing or in_trash(volume)):
+    is_scratch = bool(volume.backup_status.run.drill_of)
+    if has_trash(draft.store) and can_be_kept(volume) and not (volume.removing or in_trash(volume) or is_scratch):
         volume.trash.CopyFrom(new_record(draft, volume, cause, trash_id))
     volume.removing = True
 

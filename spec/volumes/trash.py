@@ -157,6 +157,12 @@ def is_evictable(volume: Volume) -> bool:
     return in_trash(volume) and whole_entry(volume).terms.eviction is Eviction.FIRST
 
 
+def is_left_behind(volume: Volume) -> bool:
+    """Returns whether its slot has started without these data, and no operator has dealt with that."""
+    record = volume.trash
+    return record.cause == Trashed.CAUSE_LEFT_BEHIND and not (record.reviewed or record.foreign or volume.removing)
+
+
 def undo_command(trash_id: str) -> str:
     return f"fairway trash restore {trash_id}"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from copy import deepcopy
 
-from daemon.state.anonymous_volumes import clear_holder, holder_of, name_if_free, set_holder
+from daemon.state.anonymous_volumes import clear_holder, holder_of, name_if_free, of_app, set_holder
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
@@ -146,7 +146,9 @@ def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
     if found.id in draft.store.table(Volume) or (volume := _new_volume(draft, node_id, found, task)) is None:
         return
     if task is None:
-        volume.meta.name = "anonymous"
+        key = found.id.rpartition("-")[2]
+        alike = [each for each in of_app(draft, DEFAULT_TENANT, volume.app) if each.anonymous.key == key]
+        volume.meta.name = alike[0].meta.name if len(alike) == 1 else "anonymous"
         _put(draft, volume, new_record(draft, volume, Trashed.CAUSE_LEFT_BEHIND), is_foreign=True)
         return
     owner, spec = volume.anonymous, spec_of(task)

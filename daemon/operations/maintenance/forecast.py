@@ -186,6 +186,11 @@ def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> Update
         fate, why = forecast.fates.get(task.meta.id, (None, ""))
         if fate is Fate.STUCK:
             forecast.interruptions.append(f"{name_in_cluster(task)} cannot move: {why}")
+        if alive(task) and task.status.keeps_data and not named_volumes(spec_of(task)):
+            forecast.interruptions.append(
+                f"{name_in_cluster(task)} starts elsewhere without the data in its anonymous volumes; "
+                f"`fairway why {task.app}/{task.service}` then says how to bring them along"
+            )
         if serving(task) or _is_restarting_elsewhere(store, task, node):
             new = DrainedService(
                 service_id=task.service_id, tenant=task.meta.tenant, app=task.app, service=task.service

@@ -27,7 +27,7 @@ from proto.http_pb2 import Certificate
 from proto.rules.paths import public_place, zone_of
 from raft.store import Store
 from spec.formatting import names_text
-from spec.volumes.trash import in_trash, is_named, whole_entry
+from spec.volumes.trash import in_trash, is_evictable, is_named, whole_entry
 
 REASON_CHARACTERS_MAX = 300
 
@@ -118,6 +118,7 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
         _check_removable(node, [task for task in tasks if not ended(task)], volumes)
         _check_none_set_aside(node, set_aside)
         _check_none_kept(node, tasks)
+        _check_none_unclaimed(store, node)
     for lease in leases_held_by(store, node.meta.id):
         draft.delete(lease)
     for task in tasks:
@@ -210,6 +211,34 @@ def _check_none_set_aside(node: objects.Node, volumes: list[objects.Volume]) -> 
         raise Refused(
             f"{node.meta.name} holds old data that a failover set aside, and that no task uses: {_volumes(volumes)}. "
             "Save them while the host is up (`fairway volume export`), or give them up with --force",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def unclaimed_data(store: Store, node: objects.Node) -> list[objects.Volume]:
+    """Returns the host's anonymous volumes and entries of the trash that nobody has asked to remove. Of a host that
+    is down, only those count that it is known to have written to."""
+
+    def counts(volume: objects.Volume) -> bool:
+        record = volume.trash
+        if is_named(volume) or is_evictable(volume) or volume.removing or volume.anonymous.blank:
+            return False
+        is_known = node.state != objects.NODE_STATE_DOWN or record.HasField("size_bytes")
+        by_update = record.cause == record.CAUSE_LEFT_BEHIND and not record.displaced
+        return is_known and not (by_update or record.reviewed or record.foreign)
+
+    return [each for each in store.table(objects.Volume) if each.node_id == node.meta.id and counts(each)]
+
+
+def _check_none_unclaimed(store: Store, node: objects.Node) -> None:
+    def describe(volume: objects.Volume) -> str:
+        return whole_entry(volume).origin + (f" (entry {volume.trash.id})" if in_trash(volume) else "")
+
+    if names := sorted(map(describe, unclaimed_data(store, node))):
+        raise Refused(
+            f"{node.meta.name} holds data that nobody has removed: {names_text(names, 'volumes', 10)}. Bring an entry "
+            "to its task with `fairway trash restore ID`, save a volume with `fairway volume export`, or give them up "
+            "with --force",
             Kind.NOT_POSSIBLE,
         )
 

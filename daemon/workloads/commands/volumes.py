@@ -298,7 +298,7 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     yield f"{full_name(volume)}: {kind_words(volume.storage)}; {state_words(volume) or 'ready'}"
     if is_template(draft, volume):
         yield f"Each task has a volume of its own, such as {full_name(volume)}.1."
-    yield from (f"Next step: {each.advice}." for each in volume.problems if each.kind == "went-back")
+    yield from (f"Next step: {each.advice}." for each in volume.problems if each.kind in ("went-back", "started-anew"))
     yield from explain_backups(volume, now_unix_ms)
     if volume.HasField("search"):
         yield from explain_search(volume, nodes)

@@ -60,6 +60,7 @@ def describe(store: Store, entry: Entry) -> TrashEntry:
         snapshot=entry.snapshot.name if entry.snapshot and record.cause == Trashed.CAUSE_SNAPSHOT_REMOVED else "",
         cause=record.cause,
         reason=entry.terms.reason,
+        reviewed=record.reviewed,
         node=(unfiltered(store).get(Node, volume.node_id) or Node()).meta.name,
         size_bytes=record.size_bytes if record.HasField("size_bytes") else None,
         since_unix_ms=entry.since_unix_ms,

@@ -48,7 +48,7 @@ from raft.view import unfiltered
 from spec.app import app_name_problem, part_name_problem
 from spec.formatting import names_text
 from spec.volumes.storage import CSI, LOCAL, driver_of, full_name
-from spec.volumes.trash import Entry, can_be_kept, entry_id, in_trash, is_named, removal_id, whole_entry
+from spec.volumes.trash import Entry, can_be_kept, entry_id, in_trash, is_left_behind, is_named, removal_id, whole_entry
 
 
 @dataclass(frozen=True)
@@ -240,6 +240,11 @@ class _Restoring:
             volume.anonymous.CopyFrom(owner)
             clear_holder(volume)
             self.reply.warnings.extend(without_service(draft, volume))
+        if in_trash(source) and source.app != transfer.app and source.trash.cause == Trashed.CAUSE_REMOVED:
+            origin = transfer.source.origin
+            self.reply.warnings.append(
+                f"the data of {origin} have left the trash, and are only in {transfer.full_name}"
+            )
         self._apply(volume, settings)
         _note_choice(draft, volume)
         return volume
@@ -329,10 +334,12 @@ def _returns_snapshot(transfer: Transfer) -> bool:
 
 
 def _note_choice(draft: Draft, volume: Volume) -> None:
-    """Ends the alarms about copies and backups that were ahead of the volume: an operator has chosen its data."""
+    """Ends the alarms about data that were ahead of the volume or left behind: an operator has chosen its data."""
     if len(unfiltered(draft.store).table(BackupTarget)):
         accept_present(draft, volume)
     for stored in entries_of_app(draft.store, volume.meta.tenant, volume.app):
         was_ahead = stored.record.cause == Trashed.CAUSE_AHEAD and stored.name == volume.meta.name
         if was_ahead and (entry := edited(draft, stored)) is not None:
             entry.record.cause = Trashed.CAUSE_DIVERGED
+        elif stored.name == volume.meta.name and is_left_behind(stored.volume) and (entry := edited(draft, stored)):
+            entry.record.reviewed = True

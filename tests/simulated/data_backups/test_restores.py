@@ -291,3 +291,16 @@ def test_a_dump_is_not_loaded_over_an_anonymous_volume(one: Cluster) -> None:
     assert read(one, "db/rows") == "first"
     follow(one, removed)
     assert read(one, "db/rows") == "second"
+
+
+def test_a_removal_during_a_drill_keeps_only_the_real_volume(one: Cluster) -> None:
+    add_target(one)
+    database(one)
+    write(one, rows="first")
+    one.fairway("volume", "backup", "db/data")
+    one.start("backup", "verify", "--drill", "--volume", "db/data")
+    one.sleep(10)
+    assert "drill-" in one.fairway("volume", "ls").stdout
+    one.fairway("rm", "db", "--volumes")
+    one.sleep(10)
+    assert [each["volume"] for each in entries(one)] == ["data"]

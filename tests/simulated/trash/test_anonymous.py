@@ -159,3 +159,36 @@ def test_a_renamed_service_is_told_how_to_get_its_data(one, reads_the_deploy):
     follow(one, told)
     one.wait_serving("db/pg", 1)
     assert one.container(one.serving("db/pg")[0]).read("/data/db/rows") == b"mine"
+
+
+def drained(cluster):
+    host = cluster.host_of(cluster.serving("db/s")[0])
+    assert "without the data in its anonymous volumes" in cluster.fairway("host", "drain", host.name).stderr
+    return host
+
+
+@pytest.fixture
+def workers(make_cluster):
+    cluster = make_cluster(hosts=1, workers=3)
+    cluster.fairway("host", "cordon", "host-1")
+    return cluster
+
+
+def test_a_retired_host_is_not_removed_before_its_data_have_followed(workers):
+    filled(workers, named={})
+    first = drained(workers)
+    write(workers, db__rows="a fresh installation")
+    drained(workers)
+    assert f"{NAME} (entry " in refused(workers, "host", "rm", first.name)
+    workers.sleep(15)
+    follow(workers, workers.fairway("why"))
+    assert read(workers, "db/rows") == "mine"
+    workers.sleep(15)
+    assert "trash restore" not in workers.fairway("why", "db").stdout
+    workers.fairway("host", "rm", first.name)
+
+
+def test_an_unwritten_one_does_not_hold_its_host(workers):
+    workers.load_image(volumes=["/data/db"])
+    deploy(workers, named={})
+    workers.fairway("host", "rm", drained(workers).name)

@@ -24,7 +24,7 @@ from proto.storage_pb2 import Claim, Trashed, VolumeProblem
 from raft.store import Store
 from spec.formatting import bytes_text, duration_text, utc_text
 from spec.volumes.storage import DEFAULT_POOL, IMAGE, INTERVAL_MS_DEFAULT, LOCAL, driver_of, full_name, lag_ms
-from spec.volumes.trash import Entry, in_trash, is_in_default_pool, is_listed, undo_command, whole_entry
+from spec.volumes.trash import Entry, in_trash, is_in_default_pool, is_left_behind, is_listed, undo_command, whole_entry
 
 NOTE, WARNING, ERROR = VolumeProblem.LEVEL_NOTE, VolumeProblem.LEVEL_WARNING, VolumeProblem.LEVEL_ERROR
 LAG_INTERVALS_MAX = 1.5  # the problem begins above this lag and ends within one interval, so it does not flap
@@ -53,7 +53,7 @@ class VolumeContext:
         store, table = self.draft.store, self.draft.store.table(Volume)
         found = [
             *table.where(_is_suspect),
-            *filter(None, map(table.get, (*self.fence_kills, *self.unused, *self.newer))),
+            *filter(None, map(table.get, (*self.fence_kills, *self.unused, *self.newer, *self.left_behind))),
         ]
         found += (each for node in store.table(Node).where(_is_troubled) for each in table.by("node", node.meta.id))
         return list({each.meta.id: each for each in found}.values())
@@ -87,6 +87,17 @@ class VolumeContext:
             volume = table.unique("name", (copy.meta.tenant, copy.app, copy.settings.name))
             if volume is not None and not copy.trash.foreign:
                 found[volume.meta.id] = whole_entry(copy)
+        return found
+
+    @cached_property
+    def left_behind(self) -> dict[str, Entry]:
+        """Returns, by the id of an anonymous volume, the oldest data that its slot has lost by a change of hosts."""
+        table = self.draft.store.table(Volume)
+        found: dict[str, Entry] = {}
+        for old in sorted(table.where(is_left_behind), key=lambda each: (each.trash.since_unix_ms, each.meta.id)):
+            volume = table.unique("name", (old.meta.tenant, old.app, old.settings.name))
+            if volume is not None and old.trash.displaced:
+                found.setdefault(volume.meta.id, whole_entry(old))
         return found
 
     def name_of(self, node_id: str) -> str:
@@ -252,6 +263,18 @@ def _setback(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         )
 
 
+def _started_anew(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
+    if (entry := around.left_behind.get(volume.meta.id)) is not None:
+        yield VolumeProblem(
+            kind="started-anew",
+            level=WARNING,
+            message=f"its task has left {around.name_of(entry.volume.node_id)} and started without its data, which are "
+            "in the trash there",
+            advice=f"to get them back: `{undo_command(entry.id)}`; if they are not needed: "
+            f"`fairway trash rm {entry.id}`. A named volume keeps a task with its data",
+        )
+
+
 # `VolumeContext.suspects` must include every volume in which a new check can find a problem.
 _CHECKS: tuple[Callable[[Volume, VolumeContext], Iterator[VolumeProblem]], ...] = (
     _failures,
@@ -261,5 +284,6 @@ _CHECKS: tuple[Callable[[Volume, VolumeContext], Iterator[VolumeProblem]], ...] 
     _fence,
     _unused,
     _setback,
+    _started_anew,
     lambda volume, around: backups.volume_problems(volume, around.draft.now_unix_ms),
 )

@@ -19,7 +19,7 @@ from daemon.operations.maintenance.controller import voter_health
 from daemon.server.api.control import views
 from daemon.state import lookup
 from daemon.state.draft import Draft
-from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node
+from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node, unclaimed_data
 from daemon.workloads.commands.tokens import token_terms
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -34,7 +34,15 @@ from raft.store import Store
 from spec.formatting import names_text
 from spec.pages import Page
 
+MEASURED_S_MAX = 10.0
 VOTERS_WAIT_S_MAX, VOTERS_POLL_S = 3.0, 0.1
+
+
+async def _wait_measured(context: VoterContext, node: objects.Node) -> None:
+    """Waits until a host that was just drained has said whether anything was written to its anonymous volumes."""
+    with trio.move_on_after(MEASURED_S_MAX):
+        while not all(each.trash.HasField("size_bytes") for each in unclaimed_data(context.store, node)):
+            await context.store.changed(context.store.revision)
 
 
 async def remove_node(
@@ -50,6 +58,8 @@ async def remove_node(
         while _voters_lacking(context, context.store, node.meta.id):  # noqa: ASYNC110 Raft has no event for it
             await trio.sleep(VOTERS_POLL_S)
     _require_majority_without(context, context.store, node)
+    if not request.force and node.availability == objects.AVAILABILITY_DRAINING:
+        await _wait_measured(context, node)
     if node.meta.id == context.identity.node_id:
         await hand_over(context)
         raise Refused(f"{node.meta.name} led the cluster and has handed over; try again to remove it", Kind.UNAVAILABLE)
