@@ -73,6 +73,7 @@ nav:
           - reference/jobs.md
           - reference/stateful.md
           - reference/primary.md
+          - reference/task-lifecycle.md
           - reference/probes-and-scaling.md
           - reference/hooks-and-sidecars.md
           - reference/devices.md

@@ -256,7 +256,7 @@ HEALTH: tuple[Field, ...] = (
         "healthcheck",
         "container.healthcheck",
         Healthcheck(HEALTHCHECK),
-        "As in Docker. Unhealthy tasks get no traffic and are replaced, unless [kept](probes-and-scaling.md#probes)",
+        "As in Docker. Unhealthy tasks are replaced, with [some exceptions](task-lifecycle.md#health-checks)",
         label="health check",
     ),
     Field(

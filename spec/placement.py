@@ -312,7 +312,7 @@ PLACEMENT = (
                 ]
             },
         ),
-        "Applies to [every deploy](rollouts.md#dependencies), with all three conditions",
+        "Applies to [every deploy](rollouts.md#dependencies), with all three conditions, and orders stops",
         label="dependency",
         restarts=False,
         rule=_check_dependencies,
