@@ -636,6 +636,7 @@ class BackupStatus(_message.Message):
     STAMP_UNIX_MS_FIELD_NUMBER: _builtins.int
     AHEAD_FIELD_NUMBER: _builtins.int
     FIRST_DRILL_DUE_FIELD_NUMBER: _builtins.int
+    INHERITED_ID_FIELD_NUMBER: _builtins.int
     series: _builtins.str
     """empty: the id of the volume or target"""
     failure: _builtins.str
@@ -665,6 +666,8 @@ class BackupStatus(_message.Message):
     """
     first_drill_due: _builtins.bool
     """its recipe has made a backup, and no dump has been restored yet"""
+    inherited_id: _builtins.str
+    """of its last backup under an earlier name, for as long as it has no other"""
     @_builtins.property
     def run(self) -> Global___BackupRun:
         """under way"""
@@ -727,10 +730,11 @@ class BackupStatus(_message.Message):
         stamp_unix_ms: _builtins.int = ...,
         ahead: Global___BackupSnapshot | None = ...,
         first_drill_due: _builtins.bool = ...,
+        inherited_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "before_shrinking", b"before_shrinking", "drill", b"drill", "good", b"good", "last", b"last", "restored", b"restored", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_unix_ms", b"adopted_unix_ms", "ahead", b"ahead", "awaited", b"awaited", "before_shrinking", b"before_shrinking", "drill", b"drill", "drill_due_unix_ms", b"drill_due_unix_ms", "due_unix_ms", b"due_unix_ms", "failure", b"failure", "failures", b"failures", "first_drill_due", b"first_drill_due", "good", b"good", "guarded", b"guarded", "incomplete_ids", b"incomplete_ids", "known", b"known", "last", b"last", "loading", b"loading", "owed_since_unix_ms", b"owed_since_unix_ms", "removed", b"removed", "restored", b"restored", "retention_due", b"retention_due", "run", b"run", "series", b"series", "stamp_unix_ms", b"stamp_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_unix_ms", b"adopted_unix_ms", "ahead", b"ahead", "awaited", b"awaited", "before_shrinking", b"before_shrinking", "drill", b"drill", "drill_due_unix_ms", b"drill_due_unix_ms", "due_unix_ms", b"due_unix_ms", "failure", b"failure", "failures", b"failures", "first_drill_due", b"first_drill_due", "good", b"good", "guarded", b"guarded", "incomplete_ids", b"incomplete_ids", "inherited_id", b"inherited_id", "known", b"known", "last", b"last", "loading", b"loading", "owed_since_unix_ms", b"owed_since_unix_ms", "removed", b"removed", "restored", b"restored", "retention_due", b"retention_due", "run", b"run", "series", b"series", "stamp_unix_ms", b"stamp_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

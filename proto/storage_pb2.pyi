@@ -156,12 +156,15 @@ class UnusedData(_message.Message):
     APP_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     SET_ASIDE_OF_FIELD_NUMBER: _builtins.int
+    WRITTEN_UNIX_MS_FIELD_NUMBER: _builtins.int
     path: _builtins.str
     app: _builtins.str
     """of the volume that it was; empty: not known"""
     name: _builtins.str
     set_aside_of: _builtins.str
     """id of the volume whose copy needed the folder's place; it cannot be adopted"""
+    written_unix_ms: _builtins.int
+    """the last change among a sample of its files"""
     @_builtins.property
     def find(self) -> Global___VolumeFind:
         """its volume_id is the folder's name"""
@@ -174,10 +177,11 @@ class UnusedData(_message.Message):
         app: _builtins.str = ...,
         name: _builtins.str = ...,
         set_aside_of: _builtins.str = ...,
+        written_unix_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["find", b"find"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "find", b"find", "name", b"name", "path", b"path", "set_aside_of", b"set_aside_of"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "find", b"find", "name", b"name", "path", b"path", "set_aside_of", b"set_aside_of", "written_unix_ms", b"written_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

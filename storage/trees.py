@@ -6,7 +6,7 @@ import hashlib
 import itertools
 import os
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -46,10 +46,15 @@ def size_bytes(top: Path) -> int:
 
 
 def unpack_folder(
-    incoming: Incoming, into: Path, name: str, needs_attributes: bool = True, first: str | None = "."
+    incoming: Incoming,
+    into: Path,
+    name: str,
+    needs_attributes: bool = True,
+    first: str | None = ".",
+    before_file: Callable[[int], None] | None = None,
 ) -> Unpacking:
-    """Makes `name` in the folder `into` from an archive of a folder. Links in the archive are not followed. `first` is
-    as for `Unpacking.unpack`. Raises OSError, CopyRefused."""
+    """Makes `name` in the folder `into` from an archive of a folder. Links in the archive are not followed. For `first`
+    and `before_file`, see `Unpacking`. Raises OSError, CopyRefused."""
     with opened_top(into) as root:
         unpacking = Unpacking(
             lambda parts: open_folder(root, [*map(os.fsencode, parts)]),
@@ -57,6 +62,7 @@ def unpack_folder(
             keep_special_bits=True,
             exact=True,
             needs_attributes=needs_attributes,
+            before_file=before_file,
         )
         unpacking.unpack(incoming, first, name)
     return unpacking

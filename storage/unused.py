@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 from collections.abc import Collection
 from pathlib import Path
 
 from proto.storage_pb2 import Trashed, UnusedData, VolumeFind
 from storage.replica import find_in
 from storage.trash import pool_note
-from storage.trees import is_empty
+from storage.trees import is_empty, walk
 from storage.volumes import LocalVolume, read_description
 
 NAME_CHARACTERS_MAX = 128
+SAMPLED_FILES_MAX = 200
 
 
 def unused_in(pool: Path, known: Collection[str]) -> list[UnusedData]:
@@ -30,8 +33,18 @@ def unused_in(pool: Path, known: Collection[str]) -> list[UnusedData]:
             continue
         find.volume_id = folder.name
         app, name = (str(each)[:NAME_CHARACTERS_MAX] for each in (described.app, described.name))
-        found.append(UnusedData(find=find, path=str(folder), app=app, name=name))
+        found.append(
+            UnusedData(find=find, path=str(folder), app=app, name=name, written_unix_ms=_written_unix_ms(folder))
+        )
     return found + [UnusedData(path=str(folder), set_aside_of=origin) for folder, origin in old_aside_folders(pool)]
+
+
+def _written_unix_ms(folder: Path) -> int:
+    """Tells several folders of one volume apart."""
+    with contextlib.suppress(OSError):
+        sample = itertools.islice(walk(folder), SAMPLED_FILES_MAX)
+        return max((info.st_mtime_ns for _, info in sample), default=0) // 1_000_000
+    return 0
 
 
 def unknown_folders(pool: Path, known: Collection[str]) -> list[Path]:

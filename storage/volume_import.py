@@ -6,6 +6,7 @@ import errno
 import itertools
 import os
 import stat
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -48,12 +49,12 @@ def add_file(file: Path, folder: Path) -> None:
 
 
 @usual_umask()
-def unpack_beside(path: Path, incoming: Incoming) -> Unpacking:
+def unpack_beside(path: Path, incoming: Incoming, before_file: Callable[[int], None] | None = None) -> Unpacking:
     """Unpacks an archive of a folder beside the volume's data at `path`, with all that describes its files; blocking.
     Raises StorageFailure, and then nothing of it is left."""
     beside = make_beside(path).parent
     try:
-        unpacking = unpack_folder(incoming, beside, _ROOT)
+        unpacking = unpack_folder(incoming, beside, _ROOT, before_file=before_file)
         with suppress(FileExistsError):
             (beside / _ROOT).mkdir(mode=0o755)  # of an archive without entries
         try:

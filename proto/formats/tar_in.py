@@ -43,6 +43,7 @@ class Unpacking:
     keep_special_bits: bool = False
     exact: bool = False
     needs_attributes: bool = True
+    before_file: Callable[[int], None] | None = None  # gets the size of each file without holes; may raise OSError
     file_count: int = 0
     byte_count: int = 0
     skipped: list[str] = field(default_factory=list)
@@ -61,6 +62,8 @@ class Unpacking:
                     if parts:
                         self._finish_folders(parts)
                         with naming(entry.name if self.exact else "/".join(parts)):
+                            if self.before_file is not None and entry.isreg() and entry.sparse is None:
+                                self.before_file(entry.size)
                             self._take(archive, entry, regions, parts, first, name)
                     if entry.sparse is not None:  # after a large one, tarfile looks in the wrong place
                         stored = sum(length for _, length in regions)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tarfile
 from collections.abc import Iterator
 from subprocess import CompletedProcess
 
@@ -171,3 +172,20 @@ def test_a_dump_spares_a_database_beside_its_volume_and_loads_once_the_mount_is_
     cluster.fairway(*restore)
     assert shop.orders() == ["monday"]
     cluster.let_go("typo")
+
+
+@pytest.mark.release
+def test_a_piped_file_that_cannot_fit_evicts_nothing(cluster: Cluster) -> None:
+    def load(name: str, size_bytes: int) -> CompletedProcess[str]:
+        header = tarfile.TarInfo("dump")
+        header.size = size_bytes
+        (path := cluster.folder / "start.tar").write_bytes(header.tobuf() + bytes(tarfile.RECORDSIZE))
+        return cluster.fairway("volume", "import", name, str(path), ok=False)
+
+    load("old/data", 1)
+    cluster.fairway("volume", "rm", "old/data")
+    cluster.wait(
+        lambda: [each for each in cluster.json("trash", "ls", "old") if each.get("size_bytes")], "it is measured"
+    )
+    assert "no space is left for dump" in load("new/data", 5 << 30).stderr
+    assert cluster.json("trash", "ls", "old")

@@ -5,6 +5,7 @@ The host only asks. The leader decides, so that an entry cannot be evicted and r
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -26,6 +27,7 @@ from storage.drivers.driver import Driver
 
 POLL_S = 0.25
 ENTRY_S_MAX = 60.0  # until one entry is gone; then the work that needs its space is tried regardless
+STUCK_S = 300.0  # after that, nothing waits for the trash, or an import would wait again at each step
 FREED_S = 1.0  # btrfs frees the space of a snapshot a moment after its deletion
 VOLUME_FREE_SHARE_MIN = 0.1  # that a volume keeps free for its tasks
 FREE_SHARE_MIN = 0.05
@@ -65,6 +67,7 @@ class Evictor:
         self._disks = disks
         self._statvfs = statvfs
         self._calls = DiskCalls()
+        self._stuck_until_s = -math.inf
 
     def in_pool(self, pool: str) -> list[Entry]:
         trashed = filter(is_evictable, self._view.volumes)
@@ -112,11 +115,14 @@ class Evictor:
                 break
             if is_futile(entries(), status, more_bytes):
                 return False
+            if trio.current_time() < self._stuck_until_s:
+                break
             with trio.move_on_after(ENTRY_S_MAX) as waiting:
                 while present := next((each for each in entries() if each.id == entry.id), None):
                     self.ask(present)
                     await trio.sleep(POLL_S)
             if waiting.cancelled_caught:
+                self._stuck_until_s = trio.current_time() + STUCK_S
                 break
             await trio.sleep(FREED_S)
         return True

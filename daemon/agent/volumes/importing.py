@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -67,12 +69,17 @@ class VolumeImports:
             unchecked_bytes += len(data or b"")
             return data
 
+        def before_file(size_bytes: int) -> None:
+            is_large = size_bytes > ROOM_STEP_BYTES
+            if is_large and not trio.from_thread.run(self._host.make_room, target.volume_id, size_bytes):
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
         async def unpack(path: Path) -> None:
             kept_ids = self._evictable_ids(target)
             if target.archive_bytes > 0 and not await self._host.make_room(target.volume_id, target.archive_bytes):
                 raise NoSpace(f"the archive of {bytes_text(target.archive_bytes)} does not fit")
             try:
-                done = await unpack_stream(path, receive_with_room, self._threads)
+                done = await unpack_stream(path, receive_with_room, self._threads, before_file)
             except NoSpace as error:
                 raise NoSpace("; ".join([str(error), *self._evicted(target, kept_ids)])) from error
             reply.files, reply.bytes = done.file_count, done.byte_count
@@ -197,8 +204,12 @@ class VolumeImports:
             )
 
 
-async def unpack_stream(path: Path, receive: Receive, threads: trio.CapacityLimiter) -> Unpacking:
-    return await trio.to_thread.run_sync(volume_import.unpack_beside, path, _Incoming(receive), limiter=threads)
+async def unpack_stream(
+    path: Path, receive: Receive, threads: trio.CapacityLimiter, before_file: Callable[[int], None]
+) -> Unpacking:
+    return await trio.to_thread.run_sync(
+        volume_import.unpack_beside, path, _Incoming(receive), before_file, limiter=threads
+    )
 
 
 class _Incoming:

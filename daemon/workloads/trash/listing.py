@@ -96,7 +96,9 @@ def _unused_entries(store: Store) -> Iterator[Entry]:
             claim=Claim(number=find.claim + 1),
             source=VolumeSource(volume_id=find.volume_id),
             kept_until_unix_ms=NEVER_UNIX_MS,
-            trash=Trashed(id=removal_id(volume_id), cause=Trashed.CAUSE_UNUSED, foreign=True),
+            trash=Trashed(
+                id=removal_id(volume_id), cause=Trashed.CAUSE_UNUSED, foreign=True, since_unix_ms=data.written_unix_ms
+            ),
         )
         volume.settings.CopyFrom(settings_of(volume))
         volume.settings.name = meant.meta.name if meant is not None else data.name or "unknown"

@@ -220,6 +220,7 @@ class _Restoring:
     def _swap(self, transfer: Transfer, target: Volume | None) -> Volume:
         draft, source = self._draft, transfer.source.volume
         own = settings_of(source)
+        inherited_id = own.backup_status.good.snapshot.id or own.backup_status.inherited_id
         settings = own if target is None else settings_of(target)
         if target is None and not transfer.is_undo:
             settings.ClearField("backup_status")  # backups go by the name
@@ -227,6 +228,8 @@ class _Restoring:
             settings.shared_name = settings.shared_name if transfer.app else transfer.name
         elif transfer.is_undo and own.HasField("backup_status") and source.trash.cause != Trashed.CAUSE_REPLACED:
             settings.backup_status.CopyFrom(own.backup_status)
+        if inherited_id and not transfer.is_undo:
+            settings.backup_status.inherited_id = inherited_id
         owner = (target or source).anonymous if (target or source).HasField("anonymous") else None
         volume = draft.edit(source)
         if target is not None:

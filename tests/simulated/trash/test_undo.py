@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+from tests.simulated.backups import add_target
 from tests.simulated.data_backups.app import read, stop, write
 from tests.simulated.trash.app import (
     deploy,
@@ -241,3 +242,16 @@ def test_an_app_that_has_some_of_its_data_is_not_new(one):
     deploy(one)
     down(one)
     assert "new app" not in deploy(one, named={"data": {}, "files": {}}).stdout
+
+
+def test_a_renamed_volume_is_restored_from_the_backup_of_its_old_name(one):
+    add_target(one)
+    one.load_image()
+    deploy(one, named={"data": {"x-fairway": {"backup": {"to": "offsite"}}}})
+    write(one, rows="first")
+    one.fairway("volume", "backup", "db/data")
+    write(one, rows="second")
+    down(one)
+    one.fairway("volume", "rename", "--app", "db", "store")
+    one.fairway("volume", "restore", "store/data", "--replace")
+    assert exported(one, "store/data", "rows") == "first"

@@ -234,7 +234,11 @@ class ControlDataBackups:
                     raise Refused(f"{answer.message} (for volume {full_name(volume)}{choice})", answer.kind)
                 found += answer
             unique = sorted({each.id: each for each in found}.values(), key=lambda each: each.unix_ms)
-            return _of_volume(call, unique, volume, request.cluster, slots), names
+            own = _of_volume(call, unique, volume, request.cluster, slots)
+            inherited_id = volume.backup_status.inherited_id
+            if not own and inherited_id and isinstance(request, messages.RestoreVolumeRequest):
+                return [each for each in unique if each.id.startswith(inherited_id)], names
+            return own, names
 
         searched = usable_targets(call.store, tenant_of(volume)) if lacks_data(volume) and not request.target else []
         if searched and not (volume.backup.target or volume.backup_status.good.snapshot.target):

@@ -117,8 +117,8 @@ class FakeRenewalThread:
                 await trio.sleep(self._random.uniform(*THREAD_CALL_S))
 
 
-async def unpack_whole_stream(path: Path, receive: Receive, _threads: trio.CapacityLimiter) -> Unpacking:
-    """A simulated thread cannot wait for the stream, so the archive is read first."""
+async def unpack_whole_stream(path: Path, receive: Receive, *_: object) -> Unpacking:
+    """A simulated thread cannot wait for the stream, so the archive is read first. Nor can it wait for room."""
     archive = b""
     while data := await receive():
         archive += data
