@@ -14,6 +14,8 @@ from functools import lru_cache
 GATEWAY_ADDRESS = "169.254.77.1"
 # Leads to the name servers of other hosts, for while the local daemon is down.
 PEER_DNS_ADDRESS = "169.254.77.2"
+# Docker's name server, which many configurations name. In a task, it leads to the name server at the gateway.
+DOCKER_DNS_ADDRESS = "127.0.0.11"
 # The host's end of every task's veth. Each pair is a link of its own, so one MAC does for all.
 GATEWAY_MAC = "02:66:77:00:00:01"
 # The same way out for IPv6: on the host's end of every task's veth.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 
-from net.addresses import PEER_DNS_ADDRESS, ipv4_of
+from net.addresses import DOCKER_DNS_ADDRESS, PEER_DNS_ADDRESS, ipv4_of
 from net.conntrack.entries import Entry, forget_where
 from net.desired_changes import DesiredIndex
 from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, World
@@ -44,7 +44,7 @@ class Parties:
         return self._judged[way]
 
     def _judge(self, entry: Entry) -> bool:
-        if entry.asked == PEER_DNS_ADDRESS:
+        if entry.asked in (PEER_DNS_ADDRESS, DOCKER_DNS_ADDRESS):
             return False
         source, target = self._party(entry.source), self._party(entry.answers)
         if source is None or target is None or TASK not in (source.kind, target.kind):

@@ -21,7 +21,7 @@ from dataclasses import replace
 from functools import partial
 from operator import attrgetter
 
-from net.addresses import GATEWAY_ADDRESS, ipv6_of
+from net.addresses import DOCKER_DNS_ADDRESS, GATEWAY_ADDRESS, ipv6_of
 from net.desired_changes import Change, DesiredIndex
 from net.dns import special_names
 from net.dns.docker_names import DockerNames
@@ -140,6 +140,8 @@ class NameIndex:
 
     def _may_forward(self, server: str, isolated_tenant: str, reach: frozenset[str]) -> bool:
         """This host asks in the task's place, and hosts reach every task and know every name."""
+        if server == DOCKER_DNS_ADDRESS:  # to a task, that is this name server
+            return False
         if not self._isolated:
             return True
         address = ipaddress.ip_address(server)

@@ -12,7 +12,8 @@ import ipaddress
 import struct
 from collections.abc import Callable
 
-from net.addresses import GATEWAY_ADDRESS, PEER_DNS_ADDRESS
+from net.addresses import DOCKER_DNS_ADDRESS, GATEWAY_ADDRESS, PEER_DNS_ADDRESS
+from net.dns_ports import DNS_PORT, PORT_BEHIND_RULES
 from net.firewall.policy_chains import asked_outside
 from net.firewall.vouching import OWN_PORTS
 from net.host_marks import TAG_MASK, host_mark
@@ -152,7 +153,7 @@ def fixed_chains(config: NetworkConfig, local: Host, tunnel: str, veths: str, dn
         "forged": (Hook("filter", PREROUTING, -300), lambda family: _raw(family, tunnel, veths)),
         # After -150, where wg-quick gives packets the marks of their connections, ours as well.
         "way_in": (Hook("filter", PREROUTING, -145), lambda family: _mark(family, tunnel, veths)),
-        "prerouting": (Hook("nat", PREROUTING, -100), lambda family: _prerouting(family, dns_peer_count)),
+        "prerouting": (Hook("nat", PREROUTING, -100), lambda family: _prerouting(family, veths, dns_peer_count)),
         "output": (Hook("nat", OUTPUT, -100), _output),
         "input": (Hook("filter", INPUT, 0), lambda family: _input(family, veths)),
         "limits": (Hook("filter", FORWARD, -1), lambda family: _limits(family, veths, config.metadata_service)),
@@ -213,9 +214,6 @@ def _raw(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
     drop = nft.verdict(nft.DROP)
     loopback = family.to_pool(family.loopback)
     rules = (
-        # Publishing on 127.0.0.1 needs route_localnet on these devices; this keeps its services shut.
-        rule("tasks do not reach the host's loopback", nft.from_interface(veths), loopback, drop),
-        rule("nor do other hosts", nft.from_interface(tunnel), loopback, drop),
         rule(
             "a task sends from its own address only",
             nft.from_interface(veths),
@@ -223,6 +221,10 @@ def _raw(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
             nft.compare(bytes(4)),
             drop,
         ),
+        *_docker_names(family, veths, nft.verdict(nft.ACCEPT)),
+        # Publishing on 127.0.0.1 needs route_localnet on these devices; this keeps its services shut.
+        rule("tasks do not reach the host's loopback", nft.from_interface(veths), loopback, drop),
+        rule("nor do other hosts", nft.from_interface(tunnel), loopback, drop),
     )
     if family.is_ipv6:
         return rules
@@ -332,8 +334,25 @@ def _names_at(family: Family) -> tuple[Rule, ...]:
     return (rule("questions for the name server of this host", key, moved),)
 
 
-def _prerouting(family: Family, dns_peer_count: int) -> tuple[Rule, ...]:
-    rules = (*_names_at(family), *_name_server(family))
+def _docker_names(family: Family, veths: str, action: bytes) -> tuple[Rule, ...]:
+    """Matches only the queries of tasks, since a host in a container has Docker's own name server at that address."""
+    if family.is_ipv6:
+        return ()
+    asked = nft.from_interface(veths) + family.to(DOCKER_DNS_ADDRESS)
+    port = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", DNS_PORT))
+    return tuple(
+        rule(f"questions for Docker's name server, {name}", asked, protocol, port, action)
+        for name, protocol in (("UDP", nft.is_udp()), ("TCP", _OF_TCP))
+    )
+
+
+def _prerouting(family: Family, veths: str, dns_peer_count: int) -> tuple[Rule, ...]:
+    server = nft.load(pack_address(GATEWAY_ADDRESS)) + nft.load(struct.pack(">H", PORT_BEHIND_RULES), nft.SECOND)
+    rules = (
+        *_names_at(family),
+        *_docker_names(family, veths, server + family.redirect(nft.SECOND)),
+        *_name_server(family),
+    )
     if dns_peer_count and not family.is_ipv6:
         peers = rule(
             "name servers of other hosts",
@@ -374,6 +393,7 @@ def _input(family: Family, veths: str) -> tuple[Rule, ...]:
     one = nft.lookup(f"refused{at_suffix(family)}")
     return (
         *_name_server(family),
+        *_docker_names(family, veths, nft.verdict(nft.DROP)),  # a packet outside of any connection is not redirected
         rule("published ports without a ready backend", new, of_every, nft.lookup("refused"), refuse),
         rule("published ports of one address without a ready backend", new, of_one, one, refuse),
         rule(

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from net import ipv6_support
 from net.addresses import (
+    DOCKER_DNS_ADDRESS,
     GATEWAY_ADDRESS,
     GATEWAY_ADDRESS_IPV6,
     GATEWAY_MAC,
@@ -31,7 +32,7 @@ from net.netlink import links, routes
 from net.netlink.addresses import SCOPE_GLOBAL, SCOPE_LINK, Address, new_address
 from net.netlink.links import LinkBrief
 from net.netlink.namespaces import is_namespace, make_namespace, remove_namespace, within_namespace
-from net.netlink.routes import ROUTE_UNICAST, TABLE_MAIN, Neighbour, Route
+from net.netlink.routes import ROUTE_UNICAST, TABLE_LOCAL, TABLE_MAIN, Neighbour, Route
 from net.netlink.socket import NETLINK_ROUTE, Netlink, Request
 
 log = logging.getLogger(__name__)
@@ -59,6 +60,7 @@ class TaskInterfaces:
         self._prefix = prefix
         self._netlink = Netlink(NETLINK_ROUTE)
         self._has_ipv6 = ipv6_support.is_there()
+        self._upgraded = False
 
     def close(self) -> None:
         self._netlink.close()
@@ -129,7 +131,21 @@ class TaskInterfaces:
             if known is not None and (known != task.address or routeless):
                 lost.append(task)
                 self.create(task.task_id, task.address, around)
+        if not self._upgraded:
+            self._upgrade({task_id: address for task_id, address in present.items() if address})
         return list(of_kind(INTERFACE, (f"lost interface of task {task.task_id}" for task in lost)))
+
+    def _upgrade(self, addresses: dict[str, str]) -> None:
+        """Adds the route to Docker's name server, which the tasks of earlier versions lack."""
+        for task_id, address in addresses.items():
+            try:
+                with within_namespace(self.path(task_id), lambda: Netlink(NETLINK_ROUTE)) as inside:
+                    answer = inside.get(links.get_link("eth0"))
+                    if answer is not None and (link := links.read_link(answer)).up:
+                        _ask_all(inside, _route_docker_names(link.number, address))
+            except (NetworkError, OSError) as error:
+                log.warning("task %s gets no name server at %s: %s", task_id, DOCKER_DNS_ADDRESS, error)
+        self._upgraded = True
 
     def clean(self) -> list[str]:
         """Removes interfaces and files that belong to no task any more; returns what, in words."""
@@ -208,6 +224,7 @@ class TaskInterfaces:
             new_address(Address(address, SCOPE_GLOBAL, number)),
             routes.new_neighbour(Neighbour(number, GATEWAY_ADDRESS, GATEWAY_MAC)),
             routes.new_route(Route(TABLE_MAIN, _DEFAULT, ROUTE_UNICAST, GATEWAY_ADDRESS, number, "")),
+            *_route_docker_names(number, address),
         ]
         if ipv6_prefix:
             requests += [
@@ -264,6 +281,12 @@ class TaskInterfaces:
                 step()
             except NetworkError as error:
                 log.warning("clean up after the failed network of task %s: %s", task_id, error)
+
+
+def _route_docker_names(device: int, address: str) -> list[Request]:
+    """Routes one address of a task's loopback to the host. NAT within the task would track all its connections."""
+    route = Route(TABLE_LOCAL, f"{DOCKER_DNS_ADDRESS}/32", ROUTE_UNICAST, GATEWAY_ADDRESS, device, address)
+    return [links.set_link(device, "eth0", settings={links.CONF_ROUTE_LOCALNET: 1}), routes.new_route(route)]
 
 
 def _ask_all(netlink: Netlink, requests: Sequence[Request]) -> None:

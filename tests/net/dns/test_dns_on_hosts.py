@@ -13,13 +13,25 @@ from pathlib import Path
 
 import pytest
 
-from net.addresses import GATEWAY_ADDRESS, PEER_DNS_ADDRESS
+from net.addresses import DOCKER_DNS_ADDRESS, GATEWAY_ADDRESS, PEER_DNS_ADDRESS
 from net.dns import messages as message
 from net.dns.resolv_conf import write_resolv_conf
 from net.model import Frontend, LocalTask
 from net.netlink.namespaces import within_namespace
+from net.policy import Policy, Selector
 from tests.net import resolvers
-from tests.net.world import DEADLINE_SECONDS, ENDPOINTS, FRONTENDS, World, running_world, wait_until
+from tests.net.world import (
+    DEADLINE_SECONDS,
+    ENDPOINTS,
+    FRONTENDS,
+    Server,
+    World,
+    ask,
+    connect,
+    running_world,
+    shell,
+    wait_until,
+)
 
 pytestmark = pytest.mark.root
 
@@ -113,6 +125,37 @@ def try_ask(namespace: Path, name: str, server: str = GATEWAY_ADDRESS) -> bool:
 )
 def test_a_task_gets_answers(world: World, task: str, name: str, answer: tuple[int, list[str]], tcp: bool) -> None:
     assert exchange(world.tasks[task], name, tcp=tcp) == answer
+    assert exchange(world.tasks[task], name, server=DOCKER_DNS_ADDRESS, tcp=tcp) == answer
+
+
+def test_dockers_address_opens_nothing_else_of_the_hosts_loopback(world: World) -> None:
+    host = world.hosts[0].namespace
+    with contextlib.closing(Server(host, "private", 7070)), contextlib.closing(Server(host, "own", 53)):
+        with pytest.raises(OSError):
+            connect(world.tasks["web1"], DOCKER_DNS_ADDRESS, 7070, timeout=0.3)
+        assert exchange(world.tasks["web1"], "web", server=DOCKER_DNS_ADDRESS, tcp=True) == (0, ["10.120.0.1"])
+        assert ask(host, DOCKER_DNS_ADDRESS, 53)[0] == "own"
+
+
+def test_dockers_address_answers_where_a_policy_denies_everything(world: World) -> None:
+    try:
+        world.apply(policies=(Policy("id-closed", "closed", Selector("default", "shop"), (), ()),))
+        with pytest.raises(OSError):
+            connect(world.tasks["web1"], "10.120.0.2", 80)
+        for tcp in (False, True):
+            assert exchange(world.tasks["web1"], "web", server=DOCKER_DNS_ADDRESS, tcp=tcp) == (0, ["10.120.0.1"])
+    finally:
+        world.apply()
+
+
+def test_a_task_of_an_earlier_version_gets_dockers_address(world: World) -> None:
+    task, host = world.tasks["web1"], world.hosts[0]
+    shell(task, f"ip route del table local {DOCKER_DNS_ADDRESS}; echo 0 > /proc/sys/net/ipv4/conf/eth0/route_localnet")
+    assert not try_ask(task, "web", DOCKER_DNS_ADDRESS)
+    host.restart()
+    world.apply()
+    host.call("check")
+    wait_until(lambda: try_ask(task, "web", DOCKER_DNS_ADDRESS), "the name server")
 
 
 @pytest.fixture(params=resolvers.KINDS)

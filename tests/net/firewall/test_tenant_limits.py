@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from net.addresses import GATEWAY_ADDRESS, PEER_DNS_ADDRESS
+from net.addresses import DOCKER_DNS_ADDRESS, GATEWAY_ADDRESS, PEER_DNS_ADDRESS
 from net.model import MESH_OUT_PORT, Mesh, Port
 from net.netlink.namespaces import within_namespace
 from tests.net.world import (
@@ -128,7 +128,7 @@ def test_tasks_names_and_the_outside_are_reached_as_before(world: World) -> None
         assert ask(task, address)[0] == "one.1"
     for address in (CLIENT, underlay_ipv6(CLIENT)):
         assert ask(task, address, PROGRAM)[0] == "outside"
-    for server in (GATEWAY_ADDRESS, PEER_DNS_ADDRESS):
+    for server in (GATEWAY_ADDRESS, PEER_DNS_ADDRESS, DOCKER_DNS_ADDRESS):
         connect(task, server, 53).close()
     for host in world.hosts[:2]:
         assert ask(host.namespace, "10.112.1.11")[0] == "web.1"
