@@ -73,6 +73,7 @@ class DesiredIndex:
         # Each has only the keys that occur.
         self.addresses: Counter[str] = Counter()  # of endpoints
         self.endpoint_hosts: Counter[str] = Counter()  # node ids
+        self.ipv6_only: Counter[str] = Counter()  # ids of services with a port that takes no IPv4
         self.host_addresses: Counter[str] = Counter()  # on underlay and overlay, of `hosts`
         self._members: Counter[str] = Counter()  # network id -> endpoints in it
         self._hosts = ChangeTracker[Host](model.HOST_KEY)
@@ -144,6 +145,8 @@ class DesiredIndex:
         change.memberships.append((endpoint.networks, endpoint.address, step))
         count(self.addresses, (endpoint.address,), step)
         count(self.endpoint_hosts, (endpoint.node_id,), step)
+        if endpoint.ipv6_only:
+            count(self.ipv6_only, (endpoint.service_id,), step)
         count(self._members, endpoint.networks, step)
 
     def _advance_tasks(self, tasks: tuple[LocalTask, ...]) -> None:

@@ -168,6 +168,8 @@ class Endpoint:
     primary: bool = False  # it claims the role; when that ends, its balanced connections are reset
     standby: bool = False  # not ready only because it is not the primary
     avoided: bool = False  # its host is silent: it gets no new connections here, but keeps its names and UDP flows
+    runs_nginx: bool = False
+    ipv6_only: bool = False  # one of its TCP ports takes no IPv4
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,6 +183,7 @@ class NetworkInfo:
     ipv6_disabled: bool = False  # members do not reach each other by IPv6 within it
     closed: bool = False  # members reach each other only where a policy says so
     shared_name: str = ""  # what Docker and other apps call it
+    ipv6_wanted: bool = False  # its file asks for IPv6
 
 
 @dataclass(frozen=True, slots=True)

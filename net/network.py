@@ -87,6 +87,7 @@ class Network:
         self._prefix = interface_prefix
         self._index = DesiredIndex()
         self._names = Answers()
+        self.names_changed = Signal()
         self._upstream = Upstream(self.counters, upstream_servers)
         self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
         self.silent_hosts = SilentHosts(self._hosts, self._has_endpoints, self.probes.probe, self.counters)
@@ -291,6 +292,11 @@ class Network:
     def has_endpoints(self, service_id: str) -> bool:
         return bool(self._index.endpoints_of(service_id))
 
+    def ipv6_only_services(self, network_ids: Collection[str]) -> set[str]:
+        """Returns the ids of the services in these networks that have a port which takes no IPv4."""
+        frontends = filter(None, map(self._index.frontends.get, self._index.ipv6_only))
+        return {each.service_id for each in frontends if not set(each.networks).isdisjoint(network_ids)}
+
     async def reset_clients(self, service_id: str, address: str, process_id: int) -> None:
         """Resets the connections to a task of this host, except those of its service's tasks. Raises NetworkError."""
         members = {address, *(each.address for each in self._index.endpoints_of(service_id))}
@@ -377,6 +383,7 @@ class Network:
         """Moves the index and the names on to what can be applied of `desired`, and returns that."""
         usable = self._faults.usable(desired)
         change = self._lingering.hold(self._names.advance(self._index, usable, retry), self._index)
+        self.names_changed.set()
         self._pending = self._pending.then(change) if self._pending is not None else change
         return usable
 

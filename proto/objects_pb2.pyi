@@ -1945,6 +1945,7 @@ class Network(_message.Message):
     IPV6_DISABLED_FIELD_NUMBER: _builtins.int
     CLOSED_FIELD_NUMBER: _builtins.int
     SHARED_NAME_FIELD_NUMBER: _builtins.int
+    IPV6_WANTED_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     internal: _builtins.bool
     """no way out of the cluster"""
@@ -1956,6 +1957,8 @@ class Network(_message.Message):
     """its members reach each other only where a policy says so"""
     shared_name: _builtins.str
     """in its tenant, for files that call it external; empty: APP_NAME"""
+    ipv6_wanted: _builtins.bool
+    """its file asks for IPv6, so nginx gets both addresses of a name too"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name within the app ("default" always)"""
@@ -1970,10 +1973,11 @@ class Network(_message.Message):
         ipv6_disabled: _builtins.bool = ...,
         closed: _builtins.bool = ...,
         shared_name: _builtins.str = ...,
+        ipv6_wanted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "closed", b"closed", "internal", b"internal", "ipv6_disabled", b"ipv6_disabled", "meta", b"meta", "ordinal", b"ordinal", "shared_name", b"shared_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "closed", b"closed", "internal", b"internal", "ipv6_disabled", b"ipv6_disabled", "ipv6_wanted", b"ipv6_wanted", "meta", b"meta", "ordinal", b"ordinal", "shared_name", b"shared_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2269,6 +2273,7 @@ class Task(_message.Message):
     ZONE_FIELD_NUMBER: _builtins.int
     HAND_OVER_UNIX_MS_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
+    RUNS_NGINX_FIELD_NUMBER: _builtins.int
     REVISION_ID_FIELD_NUMBER: _builtins.int
     SPEC_REPLICAS_FIELD_NUMBER: _builtins.int
     SPEC_RESTARTED_FIELD_NUMBER: _builtins.int
@@ -2314,6 +2319,8 @@ class Task(_message.Message):
     """when the leader asked it to hand its primary role over; 0: it is not asked"""
     hostname: _builtins.str
     """the default that it inherits from its slot; empty: the start of its id"""
+    runs_nginx: _builtins.bool
+    """it gets one address for a name; set with its host, from feature level 14"""
     revision_id: _builtins.str
     """Only in the store, from feature level 9. Replies and hosts get `spec` instead.
     of the TaskRevision that has its spec
@@ -2384,13 +2391,14 @@ class Task(_message.Message):
         zone: _builtins.str = ...,
         hand_over_unix_ms: _builtins.int = ...,
         hostname: _builtins.str = ...,
+        runs_nginx: _builtins.bool = ...,
         revision_id: _builtins.str = ...,
         spec_replicas: _builtins.int = ...,
         spec_restarted: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "hostname", b"hostname", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "hostname", b"hostname", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "runs_nginx", b"runs_nginx", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__interrupted: _TypeAlias = _typing.Literal["interrupted"]  # noqa: Y015
     _WhichOneofArgType__interrupted: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted"]  # noqa: Y015
@@ -2507,6 +2515,7 @@ class TaskStatus(_message.Message):
     FILLED_TARGETS_FIELD_NUMBER: _builtins.int
     SILENT_PORTS_FIELD_NUMBER: _builtins.int
     UNTRIED_PORTS_FIELD_NUMBER: _builtins.int
+    IPV6_ONLY_FIELD_NUMBER: _builtins.int
     SPARED_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     ready: _builtins.bool
@@ -2533,6 +2542,8 @@ class TaskStatus(_message.Message):
     """it passes its primary probe; of a lost task, it did"""
     hand_over_problem: _builtins.str
     """why its hand_over command has failed, while it is asked for"""
+    ipv6_only: _builtins.bool
+    """one of its TCP ports takes no IPv4; preset from its predecessor"""
     spared: _builtins.bool
     """it is unhealthy, and its host lets it run for the reason in `message`"""
     @_builtins.property
@@ -2582,11 +2593,12 @@ class TaskStatus(_message.Message):
         filled_targets: _abc.Iterable[_builtins.str] | None = ...,
         silent_ports: _abc.Iterable[_builtins.int] | None = ...,
         untried_ports: _abc.Iterable[_builtins.int] | None = ...,
+        ipv6_only: _builtins.bool = ...,
         spared: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk_stop", b"disk_stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "state", b"state", "untried_ports", b"untried_ports"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "state", b"state", "untried_ports", b"untried_ports"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2615,6 +2627,8 @@ class Endpoint(_message.Message):
     UNREACHABLE_FIELD_NUMBER: _builtins.int
     PRIMARY_FIELD_NUMBER: _builtins.int
     STANDBY_FIELD_NUMBER: _builtins.int
+    RUNS_NGINX_FIELD_NUMBER: _builtins.int
+    IPV6_ONLY_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     task_name: _builtins.str
     service_id: _builtins.str
@@ -2642,6 +2656,10 @@ class Endpoint(_message.Message):
     """it claims the role; `ready` only if no other task does"""
     standby: _builtins.bool
     """it would be `ready` if it were the primary"""
+    runs_nginx: _builtins.bool
+    """as in Task"""
+    ipv6_only: _builtins.bool
+    """as in TaskStatus"""
     @_builtins.property
     def networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """ids"""
@@ -2666,10 +2684,12 @@ class Endpoint(_message.Message):
         unreachable: _builtins.bool = ...,
         primary: _builtins.bool = ...,
         standby: _builtins.bool = ...,
+        runs_nginx: _builtins.bool = ...,
+        ipv6_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "primary", b"primary", "ready", b"ready", "service_id", b"service_id", "standby", b"standby", "task_id", b"task_id", "task_name", b"task_name", "unreachable", b"unreachable", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "ipv6_only", b"ipv6_only", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "primary", b"primary", "ready", b"ready", "runs_nginx", b"runs_nginx", "service_id", b"service_id", "standby", b"standby", "task_id", b"task_id", "task_name", b"task_name", "unreachable", b"unreachable", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2887,6 +2907,7 @@ class Image(_message.Message):
     BUILD_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     VOLUMES_KNOWN_FIELD_NUMBER: _builtins.int
+    RUNS_NGINX_FIELD_NUMBER: _builtins.int
     manifest_digest: _builtins.str
     config_digest: _builtins.str
     architecture: _builtins.str
@@ -2904,6 +2925,8 @@ class Image(_message.Message):
     origin: _builtins.str
     """the repository that it was pulled from, or "local"; empty for shared images"""
     volumes_known: _builtins.bool
+    runs_nginx: _builtins.bool
+    """by its command or variables; earlier versions did not look"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: normalised reference, docker.io/library/redis:7"""
@@ -2938,10 +2961,11 @@ class Image(_message.Message):
         build: _registries_pb2.ImageBuild | None = ...,
         volumes: _abc.Iterable[_builtins.str] | None = ...,
         volumes_known: _builtins.bool = ...,
+        runs_nginx: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "architecture", b"architecture", "build", b"build", "config_digest", b"config_digest", "index_digest", b"index_digest", "manifest_digest", b"manifest_digest", "meta", b"meta", "node_ids", b"node_ids", "operating_system", b"operating_system", "origin", b"origin", "pulled_unix_ms", b"pulled_unix_ms", "size_bytes", b"size_bytes", "unused_since_unix_ms", b"unused_since_unix_ms", "volumes", b"volumes", "volumes_known", b"volumes_known"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "architecture", b"architecture", "build", b"build", "config_digest", b"config_digest", "index_digest", b"index_digest", "manifest_digest", b"manifest_digest", "meta", b"meta", "node_ids", b"node_ids", "operating_system", b"operating_system", "origin", b"origin", "pulled_unix_ms", b"pulled_unix_ms", "runs_nginx", b"runs_nginx", "size_bytes", b"size_bytes", "unused_since_unix_ms", b"unused_since_unix_ms", "volumes", b"volumes", "volumes_known", b"volumes_known"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -148,6 +148,7 @@ class LoadedImage:
     operating_system: str
     size_bytes: int  # of all blobs as stored
     volumes: tuple[str, ...] = ()
+    runs_nginx: bool = False
 
 
 @dataclass(frozen=True)

@@ -112,7 +112,12 @@ NETWORK = Table(
     *_SHARED,
     Field("driver", "", _driver(("overlay", "bridge")), "No effect. Every network spans all hosts"),
     Field("internal", "internal", Flag(), "As in Docker: no external access"),
-    Field("enable_ipv6", "", Own(_ipv6, schema=Flag.schema), "`false`: no IPv6 between members"),
+    Field(
+        "enable_ipv6",
+        "",
+        Own(_ipv6, schema=Flag.schema),
+        "`false`: no IPv6 between members; `true`: nginx gets their IPv6 addresses too",
+    ),
     Field("labels", "labels", Pairs(), "As in Docker"),
     Field("enable_ipv4", "", Own(_ipv4, schema=Flag.schema), "Only `true`"),
     Field("ipam", "", Own(_ipam, schema={"type": ["object", "null"]}), "No effect: Fairway assigns addresses"),

@@ -88,6 +88,8 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
         hostname=_hostname(task, node),
         primary=task.status.primary and (task in claimants or not (absent or claimants)),
         standby=ready and not task.status.primary and has_primary_probe(spec),
+        runs_nginx=task.runs_nginx,
+        ipv6_only=task.status.ipv6_only,
     )
 
 

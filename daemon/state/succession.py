@@ -9,9 +9,10 @@ from daemon.state.services import declared_tcp_ports, has_own_volumes, is_job, i
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import assigned, ended, gone, serving, wanted
 from net.dns.docker_names import SHORT_ID_CHARACTERS
-from proto.objects_pb2 import TASK_STATE_LOST, Service, Task
+from proto.objects_pb2 import TASK_STATE_LOST, Image, Service, Task
 from proto.rules.levels import LIFE_CYCLE_LEVEL
 from raft.cluster_level import feature_level_of
+from spec.nginx import names_nginx
 
 REMEMBERED_SLOTS_MAX = 100  # of a service, whose host names outlast the records of their tasks
 
@@ -20,8 +21,8 @@ def default_hostname(task: Task) -> str:
     return task.hostname or task.meta.id[:SHORT_ID_CHARACTERS]
 
 
-def succeed(draft: Draft, task: Task) -> None:
-    """Gives a task that is being assigned, in place, what it inherits."""
+def succeed(draft: Draft, task: Task, image: Image) -> None:
+    """Gives a task that is being assigned, in place, what it inherits from its slot and its image."""
     if feature_level_of(draft.store) < LIFE_CYCLE_LEVEL or is_job(spec_of(task)):
         return
     others = [each for each in draft.tasks_of(task.service_id, (task.slot,)) if each.meta.id != task.meta.id]
@@ -30,6 +31,8 @@ def succeed(draft: Draft, task: Task) -> None:
     name = default_hostname(before) if before is not None else service.hostnames.get(task.slot, "")
     if not any(_may_run(each) and default_hostname(each) == name for each in others):
         task.hostname = name
+    task.runs_nginx = image.runs_nginx or names_nginx(spec_of(task).container)
+    task.status.ipv6_only = before is not None and before.status.ipv6_only
     if declared := declared_tcp_ports(spec_of(task)):
         if before is None and task.slot > 1:
             before = _predecessor(draft.tasks_of(task.service_id, (1,)), task.generation)

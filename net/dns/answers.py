@@ -5,11 +5,13 @@ from __future__ import annotations
 import logging
 import random
 import threading
+import time
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from net.desired_changes import Change, DesiredIndex
 from net.dns import messages as message
+from net.dns.lookups import Lookups
 from net.dns.messages import MalformedMessage, Query, Record
 from net.dns.model import Asker, Outcome, Place, Resolution
 from net.dns.names import NameIndex
@@ -28,6 +30,7 @@ READY_BYTES_MAX = 8 << 20
 READY_QUERY_BYTES_MAX = 300
 _ENTRY_BYTES = 250  # beside the packets themselves
 
+_ADDRESS_KINDS = (message.TYPE_A, message.TYPE_AAAA)
 _CODES = {
     Outcome.FOUND: message.NO_ERROR,
     Outcome.MISSING: message.NAME_ERROR,
@@ -69,6 +72,7 @@ class Answers:
         self.ready = Ready()
         self.failure = ""  # why the names are not current, if that is no single object's fault
         self._names = NameIndex()
+        self._lookups = Lookups()
         self._missed: set[str] = set()  # ids of the services that changed during a failure
         self._lock = threading.Lock()
         self._random = random.Random(seed)  # noqa: S311 - spreads load, keeps no secret
@@ -116,7 +120,7 @@ class Answers:
                 return ready, None
             return ready, ready.of_asker.setdefault(asker, {}) if isinstance(asker, Asker) else None
 
-    def answer(self, data: bytes, address: str, *, tcp: bool = False) -> Packets | Passed | None:
+    def answer(self, data: bytes, address: str, port: int = 0, *, tcp: bool = False) -> Packets | Passed | None:
         """None where there is nothing to answer to. Over UDP the answer is kept ready for the next asker."""
         try:
             query = message.read_query(data)
@@ -127,6 +131,10 @@ class Answers:
             return (message.write_response(query, code, authoritative=False)[2:],)
         with self._lock:
             asker = self._names.asker(address)
+            may_keep = not tcp and len(data) <= READY_QUERY_BYTES_MAX
+            if isinstance(asker, Asker) and asker.runs_nginx and not tcp and query.kind in _ADDRESS_KINDS:
+                asker = replace(asker, has_ipv4=self._lookups.follows_ipv4(query, address, port, time.monotonic()))
+                may_keep = False  # each of these queries must be seen
             resolution = self._names.resolve(query.name, query.kind, asker)
             if resolution.outcome is Outcome.FOREIGN and isinstance(asker, Asker) and asker.closed:
                 resolution = Resolution(Outcome.MISSING)
@@ -140,7 +148,7 @@ class Answers:
             if message.TYPE_META_FIRST <= query.kind < message.TYPE_ANY:
                 return (message.write_response(query, message.REFUSED)[2:],)
             packets = self._packets(query, resolution, bytes_max)
-            if isinstance(asker, Asker) and not tcp and len(data) <= READY_QUERY_BYTES_MAX:
+            if isinstance(asker, Asker) and may_keep:
                 self._keep(asker, data[2:], packets)
             return packets
 

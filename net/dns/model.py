@@ -31,6 +31,8 @@ class Asker:
     isolated_tenant: str = ""  # its own, if that is isolated
     apart: frozenset[str] = frozenset()  # of a host: isolated tenants, whose services it knows only by complete names
     service_id: str = ""  # its own, where other regions export anything
+    runs_nginx: bool = False
+    has_ipv4: bool = False  # it runs nginx, and has just asked for the IPv4 address of the same name
 
 
 @dataclass(frozen=True, slots=True)

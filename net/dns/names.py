@@ -133,6 +133,8 @@ class NameIndex:
         unasked = self._reach.unasked(service_id)
         own_app = (frontend.app.lower(),)
         asker = Asker(frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated)
+        if endpoint is not None and endpoint.runs_nginx:
+            asker = replace(asker, runs_nginx=True)
         return replace(asker, service_id=service_id) if self._regions else asker
 
     def _is_host(self, address: str) -> bool:
@@ -430,9 +432,12 @@ class NameIndex:
         """
         if not self._ipv6_prefix:
             return ""
+        ipv4_will_do = asker.has_ipv4 and shares(networks, asker) and frontend.service_id not in self._index.ipv6_only
         for each in networks:
             network = self._index.networks.get(each)
-            if network is not None and not network.ipv6_disabled and reaches(frontend, (each,), asker):
+            if network is None or network.ipv6_disabled or (ipv4_will_do and not network.ipv6_wanted):
+                continue
+            if reaches(frontend, (each,), asker):
                 return ipv6_of(self._ipv6_prefix, address)
         return ""
 

@@ -239,7 +239,7 @@ class UdpService:
             return None
         began = time.thread_time()
         try:
-            found = self._answers.answer(data, asker.address)
+            found = self._answers.answer(data, asker.address, port)
             if not isinstance(found, Passed):
                 return found
             if (kept := self._upstream.kept(found)) is not None:

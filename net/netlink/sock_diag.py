@@ -16,6 +16,8 @@ NETLINK_SOCK_DIAG = 4
 BY_FAMILY, DESTROY = 20, 21
 ESTABLISHED, SYN_SENT, SYN_RECEIVED, UNCONNECTED, LISTEN = 1, 2, 3, 7, 10
 REQUEST = struct.Struct("=BBxxI48s")  # inet_diag_req_v2: family, protocol, states, and the socket's id
+MESSAGE_BYTES = 72  # of inet_diag_msg, which attributes follow
+IPV6_ONLY = 11  # the attribute INET_DIAG_SKV6ONLY
 _MESSAGE = struct.Struct("=BBxx48s12xI")  # the start of inet_diag_msg
 
 

@@ -8,12 +8,11 @@ import socket
 import struct
 from typing import NamedTuple
 
-from net.netlink.sock_diag import LISTEN, NETLINK_SOCK_DIAG, UNCONNECTED, list_sockets
+from net.netlink.sock_diag import IPV6_ONLY, LISTEN, MESSAGE_BYTES, NETLINK_SOCK_DIAG, UNCONNECTED, list_sockets
 from net.netlink.socket import Netlink, Reply, attribute_map
 
 _PROTOCOLS = {"tcp": (socket.IPPROTO_TCP, 1 << LISTEN), "udp": (socket.IPPROTO_UDP, 1 << UNCONNECTED)}
-_PORT_OFFSET, _ADDRESS_OFFSET, _INODE_OFFSET, _MESSAGE_BYTES = 4, 8, 68, 72  # of struct inet_diag_msg
-_IPV6_ONLY = 11  # INET_DIAG_SKV6ONLY
+_PORT_OFFSET, _ADDRESS_OFFSET, _INODE_OFFSET = 4, 8, 68  # of struct inet_diag_msg
 LISTENERS_MAX = 256
 _COUNTS = ("/proc/thread-self/net/sockstat", "/proc/thread-self/net/sockstat6")
 _COUNTS_BYTES_MAX = 4096
@@ -63,5 +62,5 @@ def _read(protocol: str, answer: Reply) -> Listener:
     inode: int = struct.unpack_from("=I", body, _INODE_OFFSET)[0]
     length = 4 if family == socket.AF_INET else 16
     address = socket.inet_ntop(family, body[_ADDRESS_OFFSET : _ADDRESS_OFFSET + length])
-    takes_ipv4 = address == "::" and attribute_map(body, _MESSAGE_BYTES).get(_IPV6_ONLY, b"\1")[0] == 0
+    takes_ipv4 = address == "::" and attribute_map(body, MESSAGE_BYTES).get(IPV6_ONLY, b"\1")[0] == 0
     return Listener(protocol, address, port, inode, takes_ipv4)

@@ -16,7 +16,17 @@ import trio
 
 from net.errors import NetworkError
 from net.netlink.namespaces import within_namespace
-from net.netlink.sock_diag import BY_FAMILY, ESTABLISHED, LISTEN, NETLINK_SOCK_DIAG, REQUEST, SYN_RECEIVED
+from net.netlink.sock_diag import (
+    BY_FAMILY,
+    ESTABLISHED,
+    IPV6_ONLY,
+    LISTEN,
+    MESSAGE_BYTES,
+    NETLINK_SOCK_DIAG,
+    REQUEST,
+    SYN_RECEIVED,
+)
+from net.netlink.socket import attribute_map
 
 NLMSG_ERROR, NLMSG_DONE = 2, 3
 REQUEST_DUMP = 0x001 | 0x300
@@ -65,12 +75,21 @@ class TaskSockets:
 
     def answering(self) -> set[int]:
         """Those of them that others reach: not those of a loopback address alone."""
-        return {port for port, address, _ in self._sockets(1 << LISTEN) if not _is_loopback(address)}
+        return {port for port, address, *_ in self._sockets(1 << LISTEN) if not _is_loopback(address)}
+
+    def takes_ipv4(self) -> dict[int, bool]:
+        """Returns, for each port that answers, whether it does so over IPv4."""
+        ports: dict[int, bool] = {}
+        for port, address, _, attributes in self._sockets(1 << LISTEN):
+            if not _is_loopback(address):
+                ipv6_only = attribute_map(attributes).get(IPV6_ONLY) == b"\1"  # also if it is bound to one address
+                ports[port] = ports.get(port, False) or not ipv6_only
+        return ports
 
     def accept_queues(self) -> dict[int, int]:
         """Returns, for each port that is listened on, how many connections wait until the server accepts them."""
         queues: dict[int, int] = {}
-        for port, _, waiting in self._sockets(1 << LISTEN):
+        for port, _, waiting, _ in self._sockets(1 << LISTEN):
             queues[port] = queues.get(port, 0) + waiting
         return queues
 
@@ -85,11 +104,11 @@ class TaskSockets:
 
     def _ports(self, states: int) -> Counter[int]:
         """Local ports of sockets in these states, and how many have each."""
-        return Counter(port for port, _, _ in self._sockets(states))
+        return Counter(port for port, *_ in self._sockets(states))
 
-    def _sockets(self, states: int) -> list[tuple[int, bytes, int]]:
-        """Returns the local port and address, and the receive queue, of sockets in these states."""
-        found: list[tuple[int, bytes, int]] = []
+    def _sockets(self, states: int) -> list[tuple[int, bytes, int, bytes]]:
+        """Returns the local port and address, the receive queue and the attributes of sockets in these states."""
+        found: list[tuple[int, bytes, int, bytes]] = []
         for family in (socket.AF_INET, socket.AF_INET6):
             self._sequence += 1
             header = _HEADER.pack(_HEADER.size + REQUEST.size, BY_FAMILY, REQUEST_DUMP, self._sequence, 0)
@@ -98,7 +117,7 @@ class TaskSockets:
                 pass
         return found
 
-    def _take(self, found: list[tuple[int, bytes, int]]) -> bool:
+    def _take(self, found: list[tuple[int, bytes, int, bytes]]) -> bool:
         """Takes in one datagram of an answer; whether it was the last."""
         data = self._diagnosis.recv(_RECEIVE_BYTES)
         offset = 0
@@ -112,7 +131,8 @@ class TaskSockets:
                 ports = offset + _PORT_OFFSET
                 address = data[ports + 4 : ports + (8 if data[offset + _HEADER.size] == socket.AF_INET else 20)]
                 (queue,) = struct.unpack_from("=I", data, offset + _QUEUE_OFFSET)
-                found.append((struct.unpack_from(">H", data, ports)[0], address, queue))
+                attributes = data[offset + _HEADER.size + MESSAGE_BYTES : offset + length]
+                found.append((struct.unpack_from(">H", data, ports)[0], address, queue, attributes))
             offset += length + 3 & ~3
         return False
 

@@ -30,6 +30,7 @@ from runtime.images.proof import Claim, Proof, claims_of, verified_download
 from runtime.images.streams import as_generator, for_each, from_thread, once
 from runtime.images.unpack import LayerProgress, Unpacker
 from runtime.model import ImageConfig, LoadedImage
+from spec.nginx import starts_nginx
 
 log = logging.getLogger(__name__)
 
@@ -383,6 +384,7 @@ def _loaded(name: str, manifest: Manifest, config: ImageConfig) -> LoadedImage:
         config.operating_system,
         manifest.total_bytes,
         config.volumes,
+        starts_nginx((*config.entrypoint, *config.command), config.environment),
     )
 
 

@@ -266,4 +266,6 @@ def _endpoint(endpoint: objects.Endpoint) -> model.Endpoint:
         hostname=endpoint.hostname,
         primary=endpoint.primary,
         standby=endpoint.standby,
+        runs_nginx=endpoint.runs_nginx,
+        ipv6_only=endpoint.ipv6_only,
     )

@@ -20,6 +20,7 @@ from daemon.agent.tasks.attachments import GONE, Attachments
 from daemon.agent.tasks.etc_files import TaskFolders
 from daemon.agent.tasks.hooks import TaskHooks
 from daemon.agent.tasks.init_tasks import InitTasks
+from daemon.agent.tasks.ipv6_servers import Ipv6Servers
 from daemon.agent.tasks.listeners import Listeners
 from daemon.agent.tasks.network_mode import LOOPBACK, SELF, address_within, host_name, resolv_conf
 from daemon.agent.tasks.permissions import HostGuard
@@ -118,6 +119,7 @@ class ContainerHost:
         self._hooks = TaskHooks(runtime, folders.notes)
         self.hand_over = self._hooks.hand_over
         self._init_tasks = InitTasks(runtime, images, view)
+        self._ipv6_servers = Ipv6Servers(network, runtime)
         self._keep_data: set[str] = set()  # ids of tasks with anonymous volumes
         self._filled: dict[str, list[str]] = {}  # by task id
         self._probe_limiter = trio.CapacityLimiter(PROBES_AT_ONCE_MAX)
@@ -164,6 +166,7 @@ class ContainerHost:
             progress("waits for its client to attach")
             await self._attachments.wait_attached(task.meta.id)
         self._notes.note_starting(task.meta.id)
+        self._ipv6_servers.note_starting(task)
         progress("starting the container")
         return await self._runtime.start(task.meta.id)
 
@@ -309,7 +312,8 @@ class ContainerHost:
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
     ) -> None:
         """See TaskHost."""
-        await self._restore_gate.watch(task, lambda gated: self._wait_ready(task, pid, known, gated), report)
+        async with self._ipv6_servers.watching(task, pid, known, report) as tell:
+            await self._restore_gate.watch(task, lambda gated: self._wait_ready(task, pid, known, gated), tell)
 
     async def _wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
@@ -441,6 +445,7 @@ class ContainerHost:
         self._secrets.remove(task.meta.id)
         await self._project_files.clean_up(task)
         self._attachments.forget(task.meta.id)
+        self._ipv6_servers.forget(task.meta.id)
 
 
 def shim_group(task: objects.Task) -> str:

@@ -80,6 +80,7 @@ def network_value(network: objects.Network) -> model.NetworkInfo:
         tenant=network.meta.tenant,
         internal=network.internal,
         ipv6_disabled=network.ipv6_disabled,
+        ipv6_wanted=network.ipv6_wanted,
         closed=network.closed,
     )
 

@@ -30,6 +30,7 @@ def plan_networks(draft: Draft, app: control.AppSpec, reply: control.PlanAppRepl
             draft.create(network)
             reply.networks_created.append(name)
         network.internal, network.ipv6_disabled = spec.internal, spec.ipv6_disabled
+        network.ipv6_wanted = bool(spec.ipv6_wanted_line)
         network.closed, network.shared_name = spec.closed, spec.shared_name
         set_labels(network.meta, spec.labels)
     if leaving := known.keys() - used:

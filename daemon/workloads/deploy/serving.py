@@ -73,7 +73,22 @@ def check_app_serving(
     elif any(map(needs_other_hosts, services)):
         _check_hosts(store, services, confirmed, reply)
         reply.warnings.extend(filter(None, (_silent_ports(store, service) for service in services)))
+    reply.warnings.extend(_ipv6_only_servers(store, services))
     return reply
+
+
+def _ipv6_only_servers(store: Store, services: Sequence[objects.Service]) -> list[str]:
+    """Warns of the services whose names have two addresses for nginx although the file does not ask for IPv6."""
+    table = store.table(objects.Task)
+    tasks = [task for service in services for task in table.by("service", service.meta.id) if serving(task)]
+    networks = (store.get(objects.Network, each) for task in tasks if task.runs_nginx for each in task.networks)
+    of_nginx = {each.meta.id for each in filter(None, networks) if not (each.ipv6_wanted or each.ipv6_disabled)}
+    servers = (task for task in tasks if task.status.ipv6_only and not task.runs_nginx)
+    return [
+        f"service {name} listens only on IPv6, so nginx sees two servers for its name, and one failed request can "
+        "disable both: have it listen on 0.0.0.0, and then restart nginx"
+        for name in sorted({task.service for task in servers if of_nginx.intersection(task.networks)})
+    ]
 
 
 def _silent_ports(store: Store, service: objects.Service) -> str:

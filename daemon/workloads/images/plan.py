@@ -69,6 +69,7 @@ def plan_arrival(
             index_digest=each.index_digest if each.index_digest != image.manifest_digest else "",
             pulled_unix_ms=each.pulled_unix_ms,
             build=each.build,
+            runs_nginx=image.runs_nginx,
         )
         if sum(map(len, image.volumes)) <= VOLUME_CHARACTERS_MAX:
             content.volumes.extend(image.volumes)

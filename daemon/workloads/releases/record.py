@@ -146,6 +146,7 @@ def _networks_of(
         each.meta.name: objects.NetworkSpec(
             internal=each.internal,
             ipv6_disabled=each.ipv6_disabled,
+            ipv6_wanted_line=int(each.ipv6_wanted),
             closed=each.closed,
             shared_name=each.shared_name,
             labels=each.meta.labels,

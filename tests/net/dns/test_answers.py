@@ -82,6 +82,37 @@ def ask(answers: Answers, name: str, kind: int = A, asker: str = WEB, edns: int 
     return read(b"\0\7" + packets(answers, name, kind, asker, edns, tcp)[0])
 
 
+def with_nginx(ipv6_only: bool = False, ipv6_wanted: bool = False) -> Answers:
+    endpoints = tuple(replace(each, runs_nginx=each.address == WEB, ipv6_only=ipv6_only) for each in DESIRED.endpoints)
+    networks = tuple(replace(each, ipv6_wanted=ipv6_wanted) for each in DESIRED.networks)
+    return answers_of(replace(DESIRED, endpoints=endpoints, networks=networks))
+
+
+@pytest.mark.parametrize("name", ["one", "1.one", "shop_one"])
+@pytest.mark.parametrize(
+    ("asker", "changes", "count"),
+    [(WEB, {}, 1), ("10.112.2.11", {}, 2), (WEB, {"ipv6_only": True}, 2), (WEB, {"ipv6_wanted": True}, 2)],
+)
+def test_nginx_gets_one_address_where_that_will_do(name: str, asker: str, changes: dict[str, bool], count: int) -> None:
+    answers = with_nginx(**changes)
+    found = [ask(answers, name, kind, asker) for kind in (A, AAAA)]
+    assert [each.code for each in found] == [0, 0]
+    assert sum(len(each.addresses) for each in found) == count
+
+
+def test_a_client_beside_nginx_that_asks_only_for_ipv6_gets_it() -> None:
+    answers = with_nginx()
+    answers.answer(message.write_query(7, "one", A), WEB, port=40000)
+    ask(answers, "web", A)
+    assert ask(answers, "one", AAAA).addresses == ["fd00:f00d::a78:2"]
+
+
+def test_dockers_address_is_no_upstream_server() -> None:
+    answers = answers_of(replace(DESIRED, tasks=(LocalTask("web1", WEB, ("A",), ("127.0.0.11",)),)))
+    passed = answers.answer(message.write_query(7, "example.com", A), WEB)
+    assert isinstance(passed, Passed) and passed.servers == ()
+
+
 def test_addresses_are_authoritative() -> None:
     found = ask(answers_of(), "web")
     assert found.code == 0

@@ -184,6 +184,18 @@ def test_real_resolvers_get_both_families_at_once(
     assert resolver.look_up(world.tasks["web1"], name, text) == addresses
 
 
+def test_real_resolvers_get_one_address_for_nginx(world: World, resolver: resolvers.Resolver) -> None:
+    """musl takes the first answer, which may be another host's."""
+    text = world.hosts[0].call("resolv_conf", "shop")
+    try:
+        world.apply(endpoints=tuple(replace(each, runs_nginx=each.task_id == "web1") for each in ENDPOINTS))
+        wait_until(lambda: try_ask(world.tasks["web1"], "web", PEER_DNS_ADDRESS), "a peer")
+        for each in (text, text, text.replace(f"nameserver {GATEWAY_ADDRESS}\n", "")):
+            assert resolver.look_up(world.tasks["web1"], "one", each) == {"10.120.0.2"}
+    finally:
+        world.apply()
+
+
 def test_more_dots_and_domains_cost_no_time_either(
     world: World, upstream: UpstreamServer, resolver: resolvers.Resolver
 ) -> None:

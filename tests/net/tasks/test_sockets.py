@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import subprocess
+from contextlib import ExitStack
 
 import pytest
 import trio
@@ -65,6 +66,23 @@ def test_who_listens_on_loopback_alone_does_not_answer(address: str, answers: bo
         namespace = namespaces.new()
         shell(namespace, "ip link set lo up && ip address add 192.0.2.1/32 dev lo")
         trio.run(main)
+
+
+def test_ports_that_take_no_ipv4_are_found() -> None:
+    def listen(port: int, address: str, both: bool) -> socket.socket:
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        return within_namespace(
+            namespace, lambda: socket.create_server((address, port), family=family, dualstack_ipv6=both)
+        )
+
+    listeners = [(1, "::", True), (2, "::", False), (2, "0.0.0.0", False), (3, "::", False), (3, "127.0.0.1", False)]
+    with HeldNamespaces() as namespaces, ExitStack() as stack:
+        namespace = namespaces.new()
+        shell(namespace, "ip link set lo up && ip address add 2001:db8::1/128 dev lo nodad")
+        for each in (*listeners, (4, "2001:db8::1", True), (5, "::1", False)):
+            stack.enter_context(listen(*each))
+        with TaskSockets.within(int(namespace.parts[2])) as sockets:
+            assert sockets.takes_ipv4() == {1: True, 2: True, 3: False, 4: False}
 
 
 def test_only_the_asked_namespace_is_seen() -> None:

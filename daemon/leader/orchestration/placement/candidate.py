@@ -194,7 +194,7 @@ def assign(
     edited.devices.extend(devices)
     edited.shares_with = candidate.shares_with
     edited.inherits = inherited(draft, task, node.meta.id)
-    succeed(draft, edited)
+    succeed(draft, edited, candidate.image)
     hand_to(draft, task, candidate.image, node.meta.id)
     edited.image_digest = candidate.image.manifest_digest
     digests = {}

@@ -40,6 +40,7 @@ class Container:
         self.signals: list[int] = []
         self.listening: set[int] = set()
         self.loopback_only = False
+        self.ipv6_only = False
         self.connections = 0
         self.unaccepted = 0  # connections that wait on each of its ports
         self.memory_bytes = 1 << 20
