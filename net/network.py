@@ -88,6 +88,7 @@ class Network:
         self._index = DesiredIndex()
         self._names = Answers()
         self.names_changed = Signal()
+        self.nginx_arrived = Signal()  # in a network that had none
         self._upstream = Upstream(self.counters, upstream_servers)
         self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
         self.silent_hosts = SilentHosts(self._hosts, self._has_endpoints, self.probes.probe, self.counters)
@@ -292,6 +293,9 @@ class Network:
     def has_endpoints(self, service_id: str) -> bool:
         return bool(self._index.endpoints_of(service_id))
 
+    def has_nginx(self, network_ids: Collection[str]) -> bool:
+        return any(each in self._index.nginx_networks for each in network_ids)
+
     def ipv6_only_services(self, network_ids: Collection[str]) -> set[str]:
         """Returns the ids of the services in these networks that have a port which takes no IPv4."""
         frontends = filter(None, map(self._index.frontends.get, self._index.ipv6_only))
@@ -382,8 +386,11 @@ class Network:
     def _advance(self, desired: DesiredNetwork, retry: bool) -> DesiredNetwork:
         """Moves the index and the names on to what can be applied of `desired`, and returns that."""
         usable = self._faults.usable(desired)
+        with_nginx = set(self._index.nginx_networks)
         change = self._lingering.hold(self._names.advance(self._index, usable, retry), self._index)
         self.names_changed.set()
+        if self._index.nginx_networks.keys() - with_nginx:
+            self.nginx_arrived.set()
         self._pending = self._pending.then(change) if self._pending is not None else change
         return usable
 

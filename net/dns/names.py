@@ -432,7 +432,7 @@ class NameIndex:
         """
         if not self._ipv6_prefix:
             return ""
-        ipv4_will_do = asker.has_ipv4 and shares(networks, asker) and frontend.service_id not in self._index.ipv6_only
+        ipv4_will_do = asker.has_ipv4 and shares(networks, asker) and not self._may_need_ipv6(frontend)
         for each in networks:
             network = self._index.networks.get(each)
             if network is None or network.ipv6_disabled or (ipv4_will_do and not network.ipv6_wanted):
@@ -440,6 +440,10 @@ class NameIndex:
             if reaches(frontend, (each,), asker):
                 return ipv6_of(self._ipv6_prefix, address)
         return ""
+
+    def _may_need_ipv6(self, frontend: Frontend) -> bool:
+        """Counts UDP ports too, since hosts watch only the families of TCP listeners."""
+        return frontend.service_id in self._index.ipv6_only or any(each.protocol == "udp" for each in frontend.ports)
 
     def _complete(self, name: str, frontend: Frontend, asker: Asker) -> str:
         """A name by which the asker finds the same again."""

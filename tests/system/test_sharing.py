@@ -67,7 +67,7 @@ def test_processes_signals_and_memory_are_shared_and_both_are_replaced_together(
         told = run_in_task(cluster, f"{app}/side.{slot}", "sh", "-c", LOOKS)
         assert "trap" in told, "the owner's shell is among its processes"
         *_, name, own_ipc, ipc = told.split()
-        assert (name, own_ipc) == (owner["meta"]["id"][:12], ipc)
+        assert (name, own_ipc) == (owner.get("hostname") or owner["meta"]["id"][:12], ipc)
 
     def replaced(before: Pairs, slot: int) -> bool:
         now = ids(pairs(cluster, app), slot)

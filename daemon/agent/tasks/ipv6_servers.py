@@ -52,7 +52,7 @@ class Ipv6Servers:
         families = _Families(known, report)
         async with trio.open_nursery() as nursery:
             if task.spec.networks:
-                nursery.start_soon(families.follow, self._network, pid)
+                nursery.start_soon(families.follow, self._network, task, pid)
             if task.runs_nginx:
                 nursery.start_soon(self._reload_for_new_servers, task)
             yield families.report
@@ -98,20 +98,23 @@ class _Families:
         self._sockets: TaskSockets | None = None
 
     def report(self, now: Readiness) -> None:
-        self._last = replace(now, ipv6_only=self._look() if now.ready else self._last.ipv6_only)
+        self._last = replace(now, ipv6_only=self._poll() if now.ready else self._last.ipv6_only)
         self._report(self._last)
 
-    async def follow(self, network: Network, pid: int) -> None:
+    async def follow(self, network: Network, task: Task, pid: int) -> None:
+        """Polls the task's sockets, from when it first shares a network with nginx."""
+        while not network.has_nginx(task.networks):
+            await network.nginx_arrived.next.wait()
         backoff = Backoff(POLL_S_MIN, ticker.IDLE_INTERVAL_S)
         with contextlib.suppress(NetworkError), await network.inside.sockets(pid) as self._sockets:
             while True:
-                if (ipv6_only := self._look()) != self._last.ipv6_only:
+                if (ipv6_only := self._poll()) != self._last.ipv6_only:
                     self._last = replace(self._last, ipv6_only=ipv6_only)
                     self._report(self._last)
                 await ticker.sleep(backoff.delay)
                 backoff.increase()
 
-    def _look(self) -> bool:
+    def _poll(self) -> bool:
         with contextlib.suppress(NetworkError, OSError):
             if self._sockets is not None and (ports := self._sockets.takes_ipv4()):
                 return not all(ports.values())
