@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,6 +23,7 @@ SAMPLE_MS = 300
 COMMAND_BYTES_MAX = 4096
 PASSWD_BYTES_MAX = 256 * 1024
 _STATE, _PPID, _UTIME, _STIME, _STARTTIME = 0, 1, 11, 12, 19  # fields of /proc/PID/stat after the name
+_ZOMBIE = "Z"
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
@@ -41,6 +42,7 @@ async def processes_of(runtime: Runtime, container_id: str) -> ListProcessesRepl
 
     def begin() -> tuple[list[int], CpuSample]:
         pids = process_ids(cgroups.of(container_id))
+        pids += _zombies_of(set(pids))
         return pids, sample(pids[:PROCESSES_MAX])
 
     pids, before = await trio.to_thread.run_sync(begin)
@@ -57,6 +59,14 @@ async def processes_of(runtime: Runtime, container_id: str) -> ListProcessesRepl
     return ListProcessesReply(processes=found, more=len(pids) > PROCESSES_MAX)
 
 
+def _zombies_of(parents: Container[int]) -> list[int]:
+    """Returns the children that have ended and were not waited for. They count against the cgroup's limit, but it
+    does not list them. Not every kernel has the `children` files, so this reads all processes."""
+    pids = (int(each.name) for each in PROC.iterdir() if each.name.isdecimal())
+    others = ((pid, stat_fields(pid)) for pid in pids if pid not in parents)
+    return [pid for pid, fields in others if fields and fields[_STATE] == _ZOMBIE and int(fields[_PPID]) in parents]
+
+
 def sample(pids: Iterable[int]) -> CpuSample:
     """Samples CPU time, skipping processes that have exited."""
     times = {}
@@ -68,7 +78,7 @@ def sample(pids: Iterable[int]) -> CpuSample:
 
 
 def describe(pids: Iterable[int], before: CpuSample, after: CpuSample, init_pid: int) -> list[TaskProcess]:
-    """Describes the live processes, sorted by container PID. User names come from the /etc/passwd of `init_pid`."""
+    """Describes the processes, sorted by container PID. User names come from the /etc/passwd of `init_pid`."""
     names = _user_names(init_pid)
     uid_map = IdMap.of_process(init_pid, "uid")
     container_pids: dict[int, int] = {}
@@ -97,6 +107,8 @@ def describe(pids: Iterable[int], before: CpuSample, after: CpuSample, init_pid:
         )
     for process in found:
         process.parent = container_pids.get(process.parent, 0)
+        if process.state == _ZOMBIE:
+            process.command += f" <zombie of PID {process.parent}>"
     return sorted(found, key=lambda process: process.id)
 
 

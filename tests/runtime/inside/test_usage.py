@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from pathlib import Path
 
 import pytest
@@ -115,6 +117,27 @@ def test_file_cache_in_use_is_not_unreclaimable_but_tmpfs_is(settings: RuntimeSe
         try:
             await runtime.start(request.id)
             await until(has_both)
+        finally:
+            await runtime.delete(request.id)
+
+    drive(settings, body)
+
+
+@pytest.mark.root
+def test_zombies_are_listed_with_their_parent(settings: RuntimeSettings, image: LoadedImage) -> None:
+    request = request_for(image, "sh", "-c", "sleep 1000 & exec sleep 2000")
+
+    async def body(runtime: Runtime) -> None:
+        await runtime.create(request)
+        try:
+            parent = await runtime.start(request.id)
+            await until(lambda: Path(f"/proc/{parent}/cmdline").read_bytes().startswith(b"sleep"))
+            (child,) = set(cgroup.process_ids(runtime.cgroups.of(request.id))) - {parent}
+            os.kill(child, signal.SIGKILL)
+            await until(lambda: cgroup.stat_fields(child)[0] == "Z")
+            _, zombie = (await processes_of(runtime, request.id)).processes
+            assert (zombie.host_id, zombie.state, zombie.parent) == (child, "Z", 1)
+            assert zombie.command.endswith("<zombie of PID 1>")
         finally:
             await runtime.delete(request.id)
 
