@@ -26,8 +26,9 @@ def read_model(paths: Sequence[str], choices: model.Choices) -> model.Model:
     return _warned(_read(lambda: model.load(paths, os.environ, choices)))
 
 
-def read_project(options: argparse.Namespace, region: str = "") -> project.Project:
-    """The app that the files of the command's COMPOSE options define together; warnings are printed."""
+def read_project(options: argparse.Namespace, region: str = "", services: Sequence[str] = ()) -> project.Project:
+    """The app that the files of the command's COMPOSE options define together; warnings are printed. `services`
+    are the names after the command that are not files."""
     choices = model.Choices(
         options.name,
         options.profile,
@@ -35,8 +36,10 @@ def read_project(options: argparse.Namespace, region: str = "") -> project.Proje
         options.project_directory,
         readable=options.allow_read,
         region=region,
+        enabled=services,
     )
-    read = _warned(_read(lambda: project.load([*options.file, *options.files], os.environ, choices)))
+    paths = [*(each for each in options.file if each not in services), *options.files]
+    read = _warned(_read(lambda: project.load(paths, os.environ, choices)))
     options.about = read.spec.name
     return read
 

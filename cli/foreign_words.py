@@ -24,6 +24,7 @@ SAME: Mapping[str, str] = {
     "services": "service ls",
     "service ps": "ps",
     "service logs": "logs",
+    "service start": "start",
     "service scale": "scale",
     "service inspect": "inspect service",
     "service show": "show",
@@ -59,7 +60,6 @@ HINTS: Mapping[str, str] = {
     "push": "image load --from-containerd {IMAGE}",
     "save": "image show {IMAGE}; images are not written out of the cluster",
     "image save": "image show {IMAGE}; images are not written out of the cluster",
-    "start": "scale {SERVICE}=N",
     "port": "show {SERVICE}",
     "remove": "rm {APP}",
     "delete": "rm {APP}",
@@ -224,7 +224,7 @@ def translate(words: Sequence[str], ours: Container[str]) -> list[str]:
 
 
 def instead(phrase: str, rest: Sequence[str]) -> str:
-    """ "there is no command 'start'; type: fairway scale web=N" """
+    """ "there is no command 'job stop'; type: fairway rm shop" """
     return f"there is no command {phrase!r}; type: fairway {_filled(HINTS[phrase], _names(rest))}"
 
 

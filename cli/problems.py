@@ -47,6 +47,8 @@ def app_state(view: control_pb2.AppView, known: ListProblemsReply | None) -> str
         return "unknown"
     if state := known.app_states.get(f"{view.app.meta.tenant}/{view.app.meta.name}"):
         return _state(state)
+    if view.service_stopped_count and not view.task_wanted_count:
+        return "stopped"
     return "healthy" if view.task_wanted_count or view.job_count else "stopped"
 
 
@@ -57,7 +59,7 @@ def service_state(view: control_pb2.ServiceView, known: ListProblemsReply | None
     if known.problems:
         return _state(max(each.state for each in known.problems))
     is_job = view.service.spec.kind not in (objects_pb2.SERVICE_KIND_REPLICATED, objects_pb2.SERVICE_KIND_GLOBAL)
-    return "healthy" if view.running or is_job else "stopped"
+    return "healthy" if (view.running or is_job) and not view.service.stopped else "stopped"
 
 
 def print_problems(problems: Sequence[CurrentProblem]) -> None:

@@ -2,11 +2,43 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 
 from cli.connection import Cluster
 from cli.failure import EXIT_USAGE, CommandFailed
-from proto import control_pb2
+from proto import control_pb2, objects_pb2
+from spec.formatting import several_apps_text
+
+LOOKUP_S_MAX = 3.0  # some commands work without a leader, which the look-up would wait for
+
+
+def resolve(cluster: Cluster, operation: str, name: str, *, apps_first: bool = False) -> str:
+    """Returns APP/NAME for a bare service or task that the folder's app shares with other apps. Returns any other
+    name as it is; the cluster refuses to act on an ambiguous one. `apps_first`: an app of that name wins."""
+    if not name or "/" in name or ":" in name:
+        return name
+    stem, _, slot = name.rpartition(".")
+    request = control_pb2.ListServicesRequest(service=stem if stem and slot.isdecimal() else name)
+    cluster.open(operation)
+    with contextlib.suppress(CommandFailed):  # the command's own call says what is wrong
+        reply = cluster.ask_once(operation, lambda control: control.ListServices(request, timeout=LOOKUP_S_MAX))
+        apps = {view.service.app for view in reply.services}
+        if len(apps) < 2 or (apps_first and any(view.app.meta.name == name for view in list_apps(cluster))):
+            return name
+        if (here := _app_here()) in apps:
+            return f"{here}/{name}"
+    return name
+
+
+def resolve_all(cluster: Cluster, operation: str, names: Sequence[str], *, apps_first: bool = False) -> list[str]:
+    return [resolve(cluster, operation, name, apps_first=apps_first) for name in names]
+
+
+def _app_here() -> str:
+    from cli.compose_files import app_here  # takes longer to load than all the rest of `ps`
+
+    return app_here()
 
 
 def list_apps(cluster: Cluster) -> Sequence[control_pb2.AppView]:
@@ -24,16 +56,19 @@ def list_services(cluster: Cluster, operation: str, app: str = "") -> Sequence[c
 def or_app_here(cluster: Cluster, operation: str, targets: Sequence[str]) -> list[str]:
     """The targets; where there are none, the app of this folder's Compose file. Raises CommandFailed, which names the
     apps there are."""
-    if targets:
-        return [*targets]
-    from cli.compose_files import app_here  # takes longer to load than all the rest of `ps`
+    return [*targets] or [deployed_app_here(cluster, operation).name]
 
-    here, apps = app_here(), [view.app.meta.name for view in list_apps(cluster)]
+
+def deployed_app_here(
+    cluster: Cluster, operation: str, advice: str = "name an app, service or task"
+) -> objects_pb2.Meta:
+    """Returns the app of this folder's Compose file. Raises CommandFailed."""
+    here, apps = _app_here(), {view.app.meta.name: view.app.meta for view in list_apps(cluster)}
     if here in apps:
-        return [here]
+        return apps[here]
     why = f"the app {here} of this folder is not deployed" if here else "this folder has no Compose file"
     there = f"the apps are {', '.join(apps)}" if apps else "there are no apps yet"
-    raise CommandFailed(operation, f"name an app, service or task: {why}, and {there}", EXIT_USAGE)
+    raise CommandFailed(operation, f"{advice}: {why}, and {there}", EXIT_USAGE)
 
 
 def full_name(view: control_pb2.ServiceView) -> str:
@@ -46,8 +81,9 @@ def one_service(cluster: Cluster, operation: str, name: str) -> control_pb2.Serv
     if not found:
         raise CommandFailed(operation, "there is no such service; see 'fairway ls' and 'fairway ps'")
     if len(found) > 1:
-        names = ", ".join(sorted(map(full_name, found)))
-        raise CommandFailed(operation, f"several services have this name; choose one of {names}")
+        if name != (resolved := resolve(cluster, operation, name)):
+            return one_service(cluster, operation, resolved)
+        raise CommandFailed(operation, several_apps_text(name, (view.service.app for view in found)))
     return found[0]
 
 

@@ -476,6 +476,7 @@ class ListProblemsReply(_message.Message):
     LEFT_OUT_COUNT_FIELD_NUMBER: _builtins.int
     TARGET_KIND_FIELD_NUMBER: _builtins.int
     APP_STATES_FIELD_NUMBER: _builtins.int
+    STOPPED_SERVICES_FIELD_NUMBER: _builtins.int
     left_out_count: _builtins.int
     target_kind: _builtins.str
     """"service" (also for a task), "app", or another kind of subject"""
@@ -487,6 +488,10 @@ class ListProblemsReply(_message.Message):
     def app_states(self) -> _containers.ScalarMap[_builtins.str, Global___HealthState.ValueType]:
         """by TENANT/APP, also of the problems that are left out; absent: healthy"""
 
+    @_builtins.property
+    def stopped_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of the target, as APP/SERVICE"""
+
     def __init__(
         self,
         *,
@@ -494,10 +499,11 @@ class ListProblemsReply(_message.Message):
         left_out_count: _builtins.int = ...,
         target_kind: _builtins.str = ...,
         app_states: _abc.Mapping[_builtins.str, Global___HealthState.ValueType] | None = ...,
+        stopped_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_states", b"app_states", "left_out_count", b"left_out_count", "problems", b"problems", "target_kind", b"target_kind"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_states", b"app_states", "left_out_count", b"left_out_count", "problems", b"problems", "stopped_services", b"stopped_services", "target_kind", b"target_kind"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

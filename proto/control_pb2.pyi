@@ -944,6 +944,7 @@ class DeployAppRequest(_message.Message):
     FROM_RELEASE_FIELD_NUMBER: _builtins.int
     LIFETIME_MS_FIELD_NUMBER: _builtins.int
     RENEW_ANONYMOUS_VOLUMES_FIELD_NUMBER: _builtins.int
+    ONLY_SERVICES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """makes a retry harmless"""
     take_over: _builtins.bool
@@ -976,6 +977,10 @@ class DeployAppRequest(_message.Message):
     def from_release(self) -> _releases_pb2.ReleaseName:
         """services get the images that those of the same names have there"""
 
+    @_builtins.property
+    def only_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """deploys these and their dependencies, and leaves the rest; needs feature level 14"""
+
     def __init__(
         self,
         *,
@@ -989,10 +994,11 @@ class DeployAppRequest(_message.Message):
         from_release: _releases_pb2.ReleaseName | None = ...,
         lifetime_ms: _builtins.int = ...,
         renew_anonymous_volumes: _builtins.bool = ...,
+        only_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "commit", b"commit", "from_release", b"from_release", "origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "commit", b"commit", "from_release", b"from_release", "image_digests", b"image_digests", "images_to_build", b"images_to_build", "lifetime_ms", b"lifetime_ms", "origin", b"origin", "renew_anonymous_volumes", b"renew_anonymous_volumes", "request_id", b"request_id", "take_over", b"take_over"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "commit", b"commit", "from_release", b"from_release", "image_digests", b"image_digests", "images_to_build", b"images_to_build", "lifetime_ms", b"lifetime_ms", "only_services", b"only_services", "origin", b"origin", "renew_anonymous_volumes", b"renew_anonymous_volumes", "request_id", b"request_id", "take_over", b"take_over"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1185,6 +1191,7 @@ class AppView(_message.Message):
     JOB_COUNT_FIELD_NUMBER: _builtins.int
     JOB_DONE_COUNT_FIELD_NUMBER: _builtins.int
     TASK_UNREADY_COUNT_FIELD_NUMBER: _builtins.int
+    SERVICE_STOPPED_COUNT_FIELD_NUMBER: _builtins.int
     service_count: _builtins.int
     task_running_count: _builtins.int
     """of services that run all the time"""
@@ -1194,6 +1201,7 @@ class AppView(_message.Message):
     """whose last run succeeded"""
     task_unready_count: _builtins.int
     """of the running ones"""
+    service_stopped_count: _builtins.int
     @_builtins.property
     def app(self) -> _objects_pb2.App: ...
     def __init__(
@@ -1206,10 +1214,11 @@ class AppView(_message.Message):
         job_count: _builtins.int = ...,
         job_done_count: _builtins.int = ...,
         task_unready_count: _builtins.int = ...,
+        service_stopped_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "job_count", b"job_count", "job_done_count", b"job_done_count", "service_count", b"service_count", "task_running_count", b"task_running_count", "task_unready_count", b"task_unready_count", "task_wanted_count", b"task_wanted_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "job_count", b"job_count", "job_done_count", b"job_done_count", "service_count", b"service_count", "service_stopped_count", b"service_stopped_count", "task_running_count", b"task_running_count", "task_unready_count", b"task_unready_count", "task_wanted_count", b"task_wanted_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1465,6 +1474,55 @@ class ScaleServiceReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ScaleServiceReply: _TypeAlias = ScaleServiceReply  # noqa: Y015
+
+@_typing.final
+class ServicesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    APP_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    app: _builtins.str
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        app: _builtins.str = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "names", b"names"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServicesRequest: _TypeAlias = ServicesRequest  # noqa: Y015
+
+@_typing.final
+class ServicesReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMES_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """of the store"""
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of a start, also the dependencies that were stopped"""
+
+    def __init__(
+        self,
+        *,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServicesReply: _TypeAlias = ServicesReply  # noqa: Y015
 
 @_typing.final
 class RemoveServiceRequest(_message.Message):

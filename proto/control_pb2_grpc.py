@@ -895,6 +895,16 @@ class ControlStub:
                 request_serializer=proto_dot_host__pb2.ExecInput.SerializeToString,
                 response_deserializer=proto_dot_host__pb2.ExecOutput.FromString,
                 _registered_method=True)
+        self.StopServices = channel.unary_unary(
+                '/fairway.v1.Control/StopServices',
+                request_serializer=proto_dot_control__pb2.ServicesRequest.SerializeToString,
+                response_deserializer=proto_dot_control__pb2.ServicesReply.FromString,
+                _registered_method=True)
+        self.StartServices = channel.unary_unary(
+                '/fairway.v1.Control/StartServices',
+                request_serializer=proto_dot_control__pb2.ServicesRequest.SerializeToString,
+                response_deserializer=proto_dot_control__pb2.ServicesReply.FromString,
+                _registered_method=True)
         self.RestartTasks = channel.unary_unary(
                 '/fairway.v1.Control/RestartTasks',
                 request_serializer=proto_dot_hands__pb2.RestartRequest.SerializeToString,
@@ -1717,9 +1727,21 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def RestartTasks(self, request, context):
+    def StopServices(self, request, context):
         """New tasks for all of a service by its rollout, or for one slot.
         """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StartServices(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestartTasks(self, request, context):
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -2613,6 +2635,16 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Exec,
                     request_deserializer=proto_dot_host__pb2.ExecInput.FromString,
                     response_serializer=proto_dot_host__pb2.ExecOutput.SerializeToString,
+            ),
+            'StopServices': grpc.unary_unary_rpc_method_handler(
+                    servicer.StopServices,
+                    request_deserializer=proto_dot_control__pb2.ServicesRequest.FromString,
+                    response_serializer=proto_dot_control__pb2.ServicesReply.SerializeToString,
+            ),
+            'StartServices': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartServices,
+                    request_deserializer=proto_dot_control__pb2.ServicesRequest.FromString,
+                    response_serializer=proto_dot_control__pb2.ServicesReply.SerializeToString,
             ),
             'RestartTasks': grpc.unary_unary_rpc_method_handler(
                     servicer.RestartTasks,
@@ -4338,6 +4370,60 @@ class Control:
             '/fairway.v1.Control/Exec',
             proto_dot_host__pb2.ExecInput.SerializeToString,
             proto_dot_host__pb2.ExecOutput.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StopServices(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/StopServices',
+            proto_dot_control__pb2.ServicesRequest.SerializeToString,
+            proto_dot_control__pb2.ServicesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StartServices(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Control/StartServices',
+            proto_dot_control__pb2.ServicesRequest.SerializeToString,
+            proto_dot_control__pb2.ServicesReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -464,8 +464,10 @@ class ControlStub:
     """Waits briefly until the hosts have applied an app's routes and ports, and says whether they serve them."""
     Logs: _grpc.UnaryStreamMultiCallable[_control_pb2.LogsRequest, _host_pb2.LogChunk]
     Exec: _grpc.StreamStreamMultiCallable[_host_pb2.ExecInput, _host_pb2.ExecOutput]
-    RestartTasks: _grpc.UnaryUnaryMultiCallable[_hands_pb2.RestartRequest, _hands_pb2.RestartReply]
+    StopServices: _grpc.UnaryUnaryMultiCallable[_control_pb2.ServicesRequest, _control_pb2.ServicesReply]
     """New tasks for all of a service by its rollout, or for one slot."""
+    StartServices: _grpc.UnaryUnaryMultiCallable[_control_pb2.ServicesRequest, _control_pb2.ServicesReply]
+    RestartTasks: _grpc.UnaryUnaryMultiCallable[_hands_pb2.RestartRequest, _hands_pb2.RestartReply]
     StopTask: _grpc.UnaryUnaryMultiCallable[_hands_pb2.StopTaskRequest, _hands_pb2.StopTaskReply]
     """answers when it has ended"""
     SignalTasks: _grpc.UnaryUnaryMultiCallable[_hands_pb2.SignalTasksRequest, _hands_pb2.SignalTasksReply]
@@ -670,8 +672,10 @@ class ControlAsyncStub(ControlStub):
     """Waits briefly until the hosts have applied an app's routes and ports, and says whether they serve them."""
     Logs: _aio.UnaryStreamMultiCallable[_control_pb2.LogsRequest, _host_pb2.LogChunk]  # type: ignore[assignment]
     Exec: _aio.StreamStreamMultiCallable[_host_pb2.ExecInput, _host_pb2.ExecOutput]  # type: ignore[assignment]
-    RestartTasks: _aio.UnaryUnaryMultiCallable[_hands_pb2.RestartRequest, _hands_pb2.RestartReply]  # type: ignore[assignment]
+    StopServices: _aio.UnaryUnaryMultiCallable[_control_pb2.ServicesRequest, _control_pb2.ServicesReply]  # type: ignore[assignment]
     """New tasks for all of a service by its rollout, or for one slot."""
+    StartServices: _aio.UnaryUnaryMultiCallable[_control_pb2.ServicesRequest, _control_pb2.ServicesReply]  # type: ignore[assignment]
+    RestartTasks: _aio.UnaryUnaryMultiCallable[_hands_pb2.RestartRequest, _hands_pb2.RestartReply]  # type: ignore[assignment]
     StopTask: _aio.UnaryUnaryMultiCallable[_hands_pb2.StopTaskRequest, _hands_pb2.StopTaskReply]  # type: ignore[assignment]
     """answers when it has ended"""
     SignalTasks: _aio.UnaryUnaryMultiCallable[_hands_pb2.SignalTasksRequest, _hands_pb2.SignalTasksReply]  # type: ignore[assignment]
@@ -1139,12 +1143,26 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_host_pb2.ExecOutput], _abc.AsyncIterator[_host_pb2.ExecOutput]]: ...
 
     @_abc_1.abstractmethod
+    def StopServices(
+        self,
+        request: _control_pb2.ServicesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.ServicesReply, _abc.Awaitable[_control_pb2.ServicesReply]]:
+        """New tasks for all of a service by its rollout, or for one slot."""
+
+    @_abc_1.abstractmethod
+    def StartServices(
+        self,
+        request: _control_pb2.ServicesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.ServicesReply, _abc.Awaitable[_control_pb2.ServicesReply]]: ...
+
+    @_abc_1.abstractmethod
     def RestartTasks(
         self,
         request: _hands_pb2.RestartRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_hands_pb2.RestartReply, _abc.Awaitable[_hands_pb2.RestartReply]]:
-        """New tasks for all of a service by its rollout, or for one slot."""
+    ) -> _typing.Union[_hands_pb2.RestartReply, _abc.Awaitable[_hands_pb2.RestartReply]]: ...
 
     @_abc_1.abstractmethod
     def StopTask(

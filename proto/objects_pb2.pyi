@@ -1798,6 +1798,8 @@ class Service(_message.Message):
     DEPLOYED_FIELD_NUMBER: _builtins.int
     ACTOR_FIELD_NUMBER: _builtins.int
     SKIPPED_FIELD_NUMBER: _builtins.int
+    STOPPED_FIELD_NUMBER: _builtins.int
+    STOPPED_GENERATION_FIELD_NUMBER: _builtins.int
     RENEWED_GENERATION_FIELD_NUMBER: _builtins.int
     HOSTNAMES_FIELD_NUMBER: _builtins.int
     REMOVED_IN_ORDER_FIELD_NUMBER: _builtins.int
@@ -1823,6 +1825,10 @@ class Service(_message.Message):
     """who made this version, where no rollout brought it"""
     skipped: _builtins.bool
     """a rollback of its app brought this version without running it; needs feature level 10"""
+    stopped: _builtins.bool
+    """by an operator: it keeps all but running tasks; needs feature level 14"""
+    stopped_generation: _builtins.int
+    """its generation at that stop; 0 once a task has started again"""
     renewed_generation: _builtins.int
     """its tasks begin with new anonymous volumes; needs feature level 13"""
     removed_in_order: _builtins.bool
@@ -1876,13 +1882,15 @@ class Service(_message.Message):
         deployed: _builtins.int = ...,
         actor: _builtins.str = ...,
         skipped: _builtins.bool = ...,
+        stopped: _builtins.bool = ...,
+        stopped_generation: _builtins.int = ...,
         renewed_generation: _builtins.int = ...,
         hostnames: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
         removed_in_order: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "meta", b"meta", "rollout", b"rollout", "spec", b"spec", "traffic", b"traffic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "hostnames", b"hostnames", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removed_in_order", b"removed_in_order", "removing", b"removing", "renewed_generation", b"renewed_generation", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "hostnames", b"hostnames", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removed_in_order", b"removed_in_order", "removing", b"removing", "renewed_generation", b"renewed_generation", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "stopped", b"stopped", "stopped_generation", b"stopped_generation", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

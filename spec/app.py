@@ -309,7 +309,7 @@ def _check_ports(app: control.AppSpec, at: KeyPath) -> None:
             known.append((name, port))
 
 
-def _needs(spec: objects.ServiceSpec) -> Iterator[tuple[str, str]]:
+def needed_services(spec: objects.ServiceSpec) -> Iterator[tuple[str, str]]:
     """(key, name) of the services that must be there first."""
     for dependency in spec.depends_on:
         yield "depends_on", dependency.service
@@ -333,4 +333,4 @@ def _check_cycles(app: control.AppSpec, at: KeyPath) -> None:
             elif name not in done and name in app.services:
                 trail.append(name)
                 stack.append((name, "", True))
-                stack += [(needed, by, False) for by, needed in _needs(app.services[name])]
+                stack += [(needed, by, False) for by, needed in needed_services(app.services[name])]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 _UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
@@ -86,3 +86,8 @@ def advice_in(tenant: str, text: str) -> str:
 def program_text(command: Sequence[str]) -> str:
     """For messages that viewers read: without the arguments, which may hold passwords."""
     return "".join(command[:1]).partition(" ")[0][:80]
+
+
+def several_apps_text(name: str, apps: Iterable[str]) -> str:
+    """Says that a bare name of a service or task is ambiguous."""
+    return f"{name!r} is in several apps; choose one of {', '.join(f'{app}/{name}' for app in sorted(set(apps)))}"

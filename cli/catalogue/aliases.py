@@ -23,7 +23,6 @@ ALIASES: Mapping[str, str] = {
     "node": "host",
     "recover": "raft recover",
     "restore": "cluster restore",
-    "stop": "task stop",
     "token": "host token",
 }
 # These work in every family that has the verb.

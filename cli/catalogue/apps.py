@@ -33,6 +33,16 @@ PROCESS = (
     option("-w", "--workdir", default="", help="working directory"),
 )
 
+_FILES_OR_SERVICES = (
+    option(
+        "file",
+        metavar="FILE|SERVICE",
+        nargs="*",
+        help="Compose file, or - for standard input; later files override earlier ones. "
+        "A service limits the deploy to it and its dependencies",
+    ),
+    *COMPOSE[1:],
+)
 # What `deploy` and `plan` ask for besides the files.
 _RELEASE = (
     option(
@@ -52,6 +62,7 @@ APPS: tuple[Command, ...] = (
         "Deploy Compose files and wait for the rollout to finish.",
         (
             "fairway deploy compose.yaml",
+            "fairway deploy web",
             "fairway deploy compose.yaml --name shop --detach",
             "fairway deploy -f compose.yaml -f production.yaml --profile metrics",
             "fairway deploy --name shop --from-release shop-staging",
@@ -60,7 +71,7 @@ APPS: tuple[Command, ...] = (
             "envsubst < shop.yaml | fairway deploy -f - --name shop",
         ),
         (
-            *COMPOSE,
+            *_FILES_OR_SERVICES,
             option(
                 "--pull",
                 choices=["always", "missing", "never"],
@@ -105,7 +116,7 @@ APPS: tuple[Command, ...] = (
         "Show what a deploy would change.",
         ("fairway plan compose.yaml", "fairway plan -f compose.yaml -f production.yaml"),
         (
-            *COMPOSE,
+            *_FILES_OR_SERVICES,
             *_RELEASE,
             regions("deploy:plan", "plan for these regions, each with its compose.REGION.yaml"),
             OUTPUT,

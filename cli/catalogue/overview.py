@@ -13,7 +13,7 @@ _EVERYDAY = "init deploy plan ls ps logs exec scale restart rollback down status
 _TOPICS = "host volume backup cluster secret image route alert auth"
 # The first word of every command, by the heading that it is listed under.
 GROUPS = {
-    "Apps": "deploy plan render build ls show scale restart history rollback down rm service import",
+    "Apps": "deploy plan render build ls show scale restart stop start history rollback down rm service import",
     "Tasks and jobs": "ps logs exec run trigger attach debug cp port-forward top signal task",
     "Images and secrets": "image registry secret config",
     "Volumes and backups": "volume trash backup df prune",

@@ -21,6 +21,14 @@ SERVICES: tuple[Command, ...] = (
         method="ListApps",
     ),
     Command(
+        "service stop",
+        "cli.commands.stopping:stop",
+        "Stop services until they are started again. They keep their replica count, data and logs.",
+        ("fairway service stop web", "fairway service stop shop/web shop/db"),
+        (option("targets", metavar="SERVICE|APP", nargs="+"), DETACH, TIMEOUT, OUTPUT),
+        method="StopServices",
+    ),
+    Command(
         "service rm",
         "cli.commands.remove:service_rm",
         "Stop and remove services. Volumes are kept.",

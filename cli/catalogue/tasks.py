@@ -2,10 +2,24 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, TIMEOUT, WIDE, Command, flag, option, repeated
+from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, TIMEOUT, WIDE, Command, OneName, flag, option, repeated
 from spec.stored import STORED
 
 INSPECTED = tuple(each.noun for each in STORED)
+_TIME = option(
+    "-t",
+    "--time",
+    metavar="DURATION",
+    default="",
+    help="time to wait before killing the task (default: the service's stop_grace_period)",
+)
+_APP = option(
+    "--name",
+    metavar="APP",
+    action=OneName,
+    help="name of the app (default: the app in the current folder)",
+    also=("-p", "--project-name"),
+)
 
 HANDS: tuple[Command, ...] = (
     Command(
@@ -17,19 +31,36 @@ HANDS: tuple[Command, ...] = (
         method="RestartTasks",
     ),
     Command(
+        "stop",
+        "cli.commands.restart:stop_app_or_tasks",
+        "Stop an app until it is started again. To stop one service, run 'fairway service stop SERVICE'.",
+        ("fairway stop", "fairway stop --name shop"),
+        (
+            option("tasks", metavar="TASK", nargs="*", help="stop only these tasks, as 'fairway task stop' does"),
+            _APP,
+            _TIME,
+            DETACH,
+            TIMEOUT,
+            OUTPUT,
+        ),
+        method="StopTask",
+    ),
+    Command(
+        "start",
+        "cli.commands.stopping:start",
+        "Start stopped apps or services, with their dependencies. Default: the app in the current folder.",
+        ("fairway start", "fairway start web", "fairway start --name shop"),
+        (option("targets", metavar="SERVICE|APP", nargs="*"), _APP, DETACH, TIMEOUT, OUTPUT),
+        method="StartServices",
+    ),
+    Command(
         "task stop",
         "cli.commands.restart:stop",
-        "Stop tasks. Their service replaces them; to stop a service, run 'fairway scale SERVICE=0'.",
+        "Stop tasks. Their service replaces them; to stop a service, run 'fairway service stop SERVICE'.",
         ("fairway task stop shop/web.2", "fairway task stop web.2 --time 1s"),
         (
             option("tasks", metavar="TASK", nargs="+"),
-            option(
-                "-t",
-                "--time",
-                metavar="DURATION",
-                default="",
-                help="time to wait before killing the task (default: the service's stop_grace_period)",
-            ),
+            _TIME,
             OUTPUT,
         ),
         method="StopTask",

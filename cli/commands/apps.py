@@ -16,7 +16,7 @@ from cli.printing import output, words
 from cli.problems import app_state, problems_if_known, summaries, warn_of_causes
 from cli.progress.stages import ended, restarts_always
 from cli.regions import about_region, is_not_found, peers_if_known, reading_region, region_names
-from cli.targets import list_apps
+from cli.targets import list_apps, resolve, resolve_all
 from proto import control_pb2, objects_pb2
 from proto.faults_pb2 import PlannerFault
 from proto.rules.faults import fault_message
@@ -44,7 +44,7 @@ def ls(options: argparse.Namespace) -> int:
         ("APP", "SERVICES", "TASKS", "JOBS", "DEPLOYS", "CHANGED", "STATE"),
         lambda view: (
             view.app.meta.name,
-            str(view.service_count),
+            str(view.service_count) + f" ({view.service_stopped_count} stopped)" * bool(view.service_stopped_count),
             f"{view.task_running_count - view.task_unready_count}/{view.task_wanted_count}",
             f"{view.job_done_count}/{view.job_count}" if view.job_count else "-",
             str(view.app.generation),
@@ -69,6 +69,7 @@ def _mention_other_tenants(options: argparse.Namespace, cluster: Cluster, apps: 
 
 def ps(options: argparse.Namespace) -> int:
     cluster = connect_for_tasks(options)
+    options.targets = resolve_all(cluster, "list tasks", options.targets, apps_first=True)
     listing = find_tasks(options, cluster)
     show_tasks(options, listing)
     if not options.quiet and options.output != "json":
@@ -244,6 +245,7 @@ def scale(options: argparse.Namespace) -> int:
     cluster = connect(options)
     scaled = []
     for request in wanted:
+        request.service = resolve(cluster, "scale", request.service)
         reply = cluster.ask(f"scale {request.service} to {request.replicas}", repeatable=True).ScaleService(request)
         scaled.append(reply.service)
         for warning in reply.warnings:

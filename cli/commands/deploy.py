@@ -8,11 +8,12 @@ import secrets
 import sys
 from collections.abc import Iterator
 from copy import deepcopy
+from dataclasses import replace
 from typing import TextIO
 
 from cli.building.deploying import When, built_images, plan_images, provide_images, warn_of_other_options
 from cli.compose.project import Project
-from cli.compose_files import read_project
+from cli.compose_files import NoFile, is_file_name, read_project
 from cli.connection import Cluster, connect, require_levels
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
@@ -29,12 +30,14 @@ from cli.targets import release_number
 from cli.transport.call_errors import refused_key
 from proto import control_pb2
 from proto.rules.levels import (
+    LIFE_CYCLE_LEVEL,
     MONITORING_LEVEL,
     RELEASES_LEVEL,
     TRASH_LEVEL,
 )
 from spec.http.auth import newer_auth
 from spec.levels import levels_needed
+from spec.selection import part_of
 
 _MARKS = {
     control_pb2.ServiceChange.CREATE: ("+", "green"),
@@ -103,7 +106,7 @@ def prepare_images(
         planned = deepcopy(request)
         planned.images_to_build.extend(built_images(project.model, request.app).values())
         with with_line(project):
-            cluster.read(f"deploy {name}").PlanApp(planned)
+            cluster.read(f"deploy {name}").PlanApp(_with_whole_file(project, planned))
     built = provide_images(
         project.model, request, cluster, stream, When(options.build), options.builder, options.pull == "always"
     )
@@ -122,7 +125,7 @@ def plan_request(
     else:
         plan_images(project.model, request, cluster)
     with with_line(project):
-        reply: control_pb2.PlanAppReply = cluster.read(operation).PlanApp(request)
+        reply: control_pb2.PlanAppReply = cluster.read(operation).PlanApp(_with_whole_file(project, request))
     return reply
 
 
@@ -140,13 +143,26 @@ def following_of(
         reply.app.generation,
         settle_ms / 1000 if settle_ms is not None else None,
         reply.unproven,
+        only_services=bool(request.only_services),
     )
 
 
 def send(cluster: Cluster, project: Project, request: control_pb2.DeployAppRequest) -> control_pb2.DeployAppReply:
     # The request id makes the retry on another address harmless.
     with with_line(project):
-        return cluster.ask(f"deploy {request.app.name}", repeatable=True).DeployApp(request)
+        return cluster.ask(f"deploy {request.app.name}", repeatable=True).DeployApp(_with_whole_file(project, request))
+
+
+def _with_whole_file(project: Project, request: control_pb2.DeployAppRequest) -> control_pb2.DeployAppRequest:
+    """Adds what is not deployed now, so that the cluster can check references to it."""
+    if not request.only_services:
+        return request
+    whole = deepcopy(request)
+    for name in project.spec.services.keys() - request.app.services.keys():
+        whole.app.services[name].CopyFrom(project.spec.services[name])
+    for name in project.spec.volumes.keys() - request.app.volumes.keys():
+        whole.app.volumes[name].CopyFrom(project.spec.volumes[name])
+    return whole
 
 
 @contextlib.contextmanager
@@ -182,6 +198,7 @@ def require_supported(cluster: Cluster, operation: str, request: control_pb2.Dep
     needed += [(RELEASES_LEVEL, "previews")] if request.lifetime_ms else []
     needed += [(TRASH_LEVEL, "renewals of anonymous volumes")] if request.renew_anonymous_volumes else []
     needed += [(RELEASES_LEVEL, "releases")] if request.HasField("from_release") else []
+    needed += [(LIFE_CYCLE_LEVEL, "deploys of single services")] if request.only_services else []
     contents = {(file.kind, file.name): file.content for file in app.files}
     routes = (route for spec in app.services.values() for route in spec.http.routes)
     newer = (newer_auth(route, lambda file: contents.get((file.kind, file.name))) for route in routes)
@@ -189,12 +206,31 @@ def require_supported(cluster: Cluster, operation: str, request: control_pb2.Dep
     require_levels(cluster, operation, needed)
 
 
+def _read_selection(options: argparse.Namespace, region: str) -> tuple[Project, list[str]]:
+    """Returns the project, and the services that are named after the command."""
+    names = [each for each in options.file if not is_file_name(each)]
+    try:
+        project = read_project(options, region, names)
+    except NoFile:
+        return read_project(options, region), []  # which says that the named file is missing
+    if unknown := [each for each in names if each not in project.spec.services]:
+        known = ", ".join(sorted(project.spec.services))
+        raise CommandFailed("", f"there is no file or service {unknown[0]!r}; the services are {known}")
+    if names and (region or options.from_release is not None):
+        raise CommandFailed("", "--regions and --from-release take the whole app; name no service", EXIT_USAGE)
+    return project, names
+
+
 def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project, control_pb2.DeployAppRequest]:
-    project = read_project(options, region)
+    project, names = _read_selection(options, region)
     origin = origin_of(project.folder, project.named)
     request = control_pb2.DeployAppRequest(
         app=project.spec, request_id=secrets.token_hex(13), origin=origin, commit=commit_of(project.folder)
     )
+    if names:
+        request.only_services.extend(names)
+        request.app.CopyFrom(part_of(project.spec, names))
+        project = replace(project, mounts=[each for each in project.mounts if each.service in request.app.services])
     if options.expires is not None:
         request.lifetime_ms = option_duration_ms("--expires", options.expires, needs_unit=True)
     request.renew_anonymous_volumes = getattr(options, "renew_anon_volumes", False)

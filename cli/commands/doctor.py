@@ -12,6 +12,7 @@ from cli.connection import Cluster, connect, connect_local
 from cli.credentials import expiry
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, EXIT_WARNINGS, CommandFailed
 from cli.printing import output, words
+from cli.targets import resolve
 from proto import control_pb2, doctor_pb2
 
 SECURITY = "security"  # always shown; no reason for an exit status, since a distribution may have no fix
@@ -171,7 +172,9 @@ def trace(options: argparse.Namespace) -> int:
     request = doctor_pb2.TracePathRequest(
         source=options.source, target=target, port=port, protocol="udp" if options.udp else "tcp"
     )
-    reply = connect(options).read(f"trace the path from {options.source} to {options.target}").TracePath(request)
+    cluster, operation = connect(options), f"trace the path from {options.source} to {options.target}"
+    request.source = resolve(cluster, operation, request.source)
+    reply = cluster.read(operation).TracePath(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:

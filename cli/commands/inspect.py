@@ -10,6 +10,7 @@ from cli.catalogue.tasks import INSPECTED
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
+from cli.targets import resolve
 from proto import control_pb2
 from spec.stored import WORDS
 
@@ -33,9 +34,10 @@ def inspect(options: argparse.Namespace) -> int:
 
 def fetch(cluster: Cluster, kind: str, name: str) -> control_pb2.InspectReply:
     """What has this name; with an empty one all volumes, networks, policies and registries. Raises CommandFailed."""
-    request = control_pb2.InspectRequest(kind=kind, name=name)
     operation = f"inspect {kind} {name}".rstrip()
-    return cluster.read(operation).Inspect(request)
+    if kind in ("service", "task"):
+        name = resolve(cluster, operation, name)
+    return cluster.read(operation).Inspect(control_pb2.InspectRequest(kind=kind, name=name))
 
 
 def _whatever(cluster: Cluster, name: str) -> control_pb2.InspectReply:

@@ -30,6 +30,7 @@ from cli.progress.live import LOOK_AGAIN_S, Live
 from cli.progress.stages import Progress, job_line
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.pulling import pull_for
+from cli.targets import resolve
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import SLOT_RUNS_LEVEL, WORKLOADS_LEVEL
 from spec.container import STOP_GRACE_MS
@@ -42,7 +43,9 @@ _SLOT = re.compile(r"(?P<service>.+)\.(?P<slot>[1-9][0-9]{0,8})")
 def trigger(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster, operation = connect(options), f"trigger {options.service}"
-    request = control_pb2.TriggerJobRequest(service=options.service, request_id=secrets.token_hex(13))
+    request = control_pb2.TriggerJobRequest(
+        service=resolve(cluster, operation, options.service), request_id=secrets.token_hex(13)
+    )
     reply = cluster.ask(operation, repeatable=True).TriggerJob(request)
     name = f"{reply.service.app}/{reply.service.meta.name}"
     as_json = options.output == "json"
@@ -81,6 +84,7 @@ def run(options: argparse.Namespace) -> int:
     attached_run.check(options)
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     cluster, operation = connect(options), f"run {options.target}"
+    options.target = resolve(cluster, operation, options.target)
     request = control_pb2.RunOnceRequest(
         service=options.target,
         environment=given_environment("run", options.env, options.tty),

@@ -14,6 +14,7 @@ from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output, words
 from cli.printing.output import details_text
+from cli.targets import resolve_all
 from cli.transport.call_errors import refused_key
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import SITES_LEVEL
@@ -108,7 +109,9 @@ def test(options: argparse.Namespace) -> int:
         ipv6=options.ipv6,
         published=options.published,
     )
-    reply = connect(options).read(f"test whether {options.source} may reach {options.target}").TestPolicy(request)
+    cluster, operation = connect(options), f"test whether {options.source} may reach {options.target}"
+    request.source, request.target = resolve_all(cluster, operation, [request.source, request.target])
+    reply = cluster.read(operation).TestPolicy(request)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:

@@ -10,6 +10,7 @@ from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
+from cli.targets import resolve
 from proto import control_pb2
 
 POLL_SECONDS = 0.5
@@ -27,7 +28,7 @@ def rebalance(options: argparse.Namespace) -> int:
         return _show(options, _call(cluster, "stop rebalancing", control_pb2.RebalanceRequest(stop=True)))
     if options.status:
         return _show(options, _status(cluster))
-    target = options.service
+    target = resolve(cluster, "rebalance", options.service)
     request = control_pb2.RebalanceRequest(target=target, plan_only=options.dry_run)
     reply = _call(cluster, f"rebalance {target}".strip(), request)
     if options.output == "json":

@@ -26,7 +26,7 @@ from cli.origin import origin_of
 from cli.printing import output, words
 from cli.printing.hints import with_tenant
 from cli.progress.tasks import WaitedTooLong, watch_tasks
-from cli.targets import full_name, list_services
+from cli.targets import full_name, list_services, resolve_all
 from proto import control_pb2, objects_pb2
 from spec.formatting import names_text
 from spec.volumes.trash import in_trash, is_meant
@@ -67,7 +67,7 @@ def _confirm_volumes(options: argparse.Namespace, cluster: Cluster, app: str) ->
 def service_rm(options: argparse.Namespace) -> int:
     cluster = connect(options)
     removed = []
-    for target in options.services:
+    for target in resolve_all(cluster, "service rm", options.services):
         found, trash_id = _remove_service(cluster, target)
         removed += found
         if options.output != "json":

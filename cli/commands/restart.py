@@ -8,15 +8,16 @@ import sys
 import time
 from collections.abc import Sequence
 
+from cli.commands.stopping import by_app, start_services, stop_app
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TIMED_OUT, CommandFailed
+from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.printing.jobs import is_job
 from cli.progress.live import Live
 from cli.progress.rollouts import Following
 from cli.progress.tasks import WaitedTooLong, watch_tasks
-from cli.targets import full_name, list_services, or_app_here
+from cli.targets import deployed_app_here, full_name, list_services, resolve_all
 from proto import control_pb2, objects_pb2
 
 STOP_SECONDS_MAX = 3600.0
@@ -26,7 +27,9 @@ def restart(options: argparse.Namespace) -> int:
     """One after the other; of an app its services, but for jobs."""
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
-    targets = _services_of_apps(cluster, or_app_here(cluster, "restart", options.targets))
+    targets, stopped = _expand(cluster, options.targets)
+    if (code := start_services(options, cluster, by_app(stopped))) != EXIT_OK:
+        return code
     as_json = options.output == "json"
     restarted = []
     for target in targets:
@@ -43,22 +46,30 @@ def restart(options: argparse.Namespace) -> int:
         code = _follow(cluster, operation, reply, timeout_ms, Live(sys.stderr if as_json else sys.stdout))
         if code != EXIT_OK:
             return code
-    if as_json and len(targets) > 1:
+    if as_json and len(targets) != 1:
         output.print_items(restarted)
     return EXIT_OK
 
 
-def _services_of_apps(cluster: Cluster, targets: Sequence[str]) -> list[str]:
-    """An app stands for its services; a service or task of the same name wins."""
-    if all("/" in target or "." in target for target in targets):
-        return [*targets]
+def _expand(cluster: Cluster, targets: Sequence[str]) -> tuple[list[str], list[objects_pb2.Service]]:
+    """Returns what to restart, and the stopped services to start. An app stands for its services; a service or task of
+    the same name wins."""
+    here = "" if targets else deployed_app_here(cluster, "restart").name
+    targets = resolve_all(cluster, "restart", targets)
+    if targets and all("/" in target or "." in target for target in targets):
+        return targets, []
     views = list_services(cluster, "restart")
     found: list[str] = []
-    for target in targets:
-        is_service = any(target in (view.service.meta.name, view.service.meta.id) for view in views)
-        of_app = [full_name(view) for view in views if view.service.app == target and not is_job(view.service)]
-        found += [target] if is_service or not of_app else of_app
-    return found
+    stopped: list[objects_pb2.Service] = []
+    for target in targets or [here]:
+        is_service = not here and any(target in (view.service.meta.name, view.service.meta.id) for view in views)
+        of_app = [view for view in views if view.service.app == target and not is_service]
+        of_app = [view for view in of_app if view.service.stopped or not is_job(view.service)]
+        if here and not of_app:
+            raise CommandFailed(f"restart {here}", "it has only jobs; `fairway trigger` runs one")
+        stopped += [view.service for view in of_app if view.service.stopped]
+        found += [full_name(view) for view in of_app if not view.service.stopped] if of_app else [target]
+    return found, stopped
 
 
 def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, timeout_ms: int, live: Live) -> int:
@@ -89,13 +100,24 @@ def _runs(listing: control_pb2.ListTasksReply, name: str) -> bool:
     return any(task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING for task in of_slot)
 
 
+def stop_app_or_tasks(options: argparse.Namespace) -> int:
+    """Runs `stop`, which with a target is the released name of `task stop`."""
+    if options.tasks and options.name:
+        raise CommandFailed(
+            "stop", f"--name stops a whole app; type: fairway service stop {options.name}/SERVICE", EXIT_USAGE
+        )
+    if options.time and not options.tasks:
+        raise CommandFailed("stop", "--time is for single tasks; services get their stop_grace_period", EXIT_USAGE)
+    return stop(options) if options.tasks else stop_app(options)
+
+
 def stop(options: argparse.Namespace) -> int:
     grace_ms = 0  # the service's own
     if options.time:
         at_once = options.time.strip() in ("0", "0s")
         grace_ms = 1 if at_once else option_duration_ms("--time", options.time)
     cluster, stopped = connect(options), []
-    for target in options.tasks:
+    for target in resolve_all(cluster, "stop", options.tasks):
         request = control_pb2.StopTaskRequest(target=target, grace_ms=grace_ms)
         try:
             reply = cluster.ask(f"stop {target}").StopTask(request, timeout=STOP_SECONDS_MAX)
@@ -114,16 +136,14 @@ def stop(options: argparse.Namespace) -> int:
 def _refuse_app(cluster: Cluster, name: str) -> None:
     """Raises CommandFailed where it is an app."""
     views = list_services(cluster, f"stop {name}")
-    services = [full_name(view) for view in views if view.service.app == name and not is_job(view.service)]
-    if services:
-        scale = " ".join(f"{service}=0" for service in services)
-        message = f"this is an app; `fairway scale {scale}` stops it, `fairway rm {name}` removes it"
+    if any(view.service.app == name for view in views):
+        message = f"this is an app; `fairway stop --name {name}` stops it, `fairway rm {name}` removes it"
         raise CommandFailed(f"stop {name}", message)
 
 
 def signal(options: argparse.Namespace) -> int:
     cluster, signalled = connect(options), list[str]()
-    for target in options.targets:
+    for target in resolve_all(cluster, "signal", options.targets):
         request = control_pb2.SignalTasksRequest(target=target, signal=options.signal)
         reply = cluster.ask(f"signal {target}").SignalTasks(request)
         signalled += reply.tasks

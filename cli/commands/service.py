@@ -16,7 +16,7 @@ from cli.printing.services import port_words, rollout_words, wanted_words
 from cli.progress.live import Live
 from cli.progress.rollouts import Following
 from cli.progress.stages import ended, reason
-from cli.targets import full_name, list_services, one_service
+from cli.targets import full_name, list_services, one_service, resolve
 from proto import control_pb2, objects_pb2
 
 _Request = control_pb2.SteerRolloutRequest
@@ -39,7 +39,7 @@ def _service_row(view: control_pb2.ServiceView) -> tuple[str, ...]:
     service = view.service
     published = ", ".join(port_words(port) for port in service.spec.ports if port.published)
     changed = words.age(service.meta.updated_unix_ms, time.time_ns() // 1_000_000)
-    tasks = f"{view.ready} ready, {wanted_words(service.spec)}"
+    tasks = "stopped" if service.stopped else f"{view.ready} ready, {wanted_words(service.spec)}"
     return full_name(view), tasks, service.spec.container.image, published or "-", changed
 
 
@@ -128,6 +128,7 @@ def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest
     cluster = connect(options)
     action = _Request.Action.Name(request.action).lower().replace("roll_back", "rollback")
     operation = f"{action} {request.service}"
+    request.service = resolve(cluster, operation, request.service)
     reply = cluster.ask(operation).SteerRollout(request)
     service = reply.service
     as_json = options.output == "json"
@@ -137,7 +138,7 @@ def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest
         print(reply.message)
     for warning in reply.warnings:
         output.warn(warning)
-    if not done or options.detach:
+    if not done or options.detach or service.stopped:
         return EXIT_OK
     tasks = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name, all=True)
     going_back = request.action in (_Request.ROLL_BACK, _Request.ABORT)

@@ -14,6 +14,7 @@ from cli.printing import output, words
 from cli.printing.hints import with_tenant
 from cli.printing.scaling import scaling_words
 from cli.problems import print_problems, read_problems
+from cli.targets import resolve
 from proto import objects_pb2, why_pb2
 from proto.storage_pb2 import Trashed
 from proto.trash_pb2 import TrashEntry
@@ -26,18 +27,24 @@ _STOPS_SAID_MAX = 3  # in the reason, by name
 
 def why(options: argparse.Namespace) -> int:
     cluster, reply = connect(options), why_pb2.WhyReply()
+    options.target = resolve(cluster, "why", options.target, apps_first=True)
     known = read_problems(cluster, options.target)
     if has_tasks := known is None or known.target_kind == "service":
         reply = cluster.read(f"explain {options.target}").Why(why_pb2.WhyRequest(target=options.target))
     problems = known.problems if known is not None else ()
+    stopped = [*known.stopped_services] if known is not None else []
     if options.output == "json":
-        output.print_json({**output.plain(reply), "problems": [output.plain(each) for each in problems]})
+        output.print_json(
+            {**output.plain(reply), "problems": [output.plain(each) for each in problems], "stopped_services": stopped}
+        )
         return EXIT_OK
-    if has_tasks:
+    for name in stopped:
+        print(with_tenant(f"{name} is stopped; to start it, run: fairway start {name}"))
+    if has_tasks and (reply.tasks or not stopped):
         _print_tasks(options.target, reply)
         if problems:
             print()
-    elif not problems:
+    elif not (problems or stopped):
         print(f"No problem{f' of {options.target}' if options.target else ''} is known.")
     print_problems(problems)
     if known is not None and known.left_out_count:

@@ -39,6 +39,7 @@ class Choices:
     checks: bool = True  # that what the parts name is there
     keeps_problems: bool = False  # where there is something to read all the same: `refuse` raises them with others
     services: Sequence[str] = ()  # only these and what they depend on, whatever their profiles
+    enabled: Sequence[str] = ()  # services whose profiles count as asked for
     readable: Sequence[str] = ()  # folders that the files may read besides the project's
     region: str = ""  # whose override files are read last
 
@@ -145,6 +146,8 @@ def _model(files: Sequence[File], found: finding.Found, choices: Choices, loader
     assert root is not None
     asked = _profiles(choices, variables)
     root = implied.completed(root, name)
+    enabled = (each for key, each in root.entries("services").items() if key in choices.enabled)
+    asked = asked.union(*(_names(each.get("profiles")) for each in enabled))
     hidden, tree = _tree(root, asked, choices, variables, findings)
     if not choices.keeps_problems:
         findings.raise_any()

@@ -60,6 +60,8 @@ class Following:
     settle_s: float | None = None  # how long new tasks must have been ready; None: as usual
     unproven: Collection[str] = ()  # services that must settle too, since an earlier deploy has just changed them
     only_changed: bool = False  # of the other services, wait only for those that the changed ones depend on
+    only_services: bool = False  # wait for none but `services`
+    stops: bool = False  # `services` are to be stopped
     confirm: Callable[[float], None] = lambda _deadline_s: None  # a last step before it is called done
 
     def follow(self, cluster: Cluster, timeout_ms: int, live: Live, done: str) -> int:
@@ -122,6 +124,8 @@ class Following:
                         self._check_serving(cluster)
                     if progress.failed or self._is_hopeless(progress, reply):
                         raise self._failure(cluster, failures, progress, reply)
+                    if self.stops and progress.done:
+                        return
                     if is_settled:
                         line = self._serving_line(cluster)
                         if serving or line.mark != "done":
@@ -146,6 +150,8 @@ class Following:
         }
 
     def _awaited(self, progress: Progress, reply: control_pb2.ListTasksReply) -> Progress:
+        if self.only_services:
+            return Progress(tuple(line for line in progress.lines if line.name in self.services))
         if not self.only_changed:
             return progress
         changed = (each for each in reply.services if each.meta.name in self.changed)
@@ -205,6 +211,9 @@ class Following:
         if removed:
             what = f"app {self.request.app}" if len(removed) == len(self.services) else ", ".join(removed)
             raise CommandFailed(self.operation, f"{what} was removed meanwhile", EXIT_REMOVED)
+        if turned := sorted(name for name in self.services if there[name].stopped != self.stops):
+            message = f"somebody has {'started' if self.stops else 'stopped'} {', '.join(turned)} meanwhile"
+            raise CommandFailed(self.operation, message, EXIT_OVERTAKEN)
 
     def _failure(
         self, cluster: Cluster, failures: _Failures, progress: Progress, reply: control_pb2.ListTasksReply

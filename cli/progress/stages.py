@@ -65,12 +65,21 @@ def deploy_progress(
     lines = []
     for each in services:
         tasks = by_service.get(each.meta.id, [])
+        if each.stopped and not each.removing:
+            lines.append(_stop_line(each, tasks))
+            continue
         stable = each.meta.name not in unstable or job_lines.is_job(each)
         line, kept = _service_line(each, tasks, earlier, stable), _kept_slots(each, tasks)
         if each.HasField("rollout") and not each.removing and not (kept and len(kept) == len(_slots(each, tasks))):
             line = with_rollout(line, each, each.meta.name in changed)
         lines.append(line if stable or line.mark != "done" else replace(line, mark="going"))
     return Progress(tuple(lines))
+
+
+def _stop_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> Line:
+    if left := sum(not ended(task) for task in tasks):
+        return Line(service.meta.name, "going", f"stopping, {words.plural(left, 'task')} left")
+    return Line(service.meta.name, "done", "stopped")
 
 
 def with_rollout(line: Line, service: objects_pb2.Service, changed: bool) -> Line:
@@ -120,6 +129,8 @@ def _service_line(
     for task in tasks:
         if task.generation != service.generation or task.slot not in slots:
             continue
+        if service.stopped_generation and task.desired != objects_pb2.DESIRED_STATE_RUNNING:
+            continue  # it is from before the stop
         known = newest.get(task.slot)
         if known is None or _rank(task) > _rank(known):
             newest[task.slot] = task

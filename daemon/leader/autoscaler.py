@@ -53,7 +53,7 @@ class Autoscaler:
 
 
 def is_autoscaled(service: objects.Service) -> bool:
-    return service.spec.HasField("autoscale") and not service.removing
+    return service.spec.HasField("autoscale") and not (service.removing or service.stopped)
 
 
 def recommend(

@@ -153,7 +153,7 @@ def may_hold_up_drains(spec: objects.ServiceSpec) -> bool:
 def draft_refusal(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     """Returns the `refusal` for a task in the draft, or for the companions that end with it (companions.py)."""
     service = draft.get(objects.Service, task.service_id)
-    if service is None or service.removing:
+    if service is None or service.removing or service.stopped:
         return ""
     for one, each in ((service, task), *sharers_of(draft, task)):
         if (has_budget(one.spec) or one.spec.HasField("stateful")) and (

@@ -43,9 +43,9 @@ class _Data:
 _NOTHING = _Data((), "no volume")
 
 
-def data_warnings(store: Store, tenant: str, app: str, specs: Specs) -> list[str]:
-    """Returns the warnings for a deploy after which the app has exactly these services."""
-    return [*_Change(store, tenant, app, specs, whole_app=True).warnings()]
+def data_warnings(store: Store, tenant: str, app: str, specs: Specs, *, whole_app: bool = True) -> list[str]:
+    """Returns the warnings for a deploy of these services. `whole_app`: it removes all others."""
+    return [*_Change(store, tenant, app, specs, whole_app=whole_app).warnings()]
 
 
 def service_data_warnings(store: Store, after: Service) -> list[str]:

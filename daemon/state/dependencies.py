@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from daemon.state.draft import Draft
 from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import assigned, kept, serving, succeeded, wanted
+from daemon.state.tasks import SERVICE_STOPPED, assigned, done_well, kept, serving, succeeded, wanted
 from proto import objects_pb2 as objects
 from proto.rules.primary import has_primary_probe, is_ready_for_clients
 
@@ -37,22 +37,27 @@ def is_awaited(name: str, specs: Iterable[objects.ServiceSpec]) -> bool:
     return any((each.service, each.condition) == (name, completed) for spec in specs for each in spec.depends_on)
 
 
-def started_generations(tasks: Iterable[objects.Task]) -> frozenset[int]:
+def started_generations(service: objects.Service, tasks: Iterable[objects.Task]) -> frozenset[int]:
     """Returns the generations of which a task has been assigned a host. Replacements of these wait for no
-    dependency; a generation that never began waits like the current one."""
-    return frozenset(task.generation for task in tasks if assigned(task))
+    dependency; a generation that never began waits like the current one. After a stop, the current one begins anew."""
+    anew = service.generation if service.stopped_generation else 0
+    return frozenset(task.generation for task in tasks if assigned(task) and (wanted(task) or task.generation != anew))
 
 
 def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) -> str | None:
     """Returns which service the current version waits for, as a message; None if its tasks may be scheduled.
 
     `find` gives a service of the same app by name, `tasks_of` the tasks of a service id. A version that has had a
-    task on a host is never held back again: when a dependency fails later, its dependents stay up.
+    task on a host is never held back again: when a dependency fails later, its dependents stay up. Only a stop
+    of the service makes it wait again.
     """
     if not service.spec.depends_on:
         return None
     there = [task for task in tasks_of(service.meta.id) if assigned(task)]
-    if any(task.generation == service.generation for task in there) or (there and not _is_from_deploy(service)):
+    is_approved = any(task.generation == service.generation for task in there) or (
+        bool(there) and not _is_from_deploy(service)
+    )
+    if is_approved and (not service.stopped_generation or any(map(wanted, there))):
         return None
     for dependency in service.spec.depends_on:
         other = find(dependency.service)
@@ -61,9 +66,19 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
         tasks = tasks_of(other.meta.id)
         if (there and _is_inactive(other, tasks)) or (_is_rollback(service) and _outdated(dependency, other, tasks)):
             continue
+        if is_approved and _is_up(dependency, tasks):
+            continue
         if reason := _reason(service, dependency, other, tasks):
             return reason
     return None
+
+
+def _is_up(dependency: objects.Dependency, tasks: Sequence[objects.Task]) -> bool:
+    """Returns whether a version that has run before may start again. Any version of the dependency will do for it."""
+    if dependency.condition == objects.Dependency.CONDITION_COMPLETED:
+        return True
+    is_ready = (serving(task) and is_ready_for_clients(task.status, spec_of(task)) for task in tasks)
+    return any(is_ready) or any(wanted(task) and done_well(task) for task in tasks)
 
 
 def _is_from_deploy(service: objects.Service) -> bool:
@@ -87,9 +102,9 @@ def _outdated(dependency: objects.Dependency, other: objects.Service, tasks: Seq
 
 
 def _is_inactive(other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
-    """Returns whether the dependency is scaled to zero, fits no host or is disconnected. A service that already runs
-    without it may be updated without it."""
-    if any(map(kept, tasks)) and all(kept(task) for task in tasks if wanted(task)):
+    """Returns whether the dependency is stopped, scaled to zero, fits no host or is disconnected. A service that
+    already runs without it may be updated without it."""
+    if other.stopped or (any(map(kept, tasks)) and all(kept(task) for task in tasks if wanted(task))):
         return True
     if is_global(other.spec):
         return not is_job(other.spec) and not any(wanted(task) for task in tasks)
@@ -109,7 +124,8 @@ def _reason(
             failed = f", which has failed: {fresh[-1].message}"
     elif dependency.condition == objects.Dependency.CONDITION_COMPLETED:
         # A dependency that runs again and again has completed once one of its past runs has.
-        slots = {task.slot for task in tasks if succeeded(task) and task.generation == other.generation}
+        whole = (task for task in tasks if not (task.interrupted and task.desired_message == SERVICE_STOPPED))
+        slots = {task.slot for task in whole if succeeded(task) and task.generation == other.generation}
         done, state = len(slots) >= max(other.spec.replicas, 1), "completed"
     elif dependency.condition == objects.Dependency.CONDITION_HEALTHY:
         # An update takes the primary last, so that may still be of the version before.
@@ -128,4 +144,5 @@ def _reason(
     if done:
         return ""
     zero = " (it has 0 replicas)" if other.spec.replicas == 0 and not is_global(other.spec) else ""
+    zero = " (it is stopped)" if other.stopped else zero
     return f"waits until service {dependency.service} is {state}{zero}{failed}"

@@ -10,6 +10,7 @@ from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import caller_view
+from spec.formatting import several_apps_text
 from spec.volumes.storage import full_name
 from spec.volumes.trash import is_listed
 
@@ -73,6 +74,7 @@ def find_service(store: Store, target: str) -> objects.Service:
         raise Refused("the name of the service is empty; `fairway service ls` lists the services", Kind.NOT_FOUND)
     found = find_services(store, target)
     _require_one_tenant(target, found)
+    require_one_app(target, found)
     if len(found) > 1:
         apps = ", ".join(sorted(f"{service.app}/{service.meta.name}" for service in found))
         raise Refused(f"{target!r} is the name of several services ({apps}); write APP/SERVICE")
@@ -130,9 +132,21 @@ def find_tasks(store: Store, target: str) -> list[objects.Task]:
     return sorted((task for task in tasks if task.service_id in ids), key=lambda task: task.meta.created_unix_ms)
 
 
+def find_tasks_of_one_app(store: Store, target: str) -> list[objects.Task]:
+    """Finds tasks as `find_tasks` does, for a call that acts on them. Raises Refused if they run in several apps."""
+    tasks = find_tasks(store, target)
+    require_one_app(target, (task for task in tasks if not ended(task)))
+    return tasks
+
+
+def require_one_app(name: str, found: Iterable[objects.Service | objects.Task]) -> None:
+    if len(apps := {each.app for each in found}) > 1:
+        raise Refused(several_apps_text(name, apps))
+
+
 def running_task(store: Store, target: str) -> objects.Task:
     """Returns a task to start a process in: the named one, or a service's first running one."""
-    tasks = find_tasks(store, target)
+    tasks = find_tasks_of_one_app(store, target)
     for task in tasks:
         if task.status.state == objects.TASK_STATE_RUNNING and task.node_id:
             return task

@@ -58,7 +58,7 @@ def primaries_by_host(store: Store) -> Counter[str]:
 
 def why_without_primary(store: Store, service: objects.Service) -> str:
     """Returns why a service with a `primary` probe refuses its clients; empty if it does not, or has no tasks."""
-    if not has_primary_probe(service.spec) or not service.spec.replicas:
+    if not has_primary_probe(service.spec) or not service.spec.replicas or service.stopped:
         return ""
     claimants = primaries(store, service.meta.id)
     if len(claimants) > 1:
@@ -105,7 +105,7 @@ def _has_successor(task: objects.Task, tasks: Iterable[objects.Task]) -> bool:
 def hand_over_first(draft: Draft, task: objects.Task, leaves: bool = False) -> str:
     """Returns `hand_over_wait` for a task in the draft, and asks its host to run the command if that is due."""
     service = draft.get(objects.Service, task.service_id)
-    if service is None or service.removing or not has_primary_probe(spec_of(task)):
+    if service is None or service.removing or service.stopped or not has_primary_probe(spec_of(task)):
         return ""
     task = draft.get(objects.Task, task.meta.id) or task
     why = hand_over_wait(service, draft.tasks_of(service.meta.id), task, leaves)

@@ -84,7 +84,7 @@ def closed_slots(service: objects.Service, nodes: Mapping[str, objects.Node]) ->
 
 def desired_running_count(service: objects.Service, tasks: Iterable[objects.Task]) -> int:
     """Returns how many of a service's tasks should be running now, not counting those that have completed."""
-    if service.removing or is_job(service.spec):
+    if service.removing or service.stopped or is_job(service.spec):
         return 0
     there = [task for task in tasks if wanted(task)]
     done = {task.slot for task in there if done_well(task)}
@@ -257,7 +257,7 @@ def metrics_to_scrape(service: objects.Service) -> list[objects.ScrapedMetric]:
 def has_active_canary_check(service: objects.Service) -> bool:
     """Returns whether a rollout is in progress whose next step depends on its tasks' metrics."""
     rollout = service.rollout
-    if not service.spec.rollout.HasField("check") or service.removing:
+    if not service.spec.rollout.HasField("check") or service.removing or service.stopped:
         return False
     if rollout.generation != service.generation or rollout.back_to:
         return False

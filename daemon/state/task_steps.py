@@ -73,7 +73,7 @@ def stop_and_replace(draft: Draft, task: objects.Task, why: str, inherits: str =
     stop_task(draft, task, why)
     service = draft.get(objects.Service, task.service_id)
     followed = any(map(alive, draft.tasks_of(task.service_id, (task.slot,))))
-    if service is not None and not service.removing and not followed:
+    if service is not None and not (service.removing or service.stopped or followed):
         like = None if task.generation == service.generation else task
         create_task(draft, service, task.slot, like=like, run=task.run, inherits=inherits)
 

@@ -11,6 +11,8 @@ from raft.store import Store
 
 def is_scaled_away(store: Store, service: Service, volume: Volume) -> bool:
     """Returns whether the service should have no task that mounts the volume."""
+    if service.stopped:
+        return True
     slot = volume.meta.name.rpartition(".")[2]
     slots = slots_of(service, store.table(Node).by_id(), [*store.table(Task).by("service", service.meta.id)])
     return int(slot) not in slots if slot.isdecimal() and has_own_volumes(service.spec) else not slots

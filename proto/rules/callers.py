@@ -10,7 +10,15 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from proto.rules.levels import ACCESS_LEVEL, MONITORING_LEVEL, RECOVERY_LEVEL, RELEASES_LEVEL, SITES_LEVEL, TRASH_LEVEL
+from proto.rules.levels import (
+    ACCESS_LEVEL,
+    LIFE_CYCLE_LEVEL,
+    MONITORING_LEVEL,
+    RECOVERY_LEVEL,
+    RELEASES_LEVEL,
+    SITES_LEVEL,
+    TRASH_LEVEL,
+)
 from proto.rules.roles import Verb
 
 
@@ -103,7 +111,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.DEPLOY, Scope.TENANT, "DeployApp RemoveApp ScaleService RemoveService SteerRollout"),
         **_changes(Verb.DEPLOY, Scope.TENANT, "RollBackApp RestartTasks TriggerJob LoadImage PullImage TagImage"),
         **_changes(Verb.DEPLOY, Scope.TENANT, "StopTask SignalTasks", ServedBy.CURRENT_VOTER),
-        **_changes(Verb.DEPLOY, Scope.TENANT, "CreateSilence RemoveSilence"),
+        **_changes(Verb.DEPLOY, Scope.TENANT, "CreateSilence RemoveSilence StopServices StartServices"),
         # Developers
         **_reads(Verb.EXEC, Scope.TENANT, "CopyFrom", ServedBy.CURRENT_VOTER),
         **_changes(Verb.EXEC, Scope.TENANT, "Exec CopyTo Forward", ServedBy.CURRENT_VOTER),
@@ -167,6 +175,7 @@ for _level, _feature, _names in (
     (RECOVERY_LEVEL, "removals of backups", "RemoveBackups"),
     (RELEASES_LEVEL, "releases", "ListReleases CompareReleases RollBackApp"),
     (TRASH_LEVEL, "the trash and renames of volumes", "ListTrash RestoreTrash RemoveTrash RenameVolume"),
+    (LIFE_CYCLE_LEVEL, "stops and starts of services", "StopServices StartServices"),
 ):
     _control = METHODS["fairway.v1.Control"]
     _control |= {name: replace(_control[name], level=_level, feature=_feature) for name in _names.split()}

@@ -73,8 +73,6 @@ HABITS = [
     Habit("login", means="registry login docker.io"),
     Habit("login --username ana registry.example", means="registry login -u ana registry.example"),
     Habit("logout", means="registry logout docker.io"),
-    Habit("start web", says="type: fairway scale web=N"),
-    Habit("start", says="type: fairway scale SERVICE=N"),
     Habit("port web", says="type: fairway show web"),
     Habit("kill web.1", means="task stop --time 0 web.1"),
     Habit("kill -s HUP web.1", means="signal -s HUP web.1"),
@@ -304,7 +302,7 @@ def test_rm_of_a_service_or_task_says_what_to_type(shop: ControlServer, fairway:
 
 def test_stop_of_an_app_says_how_its_services_are_stopped(shop: ControlServer, fairway: Fairway) -> None:
     shop.refuse("StopTask", grpc.StatusCode.NOT_FOUND, "there is no task")
-    assert "`fairway scale shop/db=0 shop/web=0` stops it" in fairway("stop", "shop").err
+    assert "`fairway stop --name shop` stops it" in fairway("stop", "shop").err
     assert fairway("stop", "nope").err == "fairway: stop nope: there is no task\n"
 
 

@@ -226,7 +226,7 @@ def test_habits_of_compose_and_swarm_lead_from_a_deploy_to_its_removal(cluster: 
             own = [number for number in numbers if number % 2 == rest]
             assert own == list(range(own[0], own[-1] + 1, 2)), "each line once"
         said = cluster.fairway("kill", f"{app}/odd.1").stdout
-        assert f"`fairway scale {app}/odd=0` stops the service" in said
+        assert f"`fairway service stop {app}/odd` stops the service" in said
     finally:
         cluster.fairway("down", "-v", "-f", str(file), "-p", app)
     assert app not in cluster.fairway("volume", "ls", "-q").stdout

@@ -14,7 +14,7 @@ from cli.connection import connect
 from cli.failure import CommandFailed
 from cli.printing import output
 from cli.regions import about_region, chosen_regions, is_not_found, list_regions, reading_region
-from cli.targets import or_app_here
+from cli.targets import or_app_here, resolve_all
 
 QUEUED_CHUNKS_MAX = 16
 
@@ -22,6 +22,7 @@ QUEUED_CHUNKS_MAX = 16
 def logs(options: argparse.Namespace) -> int:
     """Region after region; with --follow, all at once."""
     home = connect(options)
+    options.targets = resolve_all(home, "logs", options.targets)
     if not options.targets:  # the folder's app may run only elsewhere
         options.targets = [app] if (app := app_here()) else or_app_here(home, "logs", [])
     log_request(options)

@@ -14,6 +14,7 @@ from cli.connection import connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_INTERRUPTED, EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
+from cli.targets import resolve
 from proto.chaos_pb2 import ChaosReport, RunChaosRequest, TaskFault
 from spec.values import size_bytes
 
@@ -82,7 +83,9 @@ def _run(options: argparse.Namespace, fault: TaskFault) -> int:
 def _follow(options: argparse.Namespace, operation: str, request: RunChaosRequest, report: ChaosReport) -> str:
     """Keeps `report` up to date until the experiment ends, or until the check fails: then says how."""
     timeout_s = (request.fault.duration_ms + request.recovery_ms_max) / 1000 + OVERTIME_S_MAX
-    replies = connect(options).stream(operation, lambda control: control.RunChaos(request, timeout=timeout_s))
+    cluster = connect(options)
+    request.service = resolve(cluster, operation, request.service)
+    replies = cluster.stream(operation, lambda control: control.RunChaos(request, timeout=timeout_s))
     check_at_s = 0.0
     with contextlib.closing(replies):
         for reply in replies:

@@ -16,6 +16,7 @@ from cli import system
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
+from cli.targets import resolve
 from proto import control_pb2, hands_pb2
 from proto.formats import tar_by_path
 from proto.formats.tar_in import Unpacking
@@ -50,6 +51,7 @@ def cp(options: argparse.Namespace) -> int:
         raise CommandFailed("cp", message, EXIT_USAGE)
     operation = f"copy {options.source} to {options.destination}"
     cluster = connect(options)
+    source, destination = (Place(resolve(cluster, operation, each.task), each.path) for each in (source, destination))
     try:
         if source.task:
             said = _Download(cluster, operation, options).run(source, destination.path)

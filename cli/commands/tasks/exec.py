@@ -17,7 +17,9 @@ from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.progress.stages import ended
+from cli.targets import resolve
 from proto import control_pb2, host_pb2, objects_pb2
+from spec.formatting import several_apps_text
 
 ENDED_S_MAX = 10.0  # from a signal that is to end this command until it ends, whatever its process does
 INTERRUPTS_TO_DETACH = 3  # Ctrl-C without a terminal: a process that ignores SIGINT holds nobody up
@@ -66,9 +68,9 @@ def given_environment(operation: str, given: Sequence[str], tty: bool) -> dict[s
 
 def find_task(cluster: Cluster, target: str, operation: str = "") -> objects_pb2.Task:
     """The task that TARGET names: [APP/]SERVICE.N, [APP/]SERVICE (its first running task), or an id."""
-    app, _, name = target.rpartition("/")
-    request = control_pb2.ListTasksRequest(app=app)
     operation = operation or f"exec in {target}"
+    app, _, name = resolve(cluster, operation, target).rpartition("/")
+    request = control_pb2.ListTasksRequest(app=app)
     reply = cluster.read(operation).ListTasks(request)
     called = {service.meta.id for service in reply.services if name and service.spec.container_name == name}
     return choose_task(operation, name, list(reply.tasks), called)
@@ -93,8 +95,7 @@ def choose_task(
         raise CommandFailed(operation, f"there is no such task or service{hint}; see: fairway ps")
     apps = sorted({task.app for task in matching})
     if len(apps) > 1:
-        names = ", ".join(f"{app}/{name}" for app in apps)
-        raise CommandFailed(operation, f"several apps have one; choose one of {names}")
+        raise CommandFailed(operation, several_apps_text(name, apps))
     running = [task for task in matching if task.status.state == objects_pb2.TASK_STATE_RUNNING]
     if not running:
         going = [task for task in matching if not ended(task)] or matching

@@ -15,6 +15,7 @@ from cli.connection import connect
 from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, sparklines, words
+from cli.targets import resolve_all
 from proto import history_pb2 as history
 from proto.rules.history import UNITS
 
@@ -52,7 +53,10 @@ def stats(options: argparse.Namespace) -> int:
     if not options.until and since_unix_ms(options.since, now_unix_ms + 1) != request.since_unix_ms:
         # A duration counts by the cluster's clock, which may differ from this machine's.
         request.last_ms, request.since_unix_ms = now_unix_ms - request.since_unix_ms, 0
-    reply = connect(options).read("stats").ReadHistory(request)
+    cluster = connect(options)
+    if by in ("service", "slot"):
+        request.targets[:] = resolve_all(cluster, "stats", options.targets, apps_first=True)
+    reply = cluster.read("stats").ReadHistory(request)
     if as_json:
         output.print_json(_plain(reply))
     elif reply.lines:

@@ -15,7 +15,7 @@ from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.progress.streams import follow
-from cli.targets import or_app_here
+from cli.targets import deployed_app_here, resolve_all
 from proto import control_pb2, control_pb2_grpc, host_pb2
 from proto.rules import log_fields, log_search
 from proto.rules.log_pattern import LogPattern
@@ -30,9 +30,12 @@ Lines = tuple[host_pb2.LogChunk, list[host_pb2.LogLine]]  # a chunk, and those o
 def logs(options: argparse.Namespace) -> int:
     _search(options)
     cluster = connect(options)
-    options.targets = or_app_here(cluster, "logs", options.targets)
-    printer = Printer(options)
-    for lines in read_lines(options, cluster, log_request(options)):
+    here = None if options.targets else deployed_app_here(cluster, "logs")
+    options.targets = [here.name] if here else resolve_all(cluster, "logs", options.targets)
+    printer, request = Printer(options), log_request(options)
+    if here and here.id:  # a service may have the app's name
+        request.target = here.id
+    for lines in read_lines(options, cluster, request):
         printer.print_all(lines)
     return EXIT_OK
 

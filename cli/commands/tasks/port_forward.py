@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from cli.commands.tasks.exec import find_task
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_USAGE, CommandFailed
+from cli.targets import resolve
 from cli.transport.call_errors import refusal_code
 from proto import hands_pb2
 from proto.accounts_api_pb2 import CheckAccessRequest
@@ -49,6 +50,7 @@ def port_forward(options: argparse.Namespace) -> int:
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(contextlib.closing(connect(options)))
         operation = f"forward to {options.target}"
+        options.target = resolve(cluster, operation, options.target)
         _require_right(cluster, operation, find_task(cluster, options.target, operation).meta.id)
         selector = stack.enter_context(selectors.DefaultSelector())
         for port in ports:

@@ -12,6 +12,7 @@ from cli.commands.tasks import history
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
+from cli.targets import resolve, resolve_all
 from proto import control_pb2, hands_pb2
 
 INTERVAL_SECONDS = 1.0
@@ -40,7 +41,7 @@ def stats(options: argparse.Namespace) -> int:
 
         return routes.stats(options)
     cluster = connect(options)
-    request = control_pb2.ReadUsageRequest(targets=options.targets)
+    request = control_pb2.ReadUsageRequest(targets=resolve_all(cluster, "stats", options.targets, apps_first=True))
     before = _read(cluster, request)
     screen = _Screen()
     while True:
@@ -117,10 +118,10 @@ def top(options: argparse.Namespace) -> int:
     if not options.target:
         message = "name a task or service; `fairway stats` shows what all tasks use, `fairway host ls` the hosts"
         raise CommandFailed("top", message, EXIT_USAGE)
-    request = control_pb2.ListProcessesRequest(target=options.target)
-    operation = f"top of {options.target}"
+    cluster, operation = connect(options), f"top of {options.target}"
+    request = control_pb2.ListProcessesRequest(target=resolve(cluster, operation, options.target))
     try:
-        reply = connect(options).read(operation).ListProcesses(request)
+        reply = cluster.read(operation).ListProcesses(request)
     except CommandFailed as failure:
         if failure.exit_code == EXIT_FAILED and (hint := _OF_KUBECTL.get(options.target)):
             raise CommandFailed("", f"{failure}; type: {hint}") from failure

@@ -27,6 +27,7 @@ from daemon.leader.orchestration.services.removal import (
 from daemon.leader.orchestration.services.replicas import plan_service
 from daemon.leader.orchestration.services.secrets import files_of, files_of_release, remove_unused_files
 from daemon.leader.orchestration.services.steady_state import PendingWork, can_plan_by_slots, pending_work_of
+from daemon.leader.orchestration.services.stopping import finish_start, stop_service
 from daemon.state.companions import is_companion
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
@@ -121,8 +122,10 @@ def _plan_one_service(
         remove_orphans(draft, service_id, nodes)
     elif service.removing:
         remove_service(draft, service, nodes)
+    elif service.stopped:
+        stop_service(draft, service, nodes)
     elif is_job(service.spec):
-        plan_job(draft, resolve_image(draft, service), nodes)
+        plan_job(draft, resolve_image(draft, finish_start(draft, service)), nodes)
     else:
-        plan_service(draft, resolve_image(draft, service), nodes, slots)
+        plan_service(draft, resolve_image(draft, finish_start(draft, service)), nodes, slots)
     return pending_work_of(draft, service_id, slots, nodes, draft.take_wake())

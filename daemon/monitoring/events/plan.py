@@ -224,6 +224,8 @@ def _service(before: objects.Service | None, after: objects.Service | None) -> l
     if after.removing and not before.removing:
         return [("removing", "its tasks are being stopped", False)]
     words: list[EventDetails] = []
+    if before.stopped != after.stopped:
+        words.append(("stopped" if after.stopped else "started", "by an operator", False))
     if before.generation != after.generation:
         words.append(("updated", f"version {after.generation}", False))
     if before.rollout.state != after.rollout.state or before.generation != after.generation:

@@ -60,10 +60,13 @@ def list_problems(store: Store, health: Health, target: str) -> ListProblemsRepl
     if kind == "app" and (app := store.get(objects.App, next(iter(ids)))) is not None:
         place = tenant_of(app), app.meta.name
         chosen = [each for each in visible.all() if (each.tenant, app_of(each.subject)) == place]
+        services = [*store.table(objects.Service).by("app", place)]
     else:
+        services = [each for subject_id in ids if (each := store.get(objects.Service, subject_id)) is not None]
         chosen = [each for subject_id in ids for each in visible.of(subject_id)] if target else visible.all()
     chosen.sort(key=lambda each: (-each.state, each.tenant, name_of(each.subject), each.key))
     reply = ListProblemsReply(target_kind=kind, left_out_count=max(0, len(chosen) - PROBLEMS_MAX))
+    reply.stopped_services.extend(sorted(f"{each.app}/{each.meta.name}" for each in services if each.stopped))
     for each in chosen:
         if app_name := app_of(each.subject):
             name = f"{each.tenant}/{app_name}"

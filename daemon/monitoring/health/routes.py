@@ -36,8 +36,11 @@ def with_invalid_certificates(context: HealthContext) -> Iterator[str]:
 def route_problems(service: objects.Service, context: HealthContext) -> Iterator[Problem]:
     """A backend that is down has an alert of its own, so only one that wants no task is reported here."""
     for name in other_backends(service):
-        if (backend := context.sibling(service, name)) is not None and is_scaled_to_zero(backend):
-            whole = f"{service.app}/{name}"
+        backend, whole = context.sibling(service, name), f"{service.app}/{name}"
+        if backend is not None and backend.stopped:
+            advice = advice_on(service, f"run `fairway start {whole}`, or take it out of the route")
+            yield Problem(names.ROUTE_FAILING, service, f"a route needs {whole}, which is stopped", advice)
+        elif backend is not None and is_scaled_to_zero(backend):
             advice = advice_on(service, f"run `fairway scale {whole}=1`, or take it out of the route")
             yield Problem(names.ROUTE_FAILING, service, f"a route needs {whole}, which is scaled to 0", advice)
     for host in _invalid_hosts(service, context):

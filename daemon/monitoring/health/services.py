@@ -42,7 +42,7 @@ DISK_STOP_MS_MIN = 60_000  # a stopped task is a problem for this long, even if 
 
 
 def service_problems(service: objects.Service, context: HealthContext) -> Iterator[Problem]:
-    if service.removing:
+    if service.removing or service.stopped:
         return
     health = _health_of(service, context)
     if stopped := health.disk_stop(DISK_STOP_MS_MIN):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import subprocess
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from copy import deepcopy
 from functools import cache
 from weakref import WeakValueDictionary
@@ -40,6 +40,7 @@ from spec.http.auth import KEY_SET_BYTES_MAX
 from spec.http.files import all_files, check_authorities, check_contents, files_of_route, proxy_files
 from spec.http.service import hosts_of, route_name, route_path
 from spec.problems import Diagnostics, KeyPath, Problem
+from spec.selection import with_dependencies
 
 logger = logging.getLogger(__name__)
 
@@ -59,8 +60,9 @@ def validation_lock(store: Store, tenant: str) -> contextlib.AbstractAsyncContex
     return _tenant_locks.setdefault(tenant, trio.Lock())
 
 
-async def validate_app(context: VoterContext, app: control.AppSpec) -> list[str] | None:
-    """Runs `check_app` and the planners; returns warnings, or None if there is nothing to validate. Raises Refused."""
+async def validate_app(context: VoterContext, app: control.AppSpec, only: Collection[str] = ()) -> list[str] | None:
+    """Runs `check_app` and the planners; returns warnings, or None if there is nothing to validate. `only` is as
+    for `plan_deploy`. Raises Refused."""
     specs = app.services.values()
     serves_http = any(spec.HasField("http") for spec in specs)
     if not serves_http and not any(map(has_rules, specs)):
@@ -73,7 +75,11 @@ async def validate_app(context: VoterContext, app: control.AppSpec) -> list[str]
     if not serves_http:
         return []
     given: Contents = {(file.kind, file.name): file.content for file in app.files}
-    used, contents = await _validate(context, app.tenant or DEFAULT_TENANT, app.name, app.services, given)
+    tenant, services = app.tenant or DEFAULT_TENANT, dict(app.services)
+    if chosen := with_dependencies(services, only):
+        stored = context.store.table(objects.Service).by("app", (tenant, app.name))
+        services |= {each.meta.name: each.spec for each in stored if not (each.removing or each.meta.name in chosen)}
+    used, contents = await _validate(context, tenant, app.name, services, given)
     return certificate_warnings(context.store, used, contents.get, clock.unix_ms())
 
 

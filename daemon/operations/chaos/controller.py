@@ -106,7 +106,7 @@ class _Experiment:
         service = store.get(objects.Service, self._service.meta.id)
         if self._context.leadership.current is None:
             return "the cluster's leader has changed"
-        if service is None or service.removing or service.generation != self._service.generation:
+        if service is None or service.removing or service.stopped or service.generation != self._service.generation:
             return "the service was updated or removed"
         return over_budget(store, service, self._holding) if self._holding else ""
 

@@ -82,7 +82,7 @@ class Forecaster:
         self._scheduler.undo(0)
         for service_id, tasks in stopped.items():
             service = self._store.get(objects.Service, service_id)
-            if service is None or service.removing:
+            if service is None or service.removing or service.stopped:
                 continue
             if (
                 temporary

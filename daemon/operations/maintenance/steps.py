@@ -284,7 +284,12 @@ class HostStepper:
             return None
         for each in self.host.slots:
             service, tasks = self.draft.get(objects.Service, each.service_id), self.draft.tasks_of(each.service_id)
-            if service is None or service.removing or each.slot not in slots_of(service, self.nodes, tasks):
+            if (
+                service is None
+                or service.removing
+                or service.stopped
+                or each.slot not in slots_of(service, self.nodes, tasks)
+            ):
                 continue
             tenant = isolated_tenant(self.draft.store, service.meta.tenant)
             if tenant is not None and self._in_step_ms() >= drain_wait_ms(tenant):

@@ -298,9 +298,9 @@ def _target(store: Store, name: str) -> _Target:
     """Resolves the name of a task, service or app. Raises Refused."""
     try:
         tasks = lookup.find_tasks(store, name)
-    except Refused as refused:
-        is_app = any(name in (app.meta.name, app.meta.id) for app in store.table(objects.App))
-        if refused.kind is not Kind.NOT_FOUND or not is_app:
+        lookup.require_one_app(name, tasks)
+    except Refused:
+        if not any(name in (app.meta.name, app.meta.id) for app in store.table(objects.App)):
             raise
         app = lookup.find_app(store, name)
         return _Target([(app.meta.tenant, app.meta.name)])

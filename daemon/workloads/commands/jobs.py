@@ -55,6 +55,8 @@ def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
         raise Refused(f"service {name} is not a job", Kind.NOT_POSSIBLE)
     if service.removing:
         raise Refused(f"job {name} is being removed", Kind.NOT_POSSIBLE)
+    if service.stopped:
+        raise Refused(f"job {name} is stopped; run `fairway start {name}` first", Kind.NOT_POSSIBLE)
     overlap = service.spec.schedule.overlap  # forbid, where there is no schedule
     if overlap == objects.Schedule.OVERLAP_FORBID and (runs := going(service)):
         raise Refused(

@@ -9,10 +9,11 @@ from daemon.leader.orchestration.services.revisions import start_rollout
 from daemon.node.errors import Kind, Refused
 from daemon.state.dependencies import waits_for
 from daemon.state.draft import Draft
-from daemon.state.lookup import find_service, find_services, find_tasks
+from daemon.state.lookup import find_service, find_services, find_tasks, require_one_app
 from daemon.state.services import is_job
 from daemon.state.task_steps import request_stop
 from daemon.state.tasks import assigned, wanted
+from daemon.workloads.commands.stopping import start_with_dependencies
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
@@ -62,6 +63,9 @@ def restarted_with(spec: objects.ServiceSpec, replaced: Collection[str]) -> str:
 def _restart_service(draft: Draft, service: objects.Service) -> control.RestartReply:
     store = draft.store
     name = _checked_name(service)
+    if service.stopped:
+        start_with_dependencies(draft, [service])
+        return control.RestartReply(service=draft.edit(service), message=f"{name}: it was stopped, and is started")
     if reason := _update_waits(store, service):
         raise Refused(
             f"a restart would start the new version of {name}, which {reason}. Deploy again when that is fixed, or "
@@ -72,7 +76,7 @@ def _restart_service(draft: Draft, service: objects.Service) -> control.RestartR
     after = _restarted(store, service, RESTARTED, draft.now_unix_ms)
     draft.update(after)
     of_app = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
-    others = {each.meta.name: each for each in of_app if not each.removing and not is_job(each.spec)}
+    others = {each.meta.name: each for each in of_app if not (each.removing or each.stopped or is_job(each.spec))}
     replaced = {service.meta.name: None}
     for each in dependencies_first({other: others[other].spec for other in others}):
         if each not in replaced and (of := restarted_with(others[each].spec, replaced)):
@@ -111,6 +115,7 @@ def _restart_task(draft: Draft, target: str) -> control.RestartReply:
     found = [task for task in find_tasks(draft.store, target) if wanted(task) and assigned(task)]
     if not found:
         raise Refused(f"no task {target!r} is wanted on a host; `fairway ps -a` says how it is", Kind.NOT_POSSIBLE)
+    require_one_app(target, found)
     if len({(task.service_id, task.slot) for task in found}) > 1:
         names = ", ".join(sorted({f"{task.app}/{task.meta.name}" for task in found}))
         raise Refused(f"{target!r} is the name of several tasks ({names}); write APP/TASK")

@@ -12,6 +12,7 @@ from daemon.state.routes import losing_https
 from daemon.state.services import Part, external_ids, external_name, is_global, is_job
 from daemon.state.stop_order import needs_of
 from daemon.state.trash import Cause, added_entry_id, mark_removed, removal_of
+from daemon.workloads.commands.stopping import start_with_dependencies
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.storage_pb2 import Trashed
@@ -54,6 +55,8 @@ def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects
         )
     if replicas > REPLICAS_MAX:
         raise Refused(f"{replicas} replicas are too many; the maximum is {REPLICAS_MAX}")
+    if service.stopped and replicas:
+        start_with_dependencies(draft, [service])
     after = draft.edit(service)
     after.spec.replicas = replicas
     if tasks_max(after.spec) > 1 and (after.spec.container_name or after.spec.fixed_addresses):

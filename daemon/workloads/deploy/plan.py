@@ -41,10 +41,12 @@ from daemon.workloads.deploy.warnings import warnings_of
 from daemon.workloads.deploy.zones import check_zones, zone_warnings
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.rules.levels import LIFE_CYCLE_LEVEL
 from raft.store import Store
-from spec.app import DEFAULT_TENANT
+from spec.app import DEFAULT_TENANT, SERVICES_MAX
 from spec.http.files import all_files
 from spec.problems import Diagnostics, KeyPath
+from spec.selection import part_of
 from spec.volumes.options import settle_volume_options
 from spec.volumes.storage import settled, volume_and_slots
 
@@ -63,13 +65,14 @@ def plan_deploy(
     pins: Pins = NO_PINS,
     is_copy: bool = False,
     renews_volumes: bool = False,
+    only: Collection[str] = (),
 ) -> tuple[control.PlanAppReply, objects.App]:
     """Drafts a deploy, and returns the description of its changes and the app as it will be stored.
 
     `files`: the app's own secrets and configs, ready to be stored. `origin`: where the app's files come from, if
     known. `checked`: the app has passed `check_app`. `images_to_build`: given for `fairway plan`; see `note_images`.
     `is_copy`: the app is meant to run beside another one of the same files. `renews_volumes`: services get new
-    anonymous volumes.
+    anonymous volumes. `only`: deploys these services and their dependencies, and leaves all others as they are.
 
     Raises Refused: INVALID for a bad spec, CONFLICT for a port that another app publishes, EXHAUSTED if an address
     pool or the tenant's quota is used up, NOT_POSSIBLE while the app's volumes are being removed.
@@ -79,11 +82,14 @@ def plan_deploy(
     written, app = app, resolve_port_ranges(store, asked, app.tenant or DEFAULT_TENANT)
     if not checked or app is not written:
         check_app(app)
-    app = settle_volume_options(app, KeyPath(Diagnostics()))
+    whole = app = settle_volume_options(app, KeyPath(Diagnostics()))
+    if only:
+        _check_part(draft, app, only)
+        asked, app = part_of(asked, only), part_of(app, only)
     app = resolved_app(store, app, app.tenant or DEFAULT_TENANT)
     check_floating(store, app, app.tenant or DEFAULT_TENANT)
     check_fixed_addresses(store, app)
-    check_routes(store, app.tenant or DEFAULT_TENANT, app.name, app.services)
+    check_routes(store, app.tenant or DEFAULT_TENANT, app.name, app.services, whole_app=not only)
     app = settle_confinement(store, app)
     check_permissions(store, app)
     check_exports(store, app, app.tenant or DEFAULT_TENANT)
@@ -91,14 +97,26 @@ def plan_deploy(
     check_hooks(store, app)
     find_image = image_finder(draft, app, pins)
     check_origins(store, app, images_to_build, find_image)
-    deploy = _Deploy(draft, app, find_image, files, origin)
+    deploy = _Deploy(draft, app, whole, find_image, files, origin)
     check_zones(store, deploy.tenant, deploy.app)
     deploy.tenant_and_app()
     plan_networks(draft, deploy.app, deploy.reply)
+    if only:
+        deploy.reply.ClearField("networks_removed")  # the other services may use them
     deploy.volumes()
-    ServiceChanges(draft, deploy.app, deploy.stored_app, deploy.reply, cipher, find_image, renews_volumes).plan()
+    ServiceChanges(
+        draft,
+        deploy.app,
+        deploy.stored_app,
+        deploy.reply,
+        cipher,
+        find_image,
+        renews_volumes,
+        starts_stopped=True,
+        keeps_others=bool(only),
+    ).plan()
     deploy.flag_other_project()
-    deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services))
+    deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services, whole_app=not only))
     deploy.reply.warnings.extend(anonymous_warnings(draft))
     deploy.reply.warnings.extend(renamed_volumes(store, deploy.tenant, app))
     deploy.reply.warnings.extend(() if is_copy else renamed_app(store, deploy.tenant, app, origin))
@@ -107,6 +125,17 @@ def plan_deploy(
     deploy.reply.warnings.extend([*warnings_of(store, app), *zone_warnings(store, app)])
     deploy.reply.warnings.extend([*quota_warnings(store, app), *policy_warnings(app)])
     return deploy.reply, deploy.stored_app
+
+
+def _check_part(draft: Draft, app: control.AppSpec, only: Collection[str]) -> None:
+    draft.require_feature_level(LIFE_CYCLE_LEVEL)
+    if unknown := set(only).difference(app.services):
+        raise Refused(f"app {app.name} has no service {min(unknown)[:64]!r}", Kind.NOT_FOUND)
+    stored = draft.store.table(objects.Service).by("app", (app.tenant or DEFAULT_TENANT, app.name))
+    if len({*app.services, *(each.meta.name for each in stored)}) > SERVICES_MAX:
+        raise Refused(
+            f"app {app.name} may get more than {SERVICES_MAX} services; deploy the whole file", Kind.EXHAUSTED
+        )
 
 
 def _check_ipv6(store: Store, app: control.AppSpec) -> None:
@@ -132,6 +161,7 @@ def _has_outside_data(app: control.AppSpec) -> bool:
 class _Deploy:
     draft: Draft
     app: control.AppSpec
+    whole: control.AppSpec  # with the services of the file that are not deployed now
     find_image: FindImage
     files: Sequence[objects.TaskFile] = ()
     origin: objects.Origin | None = None
@@ -152,10 +182,10 @@ class _Deploy:
             asked, self.app = self.app, control.AppSpec()
             self.app.CopyFrom(asked)
             resolve_external_links(self.store, self.tenant, self.app)
-        if any(spec.container.network_of or spec.container.network_shared for spec in self.app.services.values()):
+        if any(spec.container.network_of or spec.container.network_shared for spec in self.whole.services.values()):
             asked, self.app = self.app, control.AppSpec()
             self.app.CopyFrom(asked)
-            settle_network_sharing(self.app)
+            settle_network_sharing(self.app, self.whole)
         init = [name for name in sorted(self.app.services) if self.app.services[name].container.init_tasks]
         if init or names_external(self.app):
             asked, self.app = self.app, control.AppSpec()
@@ -172,7 +202,7 @@ class _Deploy:
         if any(all_files(spec) for spec in self.app.services.values()):
             asked, self.app = self.app, control.AppSpec()
             self.app.CopyFrom(asked)
-            settled = AppFiles(self.draft, self.tenant, self.app.name, self.files, _has_outside_data(self.app))
+            settled = AppFiles(self.draft, self.tenant, self.app.name, self.files, _has_outside_data(self.whole))
             for name in sorted(self.app.services):
                 settled.settle(self.app.services[name])
             self.reply.warnings.extend(settled.warnings(self.app.services))
@@ -199,7 +229,7 @@ class _Deploy:
         services = self.store.table(objects.Service).by("app", self.key)
         running = {each.meta.name: each.spec for each in services if not each.removing and not each.spec.job.once}
         known = self.stored_app.origin
-        self.other_project = not same_project(known, given, running, self.app.services)
+        self.other_project = not same_project(known, given, running, self.whole.services)
         self.stored_app.origin.CopyFrom(given if self.other_project else remembered(known, given))
 
     def flag_other_project(self) -> None:

@@ -23,8 +23,10 @@ from daemon.state.variables import owner_of_variables, variable_changes, without
 from daemon.workloads.commands.jobs import completion_changes, rerun_reasons, settle_runs
 from daemon.workloads.commands.restart import dependencies_first, restarted_with, with_restart
 from daemon.workloads.commands.services import mark_removing
+from daemon.workloads.commands.stopping import mark_started
 from daemon.workloads.deploy.diff import image_change, spec_changes
 from daemon.workloads.deploy.networks import new_meta, set_labels
+from daemon.workloads.releases.record import WAS_STOPPED
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
@@ -46,6 +48,8 @@ class ServiceChanges:
     cipher: VariableCipher
     find_image: Callable[[str], objects.Image | None] = lambda _: None
     renews_volumes: bool = False
+    starts_stopped: bool = False
+    keeps_others: bool = False  # those that `app` lacks
 
     def __post_init__(self) -> None:
         self.store = self.draft.store
@@ -55,6 +59,7 @@ class ServiceChanges:
     def plan(self) -> None:
         self.draft.require_feature_level(max([WORKLOADS_LEVEL, *(level for level, _ in levels_needed(self.app))]))
         stored = self.store.table(objects.Service).by("app", key_of(self.stored_app))
+        stored = [each for each in stored if not self.keeps_others or each.meta.name in self.app.services]
         known = {service.meta.name: service for service in stored}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
         removed = [service for service in removed if not service.spec.job.once]  # one-off jobs are never in the file
@@ -131,6 +136,9 @@ class ServiceChanges:
         if (labels := self._labels(name)) or before.meta.labels:
             set_labels(after.meta, labels)
             quiet_reasons[:0] = Pairs().changes("label", before.meta.labels, labels)
+        if before.stopped and (self.starts_stopped or before.removing):
+            mark_started(after, self.draft.now_unix_ms)
+            quiet_reasons.append(WAS_STOPPED)
         settle_runs(before, after)
         after.image_digest = self.digest(name, before)
         others = completion_changes(before.spec, spec)

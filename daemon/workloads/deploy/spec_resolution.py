@@ -127,9 +127,9 @@ def resolve_init_images(
         init.image_digest = image.manifest_digest if image is not None else known.get(init.image, "")
 
 
-def settle_network_sharing(app: control.AppSpec) -> None:
+def settle_network_sharing(app: control.AppSpec, whole: control.AppSpec) -> None:
     """Marks the services whose network others share, in place: those others start later, and may be the ones that
-    listen on its ports."""
-    owners = {spec.container.network_of for spec in app.services.values()}
+    listen on its ports. `whole` also has the services that are not deployed now."""
+    owners = {spec.container.network_of for spec in whole.services.values()}
     for name in app.services:
         app.services[name].container.network_shared = name in owners

@@ -94,6 +94,8 @@ class _Judge:
     def service(self, service: objects.Service) -> Outcome:
         if service.skipped or service.spec.HasField("schedule"):
             return DONE
+        if service.stopped:  # it neither holds up a later release, nor mends one that has failed
+            return GOING if self.release.state == Release.STATE_FAILED else DONE
         tasks_of = partial(self.store.table(objects.Task).by, "service")
         rollout = service.rollout if service.rollout.generation == service.generation else Rollout()
         released = self.release.services.get(service.meta.name)

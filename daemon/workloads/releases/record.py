@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from daemon.node.identity.variable_sealing import VariableCipher
 from daemon.state.draft import Draft
@@ -24,6 +24,7 @@ from proto.rules.levels import RELEASES_LEVEL
 from raft.cluster_level import feature_level_of
 from raft.settings import RaftSettings
 
+WAS_STOPPED = "it was stopped"  # as the reason of a change
 RELEASES_MAX = 10  # of an app, besides the last one that worked
 RELEASES_BYTES_MAX = 1 << 20  # the same
 COMMIT_CHARACTERS_MAX = 200  # of its id, and of its subject
@@ -38,7 +39,7 @@ def plan_release(
     store = draft.store
     if feature_level_of(store) < RELEASES_LEVEL:
         return
-    changed = {each.service for each in reply.changes if each.action != control.ServiceChange.UNCHANGED}
+    changed = {each.service for each in reply.changes if _is_change(each)}
     stored, releases = services_of(store, app), releases_of(store, app)
     services = _drafted_services(draft, app)
     networks = _networks_of(draft, app, services, earlier=False)
@@ -61,6 +62,18 @@ def plan_release(
         if (earlier := releases[0].services.get(name)) is not None and earlier.generation == services[name].generation:
             release.services[name].completed = earlier.completed
     _delete_oldest(draft, [release, *releases])
+
+
+def close_before_stop(draft: Draft, app: objects.App, names: Collection[str]) -> None:
+    """Judges a release that waits for one of these services now, so that the stop never makes it fail."""
+    for release in releases_of(draft.store, app)[:1]:
+        if release.state == Release.STATE_GOING and set(release.changed).intersection(names):
+            _close(draft, app, release)
+
+
+def _is_change(change: control.ServiceChange) -> bool:
+    only_starts = [*change.reasons] == [WAS_STOPPED] and change.replicas_before == change.replicas_after
+    return change.action != control.ServiceChange.UNCHANGED and not only_starts
 
 
 def _is_unchanged(

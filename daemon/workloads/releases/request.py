@@ -78,6 +78,7 @@ def plan_request(
             pins=pins,
             is_copy=is_copy,
             renews_volumes=request.renew_anonymous_volumes,
+            only=request.only_services,
         )
     except Refused as refused:  # a renamed app clashes with its own routes and ports
         hints = renamed_app(caller_view(store), app.tenant, app, origin)

@@ -98,7 +98,7 @@ def _entry(
     attempt = turns.dry_run(unit)
     _describe_attempt(attempt, task, entry)
     entry.reason += _stopped_before(draft, task)
-    begun = started_generations(draft.tasks_of(service.meta.id))
+    begun = started_generations(service, draft.tasks_of(service.meta.id))
     reason = None if task.generation in begun else dependency_wait(draft, service)
     candidate = reason if reason is not None else candidate_of(draft, service, task, nodes)
     if not attempt.rooms and not isinstance(candidate, str):

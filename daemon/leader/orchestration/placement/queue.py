@@ -274,7 +274,7 @@ class PlacementPass:
         if service.meta.id not in self._held:
             held = dependency_wait(self._draft, service)
             tasks = self._draft.tasks_of(service.meta.id) if held is not None else ()
-            self._held[service.meta.id] = held, started_generations(tasks)
+            self._held[service.meta.id] = held, started_generations(service, tasks)
         held, begun = self._held[service.meta.id]
         held = None if task.generation in begun else held
         candidate = held if held is not None else candidate_of(self._draft, service, task, self._nodes)

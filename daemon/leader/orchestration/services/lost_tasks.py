@@ -50,7 +50,14 @@ def plan_absences(draft: Draft, tasks: Iterable[objects.Task], nodes: Mapping[st
 
 def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None, relief: dict[bool, bool]) -> None:
     service = draft.get(objects.Service, task.service_id)
-    if node is None or service is None or service.removing or task.fenced or not _holds_volumes(draft, task):
+    if (
+        node is None
+        or service is None
+        or service.removing
+        or service.stopped
+        or task.fenced
+        or not _holds_volumes(draft, task)
+    ):
         draft.edit(task).ClearField("absence")
         return
     if task.absence.kept and _is_given_up(node):

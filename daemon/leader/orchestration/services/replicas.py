@@ -46,6 +46,7 @@ from daemon.leader.orchestration.services.rollout import (
     set_waiting_message,
     waits_for_dependencies,
 )
+from daemon.leader.orchestration.services.stopping import older_task_at_stop
 from daemon.state import tasks as restart_plan
 from daemon.state.allocator import clash, host_ports
 from daemon.state.budget import may_disrupt, update_wait
@@ -277,7 +278,7 @@ def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, object
     """Brings one slot to one live wanted task, or to two during a surge."""
     wanted_here = slots.wanted.get(slot, [])
     if not wanted_here:
-        if slots.stop_first and slot in slots.stopping:
+        if (slots.stop_first or slots.service.stopped_generation) and slot in slots.stopping:
             slots.gaps.add(slot)
         else:
             slots.wanted[slot] = [
@@ -399,6 +400,8 @@ def _kept(
 def _template_task(slots: Slots, slot: int) -> objects.Task | None:
     """Returns the old-version task to copy into an empty slot while the new version may not spread, else None."""
     spec = slots.service.spec
+    if (older := older_task_at_stop(slots.service, slots.tasks, slot)) is not None:
+        return older
     # A task of a version that is held back would leave the slot empty.
     last = slots.last_started.get(slot) if slots.held_back else None
     slots.has_older = slots.has_older or last is not None

@@ -85,8 +85,10 @@ def waits_for_dependencies(draft: Draft, service: objects.Service) -> bool:
     if rollout.state == objects.Rollout.STATE_GOING:
         rollout.message = held or ""
     rollout.released = held is None and bool(service.spec.depends_on)
+    if 0 < service.stopped_generation < service.generation:
+        return False  # it was changed while no version ran
     # If no version has ever run, there is none to keep running: tasks of the new one wait in their slots.
-    return held is not None and bool(started_generations(draft.tasks_of(service.meta.id)))
+    return held is not None and bool(started_generations(service, draft.tasks_of(service.meta.id)))
 
 
 # The progress of a rollout: how many tasks at once, how far, and when it continues, fails, switches and is done.

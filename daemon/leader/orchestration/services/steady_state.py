@@ -54,6 +54,9 @@ def pending_work_of(
     service = draft.get(objects.Service, service_id)
     if service is None:
         return PendingWork(frozenset(), wake_at_unix_ms)
+    if service.stopped and not service.removing:
+        is_over = all(ended(task) and not task.HasField("absence") for task in draft.tasks_of(service_id))
+        return PendingWork(frozenset() if is_over else None, wake_at_unix_ms)
     if _is_busy(service) or going(service):
         return PendingWork(None, wake_at_unix_ms)
     tasks, job = draft.tasks_of(service_id, slots), is_job(service.spec)
@@ -72,7 +75,7 @@ def pending_work_of(
 def _is_busy(service: objects.Service) -> bool:
     begins = service.rollout.generation == service.generation and not service.rollout.begun
     rolls = not is_job(service.spec) and (begins or rollout_unfinished(service) or service.HasField("traffic"))
-    return rolls or service.removing or not service.image_digest
+    return rolls or service.removing or bool(service.stopped_generation) or not service.image_digest
 
 
 def _may_move(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:

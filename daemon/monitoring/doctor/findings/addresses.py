@@ -52,7 +52,7 @@ def unserved_addresses(service: objects.Service, addresses: HostAddresses) -> It
                 "correct the address in the Compose file, or give it to a host",
             )
     for address in service.spec.floating_addresses:
-        if not service.removing and addresses.held is not None and address not in addresses.held:
+        if not (service.removing or service.stopped) and addresses.held is not None and address not in addresses.held:
             yield warning(
                 "floating addresses",
                 f"no host holds {address}, the floating address of {name}",

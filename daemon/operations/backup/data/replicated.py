@@ -23,7 +23,7 @@ from spec.volumes.storage import full_name, slot_stem
 
 def dumped_volume(store: Store, volume: Volume) -> Volume | None:
     """Returns the volume whose backup stands for this one now: itself or the primary's. None: there is no primary."""
-    if (service := _replicating_service(store, volume)) is None or not service.spec.replicas:
+    if (service := _replicating_service(store, volume)) is None or not service.spec.replicas or service.stopped:
         return volume
     claimants = primaries(store, service.meta.id)
     return next((each for each in _of_slots(store, volume) if len(claimants) == 1 and uses(claimants[0], each)), None)

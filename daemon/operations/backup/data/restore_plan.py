@@ -176,11 +176,13 @@ def _warnings(draft: Draft, volume: Volume, wanted: RestoreChoice, request: Rest
     if run.load and not run.staged and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL:
         yield "this dump was made without the volume's other files, so it is loaded over the present data"
     for service, hooks in hooks_of(draft.store, volume) if run.load else ():
-        if hooks.HasField("load") and not service.spec.replicas and not is_global(service.spec):
+        if hooks.HasField("load") and (service.stopped or not (service.spec.replicas or is_global(service.spec))):
             yield f"the service loads the dump, so the restore waits for {_scale_advice(service, volume)}"
 
 
 def _scale_advice(service: Service, volume: Volume) -> str:
+    if service.stopped:
+        return f"`fairway start {service.app}/{service.meta.name}`"
     slot = volume.meta.name.rpartition(".")[2]
     count = slot if slot.isdecimal() and has_own_volumes(service.spec) else "1"
     return f"`fairway scale {service.app}/{service.meta.name}={count}`"
@@ -189,7 +191,7 @@ def _scale_advice(service: Service, volume: Volume) -> str:
 def _check_loader(draft: Draft, volume: Volume) -> None:
     """Raises Refused if the loading service has too few tasks for this volume. One scaled to 0 may yet start."""
     for service, hooks in hooks_of(draft.store, volume):
-        runs = service.spec.replicas and not is_global(service.spec)
+        runs = service.spec.replicas and not service.stopped and not is_global(service.spec)
         if hooks.HasField("load") and runs and is_scaled_away(draft.store, service, volume):
             words = f"volume {full_name(volume)} has no task that could load its dump"
             raise Refused(f"{words}; run {_scale_advice(service, volume)} first", Kind.NOT_POSSIBLE)

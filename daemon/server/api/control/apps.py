@@ -22,6 +22,7 @@ from daemon.workloads.commands.services import (
     removal_warnings,
     service_trash_id,
 )
+from daemon.workloads.commands.stopping import plan_start, plan_stop
 from daemon.workloads.deploy.project_files import check_held
 from daemon.workloads.deploy.repeated import original_reply
 from daemon.workloads.releases.listing import unproven_services
@@ -56,7 +57,7 @@ class ControlApps:
 
         changes = await call.dry_run(plan)
         async with validation_lock(call.store, call.tenant):
-            changes.warnings.extend(await validate_app(call, request.app) or ())
+            changes.warnings.extend(await validate_app(call, request.app, request.only_services) or ())
         return changes
 
     async def deploy_app(self, request: control.DeployAppRequest, call: Call) -> control.DeployAppReply:
@@ -84,7 +85,7 @@ class ControlApps:
             return (changes, app)
 
         async with validation_lock(call.store, call.tenant):
-            warnings = await validate_app(call, request.app)
+            warnings = await validate_app(call, request.app, request.only_services)
             checked = warnings is not None
             (changes, app), revision = await call.commit_with_revision(plan, request.request_id)
         generation = app.generation  # another deploy may have followed at once
@@ -110,6 +111,7 @@ class ControlApps:
             reply.apps.add(
                 app=app,
                 service_count=len(services),
+                service_stopped_count=sum(service.stopped for service in services),
                 task_running_count=running,
                 task_unready_count=unready,
                 task_wanted_count=wanted,
@@ -141,6 +143,14 @@ class ControlApps:
         service, warnings = await call.commit(plan)
         stored = call.store.get(objects.Service, service.meta.id) or service
         return control.ScaleServiceReply(service=stored, warnings=warnings)
+
+    async def stop_services(self, request: control.ServicesRequest, call: Call) -> control.ServicesReply:
+        names, revision = await call.commit_with_revision(lambda draft: plan_stop(draft, request))
+        return control.ServicesReply(names=names, revision=revision)
+
+    async def start_services(self, request: control.ServicesRequest, call: Call) -> control.ServicesReply:
+        names, revision = await call.commit_with_revision(lambda draft: plan_start(draft, request))
+        return control.ServicesReply(names=names, revision=revision)
 
     async def steer_rollout(self, request: control.SteerRolloutRequest, call: Call) -> control.SteerRolloutReply:
         def plan(draft: Draft) -> tuple[objects.Service, str, list[str]]:

@@ -41,13 +41,13 @@ class ControlTaskAccess:
 
     async def stop_task(self, request: control.StopTaskRequest, call: Call) -> control.StopTaskReply:
         store = call.store
-        running = [task for task in lookup.find_tasks(store, request.target) if _running(task)]
+        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _running(task)]
         task = lookup.running_task(store, request.target) if not running else running[0]
         if len(running) > 1:
             names = ", ".join(sorted(f"{each.app}/{each.meta.name}" for each in running[:10]))
             raise Refused(
                 f"{request.target} has {len(running)} running tasks ({names}): name one of them, or stop the service "
-                f"with `fairway scale {task.app}/{task.service}=0`"
+                f"with `fairway service stop {task.app}/{task.service}`"
             )
         ended = deepcopy(with_spec(task))
         await call.audit(task)
@@ -59,7 +59,7 @@ class ControlTaskAccess:
 
     async def signal_tasks(self, request: control.SignalTasksRequest, call: Call) -> control.SignalTasksReply:
         store = call.store
-        running = [task for task in lookup.find_tasks(store, request.target) if _running(task)]
+        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _running(task)]
         if not running:
             lookup.running_task(store, request.target)  # raises with the reason
         if len(running) > TASKS_SIGNALLED_MAX:
@@ -164,7 +164,7 @@ class ControlTaskAccess:
 
 def _running_task(store: Store, target: str) -> objects.Task:
     """Returns the target's task. For a service that is its primary, its first ready task or its first running one."""
-    ready = [task for task in lookup.find_tasks(store, target) if serving(task) and task.node_id]
+    ready = [task for task in lookup.find_tasks_of_one_app(store, target) if serving(task) and task.node_id]
     return max(ready, key=is_primary) if ready else lookup.running_task(store, target)
 
 
@@ -174,6 +174,8 @@ def stop_message(task: objects.Task, service: objects.Service | None, now_unix_m
     how = f"{name} has stopped (exit code {task.status.exit_code})"
     if service is None or service.removing:
         return f"{how}; its service is being removed"
+    if service.stopped:
+        return f"{how}; its service is stopped"
     if is_job(service.spec):
         restart = None if succeeded(task) else next_job_retry(task, now_unix_ms)
         none = "its job has no further try for it"
@@ -186,7 +188,7 @@ def stop_message(task: objects.Task, service: objects.Service | None, now_unix_m
     soon = f" in {duration_text(wait_ms)}" if wait_ms else ""
     if is_job(service.spec):
         return f"{how}; by its restart policy another one follows{soon}"
-    fewer = f"`fairway scale {task.app}/{task.service}=0` stops the service"
+    fewer = f"`fairway service stop {task.app}/{task.service}` stops the service"
     return f"{how}; by its restart policy another one follows{soon} ({fewer})"
 
 

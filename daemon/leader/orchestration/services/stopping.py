@@ -1,0 +1,64 @@
+"""Ends the tasks of a stopped service, and notes when it runs again. Pure.
+
+The records of the tasks stay, and with them their logs, host names and anonymous volumes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from daemon.leader.orchestration.services.job_runs import end_run, going
+from daemon.leader.orchestration.services.rollout import rollout_unfinished
+from daemon.state.draft import Draft
+from daemon.state.services import is_job, is_ordered, is_scaled_to_zero
+from daemon.state.stop_order import waits_for_dependants
+from daemon.state.task_steps import mark_lost_tasks, stop_task
+from daemon.state.tasks import SERVICE_STOPPED, age_key, assigned, done_well, ended, wanted
+from proto.objects_pb2 import JobRun, Node, Service, Task
+
+
+def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> None:
+    """Stops the tasks after those of stopped dependants. What has completed stays so. A job without a schedule
+    continues its run at the next start, since others may wait for it."""
+    mark_lost_tasks(draft, draft.tasks_of(service.meta.id), nodes)
+    tasks, lowest = draft.tasks_of(service.meta.id), 0
+    running = [task for task in tasks if assigned(task) and not ended(task)]
+    if is_ordered(service.spec):
+        lowest = max((task.slot for task in running), default=0)
+    waits = bool(running) and waits_for_dependants(draft, service, lambda other, _: other.stopped or other.removing)
+    for task in tasks:
+        if draft.full:
+            return
+        if ended(task):
+            if not (is_job(service.spec) or done_well(task)):
+                stop_task(draft, task, SERVICE_STOPPED)
+        elif not assigned(task) or (not waits and task.slot >= lowest):
+            stop_task(draft, task, SERVICE_STOPPED)
+    if service.spec.HasField("schedule") and going(service):
+        for run in going(draft.edit(service)):
+            end_run(run, JobRun.OUTCOME_STOPPED, SERVICE_STOPPED, draft.now_unix_ms)
+
+
+def finish_start(draft: Draft, service: Service) -> Service:
+    """Forgets the last stop once its tasks have ended and a new one has run. Returns the service."""
+    if not service.stopped_generation:
+        return service
+    tasks = draft.tasks_of(service.meta.id)
+    is_idle = is_scaled_to_zero(service) or (is_job(service.spec) and not going(service))
+    has_run = any(wanted(task) and task.status.started_unix_ms for task in tasks)
+    if (is_idle or has_run) and all(wanted(task) or ended(task) for task in tasks):
+        (service := draft.edit(service)).stopped_generation = 0
+    return service
+
+
+def older_task_at_stop(service: Service, tasks: Iterable[Task], slot: int) -> Task | None:
+    """Returns the slot's task of an older version, if the stop came during an update. The slot starts with that
+    version again, or a start would spread a canary or a version that fails."""
+    if service.stopped_generation != service.generation or not rollout_unfinished(service):
+        return None
+    of_slot = [task for task in tasks if task.slot == slot]
+    older = max((task for task in of_slot if task.generation != service.generation), key=age_key, default=None)
+    if older is None or older.desired_message != SERVICE_STOPPED:
+        return None
+    is_of_earlier_stop = any(task.meta.created_unix_ms > older.meta.updated_unix_ms for task in of_slot)
+    return None if is_of_earlier_stop else older

@@ -1,0 +1,77 @@
+"""Marks services as stopped or started; the orchestrator then takes their tasks in order. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from daemon.leader.orchestration.services.job_runs import going
+from daemon.node.errors import Kind, Refused
+from daemon.state.dependencies import is_awaited
+from daemon.state.draft import Draft
+from daemon.state.lookup import did_you_mean, find_app
+from daemon.state.releases import services_of
+from daemon.state.services import is_job
+from daemon.state.task_steps import stop_task
+from daemon.state.tasks import done_well, ended, kept, next_restart, wanted
+from daemon.workloads.releases.record import close_before_stop
+from proto.control_pb2 import ServicesRequest
+from proto.objects_pb2 import App, Service
+from proto.rules.levels import LIFE_CYCLE_LEVEL
+from spec.selection import with_dependencies
+
+
+def plan_stop(draft: Draft, request: ServicesRequest) -> list[str]:
+    """Returns the names of the services. Raises Refused."""
+    app, services = _find(draft, request)
+    running = [each for each in services if not each.stopped]
+    close_before_stop(draft, app, [each.meta.name for each in running])
+    for service in map(draft.edit, running):
+        service.stopped, service.stopped_generation = True, service.generation
+        service.scheduled_to_unix_ms = service.next_run_unix_ms = 0
+    return [each.meta.name for each in services]
+
+
+def plan_start(draft: Draft, request: ServicesRequest) -> list[str]:
+    """Returns the names of the services, and of the dependencies that start with them. As in Compose, a task that has
+    ended for good starts too, unless it is a migration that has completed. Raises Refused."""
+    app, services = _find(draft, request)
+    specs = [each.spec for each in services_of(draft.store, app).values()]
+    for service in (each for each in services if not is_job(each.spec)):
+        for task in draft.tasks_of(service.meta.id):
+            is_over = wanted(task) and ended(task) and not kept(task) and next_restart(task, 0) is None
+            if is_over and not (done_well(task) and is_awaited(service.meta.name, specs)):
+                stop_task(draft, task, "")
+                draft.edit(service).stopped_generation = service.stopped_generation or service.generation
+    return sorted({*start_with_dependencies(draft, services), *(each.meta.name for each in services)})
+
+
+def start_with_dependencies(draft: Draft, services: Sequence[Service]) -> list[str]:
+    """Starts the stopped ones among these services of one app and their dependencies. Returns their names."""
+    of_app = draft.store.table(Service).by("app", (services[0].meta.tenant, services[0].app))
+    needed = with_dependencies({each.meta.name: each.spec for each in of_app}, [each.meta.name for each in services])
+    stopped = [each for each in of_app if each.meta.name in needed and each.stopped and not each.removing]
+    for service in stopped:
+        mark_started(draft.edit(service), draft.now_unix_ms)
+    return [each.meta.name for each in stopped]
+
+
+def mark_started(service: Service, now_unix_ms: int) -> None:
+    """Ends a stop, in place. Its duration counts against no deadline, and is no time for which a version has worked."""
+    service.stopped = False
+    if service.rollout.settled_unix_ms:
+        service.rollout.settled_unix_ms = now_unix_ms
+    for run in going(service):
+        run.started_unix_ms = now_unix_ms
+
+
+def _find(draft: Draft, request: ServicesRequest) -> tuple[App, list[Service]]:
+    draft.require_feature_level(LIFE_CYCLE_LEVEL)
+    app = find_app(draft.store, request.app)
+    if not (services := services_of(draft.store, app)):
+        raise Refused(f"app {app.meta.name} has no services left; deploy it again", Kind.NOT_POSSIBLE)
+    for name in request.names:
+        if name not in services:
+            raise Refused(
+                f"app {app.meta.name} has no service {name[:64]!r}{did_you_mean(name, services)}", Kind.NOT_FOUND
+            )
+    return app, [services[name] for name in sorted(set(request.names) or services)]

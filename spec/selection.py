@@ -1,0 +1,35 @@
+"""Selects some services of an app, with all that they need. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from copy import deepcopy
+
+from proto.control_pb2 import AppSpec
+from proto.objects_pb2 import ServiceSpec
+from spec.app import needed_services
+
+
+def with_dependencies(specs: Mapping[str, ServiceSpec], names: Iterable[str]) -> set[str]:
+    """Returns the names with those of their dependencies, also through others, as far as `specs` has them."""
+    found: set[str] = set()
+    waiting = [*names]
+    while waiting:
+        if (name := waiting.pop()) in specs and name not in found:
+            found.add(name)
+            waiting += [other for _, other in needed_services(specs[name])]
+    return found
+
+
+def part_of(app: AppSpec, names: Iterable[str]) -> AppSpec:
+    """Returns a copy with only these services and their dependencies, and without the volumes of only the others."""
+    part = deepcopy(app)
+    for name in app.services.keys() - with_dependencies(app.services, names):
+        del part.services[name]
+    for name in _mounted(app) - _mounted(part):
+        del part.volumes[name]
+    return part
+
+
+def _mounted(app: AppSpec) -> set[str]:
+    return {mount.source for spec in app.services.values() for mount in spec.container.mounts} & set(app.volumes)
