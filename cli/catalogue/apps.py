@@ -313,7 +313,7 @@ APPS: tuple[Command, ...] = (
         "cli.commands.show:show",
         "Show the tasks, addresses, ports and settings of a service, or the release and URLs of an app.",
         ("fairway show shop/web", "fairway show shop"),
-        (option("service", metavar="SERVICE|APP"), OUTPUT),
+        (option("service", metavar="SERVICE|APP", nargs="?", help="default: the app in the current folder"), OUTPUT),
         method="ListApps",
     ),
     Command(

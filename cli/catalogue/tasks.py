@@ -32,7 +32,7 @@ HANDS: tuple[Command, ...] = (
     ),
     Command(
         "stop",
-        "cli.commands.restart:stop_app_or_tasks",
+        "cli.commands.restart:stop",
         "Stop an app until it is started again. To stop one service, run 'fairway service stop SERVICE'.",
         ("fairway stop", "fairway stop --name shop"),
         (
@@ -207,7 +207,8 @@ HANDS: tuple[Command, ...] = (
     Command(
         "top",
         "cli.commands.tasks.stats:top",
-        "List the processes of a task. For a service, of its first running task.",
+        "List the processes of a task. For a service, of its first running task. "
+        "Default: each service of the app in the current folder.",
         ("fairway top shop/web.2", "fairway top web -o wide"),
         (option("target", metavar="TASK|SERVICE", nargs="?", default=""), WIDE),
         method="ListProcesses",

@@ -77,7 +77,8 @@ def deploy(options: argparse.Namespace) -> int:
     if options.detach:
         return EXIT_OK
     following, rolls_back = following_of(request, reply, settle_ms), request.app.roll_back_on_failure
-    return follow_deploy(cluster, following, reply, timeout_ms, stream, f"Deployed {name}", rolls_back)
+    part = f"{', '.join(request.only_services)} of " if request.only_services else ""
+    return follow_deploy(cluster, following, reply, timeout_ms, stream, f"Deployed {part}{name}", rolls_back)
 
 
 def _release_lines(spec: control_pb2.AppSpec, reply: control_pb2.DeployAppReply) -> list[str]:

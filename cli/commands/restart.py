@@ -100,18 +100,18 @@ def _runs(listing: control_pb2.ListTasksReply, name: str) -> bool:
     return any(task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING for task in of_slot)
 
 
-def stop_app_or_tasks(options: argparse.Namespace) -> int:
-    """Runs `stop`, which with a target is the released name of `task stop`."""
-    if options.tasks and options.name:
+def stop(options: argparse.Namespace) -> int:
+    """Runs `task stop`, and `stop`, which means the app if it has no target."""
+    if options.tasks and getattr(options, "name", ""):
         raise CommandFailed(
             "stop", f"--name stops a whole app; type: fairway service stop {options.name}/SERVICE", EXIT_USAGE
         )
     if options.time and not options.tasks:
         raise CommandFailed("stop", "--time is for single tasks; services get their stop_grace_period", EXIT_USAGE)
-    return stop(options) if options.tasks else stop_app(options)
+    return _stop_tasks(options) if options.tasks else stop_app(options)
 
 
-def stop(options: argparse.Namespace) -> int:
+def _stop_tasks(options: argparse.Namespace) -> int:
     grace_ms = 0  # the service's own
     if options.time:
         at_once = options.time.strip() in ("0", "0s")

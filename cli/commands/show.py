@@ -18,12 +18,14 @@ from cli.printing.scaling import scaling_row
 from cli.printing.services import port_words, rollout_words, wanted_words
 from cli.problems import print_problems, problems_if_known, service_state
 from cli.progress.releases import list_releases
-from cli.targets import list_apps, one_service
+from cli.targets import deployed_app_here, list_apps, one_service
 from proto import control_pb2, objects_pb2
 
 
 def show(options: argparse.Namespace) -> int:
     cluster, name = connect(options), options.service
+    if name is None:
+        return _show_app(options, cluster, deployed_app_here(cluster, "show", "name an app or service").name)
     try:
         view = one_service(cluster, f"show {name}", name)
     except CommandFailed as failure:

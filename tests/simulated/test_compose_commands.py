@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from daemon.state.succession import default_hostname
+from tests.simulated.judge.record import Rule
 from tests.simulated.world.cluster import Cluster
 
 HEAD = 'name: shop\nx-base: &base {image: "static-web:1", init: true}\nservices:'
@@ -31,7 +32,7 @@ KINDS = """
     <<: *base
     deploy: {resources: {reservations: {cpus: 0.1}}}
     x-fairway: {autoscale: {min: 2, max: 4, cpu: 50%}}
-  report: {<<: *base, command: ["true"], x-fairway: {schedule: {cron: "* * * * *"}}}
+  report: {<<: *base, command: ["true"], deploy: {mode: replicated-job}, x-fairway: {schedule: {cron: "* * * * *"}}}
 """
 
 
@@ -147,6 +148,7 @@ def test_stop_with_a_name_ends_one_task(cluster: Cluster) -> None:
 
 
 def test_a_bare_name_never_means_two_apps(cluster: Cluster) -> None:
+    cluster.judge.waive(Rule.WITHDRAWAL)  # it takes any signal for a stop
     compose = HEAD + '\n  web: {<<: *base, command: [sh, -c, "echo in ${COMPOSE_PROJECT_NAME}; exec sleep 9999"]}'
     cluster.deploy(compose)
     cluster.deploy(compose, "--name", "staging")
@@ -167,13 +169,14 @@ def test_no_name_means_the_app_and_not_a_service_that_is_called_like_it(cluster:
     cluster.deploy(CHAIN)
     other = ids(cluster, "other/shop")
     assert "hello" in cluster.fairway("logs").stdout
+    assert "api" in cluster.fairway("show").stdout
     for command in ("restart", "stop"):
         cluster.fairway(command)
     assert ids(cluster, "other/shop") == other and running(cluster) == ["shop.1"]
 
 
 def test_up_with_a_service_leaves_the_others_alone(cluster: Cluster) -> None:
-    cluster.deploy(f"{CHAIN}  old: {{<<: *base, ports: ['8080:8000']}}\n  web: *base")
+    cluster.deploy(f"{CHAIN}  old: {{<<: *base, ports: ['8080:8000']}}\n  web: {{<<: *base, ports: ['8081:8000']}}")
     cluster.fairway("service", "stop", "web", "db")
     before = [cluster.service(name) for name in ("shop/old", "shop/web")]
     others = """

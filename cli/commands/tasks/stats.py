@@ -12,7 +12,7 @@ from cli.commands.tasks import history
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
-from cli.targets import resolve, resolve_all
+from cli.targets import full_name, list_services, resolve, resolve_all
 from proto import control_pb2, hands_pb2
 
 INTERVAL_SECONDS = 1.0
@@ -116,8 +116,7 @@ class _Screen:
 
 def top(options: argparse.Namespace) -> int:
     if not options.target:
-        message = "name a task or service; `fairway stats` shows what all tasks use, `fairway host ls` the hosts"
-        raise CommandFailed("top", message, EXIT_USAGE)
+        return _top_of_app(options)
     cluster, operation = connect(options), f"top of {options.target}"
     request = control_pb2.ListProcessesRequest(target=resolve(cluster, operation, options.target))
     try:
@@ -128,13 +127,39 @@ def top(options: argparse.Namespace) -> int:
         raise
     if options.output == "json":
         output.print_items(reply.processes)
+    else:
+        _print_processes(reply, options.output == "wide")
+    return EXIT_OK
+
+
+def _top_of_app(options: argparse.Namespace) -> int:
+    from cli.compose_files import app_here  # it loads the tables of Compose
+
+    if not (app := app_here()):
+        message = "name a task or service; `fairway stats` shows what all tasks use, `fairway host ls` the hosts"
+        raise CommandFailed("top", message, EXIT_USAGE)
+    cluster, operation = connect(options), f"top of {app}"
+    if not (names := [full_name(view) for view in list_services(cluster, operation, app) if view.running]):
+        raise CommandFailed(operation, "no task of it is running")
+    replies = {
+        name: cluster.read(operation).ListProcesses(control_pb2.ListProcessesRequest(target=name)) for name in names
+    }
+    if options.output == "json":
+        output.print_json(
+            [{"service": name, **output.plain(each)} for name in names for each in replies[name].processes]
+        )
         return EXIT_OK
-    wide = options.output == "wide"
+    for number, name in enumerate(names):
+        print(f"\n{name}" if number else name)
+        _print_processes(replies[name], options.output == "wide")
+    return EXIT_OK
+
+
+def _print_processes(reply: hands_pb2.ListProcessesReply, wide: bool) -> None:
     headings = ("PID", *(("HOST PID", "PARENT") if wide else ()), "USER", "STATE", "CPU %", "MEMORY", "AGE", "COMMAND")
     output.print_table(headings, [_process_row(each, wide) for each in reply.processes])
     if reply.more:
         output.warn("some processes are not listed")
-    return EXIT_OK
 
 
 def _process_row(process: hands_pb2.TaskProcess, wide: bool) -> Sequence[str]:

@@ -115,7 +115,7 @@ class Budgets:
         were = {before.meta.id: before for before, _ in reversed(list(changed(batch, objects.Service))) if before}
         for service_id, tasks in earlier.items():
             service = store.get(objects.Service, service_id)
-            if service is not None and not service.removing and not is_job(service.spec):
+            if service is not None and not (service.removing or service.stopped or is_job(service.spec)):
                 decision = Decision(store, service, were.get(service_id, service), tasks)
                 self._check_budget(decision)
                 # Blue/green replaces all at once, and a sidecar goes with the task whose namespaces it has.

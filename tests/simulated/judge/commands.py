@@ -129,7 +129,8 @@ class Commands:
             [
                 f"{service.meta.name} {why}"
                 for service, tasks in moment.of(app)
-                if not (service.skipped or service.removing) and (why := self._unfinished(service, tasks, 0.0))
+                if not (service.skipped or service.removing or service.stopped)
+                and (why := self._unfinished(service, tasks, 0.0))
             ]
             for moment in reversed(self._recent(moments))
         ]

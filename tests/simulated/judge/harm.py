@@ -67,7 +67,7 @@ class Harms:
             self.trouble_s[subject] = now_s
         for service in cluster.store.table(objects.Service):
             name, own = name_of(service), [life for life in running if life.task.service_id == service.meta.id]
-            found = None if service.removing else next(self._harms_of(service, own, running), None)
+            found = None if service.removing or service.stopped else next(self._harms_of(service, own, running), None)
             if found or self._is_short(service, own):
                 self.trouble_s["service", name] = now_s
             harm = before.get(name) or Harm(now_s)
