@@ -76,7 +76,8 @@ def deploy(options: argparse.Namespace) -> int:
         output.warn(warning)
     if options.detach:
         return EXIT_OK
-    following, rolls_back = following_of(request, reply, settle_ms), request.app.roll_back_on_failure
+    following = following_of(request, reply, settle_ms)
+    rolls_back = request.app.roll_back_on_failure and not request.only_services
     part = f"{', '.join(request.only_services)} of " if request.only_services else ""
     return follow_deploy(cluster, following, reply, timeout_ms, stream, f"Deployed {part}{name}", rolls_back)
 

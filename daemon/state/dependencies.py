@@ -59,24 +59,35 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
     )
     if is_approved and (not service.stopped_generation or any(map(wanted, there))):
         return None
-    for dependency in service.spec.depends_on:
+    for dependency in _through_migrations(service, find) if is_approved else service.spec.depends_on:
         other = find(dependency.service)
         if other is None or other.removing or other.skipped:
             continue  # nothing to wait for
         tasks = tasks_of(other.meta.id)
         if (there and _is_inactive(other, tasks)) or (_is_rollback(service) and _outdated(dependency, other, tasks)):
             continue
-        if is_approved and _is_up(dependency, tasks):
+        if is_approved and _is_up(tasks):
             continue
         if reason := _reason(service, dependency, other, tasks):
             return reason
     return None
 
 
-def _is_up(dependency: objects.Dependency, tasks: Sequence[objects.Task]) -> bool:
+def _through_migrations(service: objects.Service, find: FindService) -> list[objects.Dependency]:
+    """Returns the dependencies for a start after a stop. A migration does not run again, so its own take its place."""
+    found, waiting, seen = [], [*service.spec.depends_on], {service.meta.name}
+    while waiting:
+        dependency = waiting.pop(0)
+        if dependency.condition != objects.Dependency.CONDITION_COMPLETED:
+            found.append(dependency)
+        elif dependency.service not in seen:
+            seen.add(dependency.service)
+            waiting += (find(dependency.service) or objects.Service()).spec.depends_on
+    return found
+
+
+def _is_up(tasks: Sequence[objects.Task]) -> bool:
     """Returns whether a version that has run before may start again. Any version of the dependency will do for it."""
-    if dependency.condition == objects.Dependency.CONDITION_COMPLETED:
-        return True
     is_ready = (serving(task) and is_ready_for_clients(task.status, spec_of(task)) for task in tasks)
     return any(is_ready) or any(wanted(task) and done_well(task) for task in tasks)
 

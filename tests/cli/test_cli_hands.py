@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from pathlib import Path
 
 import grpc
+import pytest
 
 from proto import control_pb2, objects_pb2
 from tests.cli.conftest import Ended
@@ -110,3 +112,18 @@ def test_top_lists_processes(server: ControlServer, fairway: Fairway) -> None:
     assert "some processes" in ended.err
     assert fairway("top", "web", "-o", "wide").out.splitlines()[1].split()[:3] == ["7", "4711", "1"]
     assert json.loads(fairway("top", "web", "-o", "json").out)[0]["command"] == "nginx: worker"
+
+
+def test_top_without_a_name_lists_the_folders_app(
+    server: ControlServer, fairway: Fairway, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "compose.yaml").write_text("name: shop\nservices: {web: {image: web}}")
+    monkeypatch.chdir(tmp_path)
+    views = [
+        {"service": {"app": "shop", "meta": {"name": name}}, "running": count}
+        for name, count in (("web", 1), ("db", 0))
+    ]
+    server.on("ListServices", control_pb2.ListServicesReply(services=views))
+    server.on("ListProcesses", control_pb2.ListProcessesReply(processes=[{"command": "nginx"}]))
+    name, _, row = fairway("top").out.splitlines()
+    assert name == "shop/web" and row.endswith("nginx")

@@ -113,6 +113,8 @@ def test_a_start_does_not_spread_a_version_that_fails(cluster: Cluster) -> None:
     cluster.fairway("stop")
     cluster.fairway("start", "--detach")
     cluster.wait(lambda: [task.generation for task in cluster.serving("shop/web")] == [1] * 3, "the old one serves")
+    cluster.simulation.sleep(20)
+    assert [task.generation for task in cluster.serving("shop/web")] == [1] * 3
 
 
 def test_a_start_during_the_stop_waits_for_the_old_tasks(cluster: Cluster) -> None:
@@ -135,6 +137,26 @@ def test_a_migration_runs_again_only_if_the_stop_cut_it_short(cluster: Cluster, 
         assert running(cluster) == []
         cluster.fairway("start")
         assert running(cluster) == ["web.1"] and len(cluster.tasks("shop/migrate")) == 2
+
+
+def test_a_start_waits_for_the_database_behind_a_migration(cluster: Cluster) -> None:
+    on_db = "{db: {condition: service_healthy}}"
+    chain = CHAIN.replace(on_db, "{migrate: {condition: service_completed_successfully}}")
+    cluster.deploy(f"{chain}  migrate: {{<<: *base, command: ['true'], depends_on: {on_db}}}")
+    cluster.fairway("stop")
+    cluster.fairway("start")
+    assert_started_in_order(cluster)
+
+
+def test_a_host_that_was_away_during_the_stop_ends_its_task(cluster: Cluster) -> None:
+    cluster.deploy(HEAD + "\n  agent: {<<: *base, deploy: {mode: global}}")
+    cluster["host-2"].kill_daemon()
+    cluster.fairway("stop")
+    cluster.make_whole()
+    cluster.wait(lambda: not running(cluster), "all tasks have ended")
+    cluster.wait_steady()
+    cluster.fairway("start")
+    assert len(running(cluster)) == 2
 
 
 def test_stop_with_a_name_ends_one_task(cluster: Cluster) -> None:
@@ -195,3 +217,11 @@ volumes: {unused: }
     assert [cluster.service(name) for name in ("shop/old", "shop/web")] == before
     cluster.fairway("rollback")
     assert running(cluster) == ["api.1", "api.2", "db.1", "old.1"]
+
+
+def test_a_failed_up_of_one_service_does_not_roll_the_app_back(cluster: Cluster) -> None:
+    compose = HEAD + "\n  web: {<<: *base%s}\nx-fairway: {on_failure: rollback}"
+    cluster.deploy(compose % "")
+    ended = cluster.deploy(compose % ', command: ["false"]', "web", ok=False)
+    cluster.simulation.sleep(10)
+    assert ended.returncode == 7 and "does not apply" in ended.stderr and cluster.service("shop/web").generation == 2

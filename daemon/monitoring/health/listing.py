@@ -62,7 +62,7 @@ def list_problems(store: Store, health: Health, target: str) -> ListProblemsRepl
         chosen = [each for each in visible.all() if (each.tenant, app_of(each.subject)) == place]
         services = [*store.table(objects.Service).by("app", place)]
     else:
-        services = [each for subject_id in ids if (each := store.get(objects.Service, subject_id)) is not None]
+        services = [*filter(None, map(store.table(objects.Service).get, ids))]
         chosen = [each for subject_id in ids for each in visible.of(subject_id)] if target else visible.all()
     chosen.sort(key=lambda each: (-each.state, each.tenant, name_of(each.subject), each.key))
     reply = ListProblemsReply(target_kind=kind, left_out_count=max(0, len(chosen) - PROBLEMS_MAX))

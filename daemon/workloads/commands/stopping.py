@@ -13,7 +13,6 @@ from daemon.state.releases import services_of
 from daemon.state.services import is_job
 from daemon.state.task_steps import stop_task
 from daemon.state.tasks import done_well, ended, kept, next_restart, wanted
-from daemon.workloads.releases.record import close_before_stop
 from proto.control_pb2 import ServicesRequest
 from proto.objects_pb2 import App, Service
 from proto.rules.levels import LIFE_CYCLE_LEVEL
@@ -22,9 +21,8 @@ from spec.selection import with_dependencies
 
 def plan_stop(draft: Draft, request: ServicesRequest) -> list[str]:
     """Returns the names of the services. Raises Refused."""
-    app, services = _find(draft, request)
+    _, services = _find(draft, request)
     running = [each for each in services if not each.stopped]
-    close_before_stop(draft, app, [each.meta.name for each in running])
     for service in map(draft.edit, running):
         service.stopped, service.stopped_generation = True, service.generation
         service.scheduled_to_unix_ms = service.next_run_unix_ms = 0

@@ -26,13 +26,13 @@ from daemon.workloads.commands.services import mark_removing
 from daemon.workloads.commands.stopping import mark_started
 from daemon.workloads.deploy.diff import image_change, spec_changes
 from daemon.workloads.deploy.networks import new_meta, set_labels
-from daemon.workloads.releases.record import WAS_STOPPED
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
 from spec.kinds import Pairs
 from spec.levels import levels_needed
 
+WAS_STOPPED = "it was stopped"  # as the reason of a change
 Change = control.ServiceChange
 
 

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from daemon.node.identity.variable_sealing import VariableCipher
 from daemon.state.draft import Draft
+from daemon.state.lookup import find_app
 from daemon.state.releases import (
     is_released,
     key_of,
@@ -16,6 +17,7 @@ from daemon.state.releases import (
 )
 from daemon.state.services import external_name
 from daemon.state.variables import owner_of_variables
+from daemon.workloads.deploy.services import WAS_STOPPED
 from daemon.workloads.releases.outcome import GOING, UNFINISHED, note_results, outcome_of, record_outcome
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -24,7 +26,6 @@ from proto.rules.levels import RELEASES_LEVEL
 from raft.cluster_level import feature_level_of
 from raft.settings import RaftSettings
 
-WAS_STOPPED = "it was stopped"  # as the reason of a change
 RELEASES_MAX = 10  # of an app, besides the last one that worked
 RELEASES_BYTES_MAX = 1 << 20  # the same
 COMMIT_CHARACTERS_MAX = 200  # of its id, and of its subject
@@ -64,8 +65,9 @@ def plan_release(
     _delete_oldest(draft, [release, *releases])
 
 
-def close_before_stop(draft: Draft, app: objects.App, names: Collection[str]) -> None:
+def close_before_stop(draft: Draft, app_name: str, names: Collection[str]) -> None:
     """Judges a release that waits for one of these services now, so that the stop never makes it fail."""
+    app = find_app(draft.store, app_name)
     for release in releases_of(draft.store, app)[:1]:
         if release.state == Release.STATE_GOING and set(release.changed).intersection(names):
             _close(draft, app, release)

@@ -47,6 +47,9 @@ def plan_request(
         release.commit.CopyFrom(request.commit)
     to_build: Sequence[str] = request.images_to_build
     warnings = list(left_in_default(store, app.tenant, app)) if by.is_admin else []
+    if request.only_services and release.roll_back_on_failure:
+        release.roll_back_on_failure = False
+        warnings.append("`on_failure: rollback` does not apply to this deploy, since it could change other services")
     if request.HasField("from_release"):
         require_level(store, RELEASES_LEVEL, "releases")
         promotion = promote(store, app, request.from_release, to_build, draft.now_unix_ms)

@@ -46,7 +46,7 @@ from daemon.leader.orchestration.services.rollout import (
     set_waiting_message,
     waits_for_dependencies,
 )
-from daemon.leader.orchestration.services.stopping import older_task_at_stop
+from daemon.leader.orchestration.services.stopping import older_task_at_stop, restores_older_tasks
 from daemon.state import tasks as restart_plan
 from daemon.state.allocator import clash, host_ports
 from daemon.state.budget import may_disrupt, update_wait
@@ -413,7 +413,7 @@ def _template_task(slots: Slots, slot: int) -> objects.Task | None:
 
 def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, str]) -> None:
     """Starts replacing outdated tasks, within the limits in the module docstring. `closed`: see `closed_slots`."""
-    if slots.held_back:
+    if slots.held_back or restores_older_tasks(slots.service, (tasks[-1] for tasks in slots.wanted.values())):
         return
     _mark_next_to_update_dirty(draft, slots, closed)
     outdated = []

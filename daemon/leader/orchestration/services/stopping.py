@@ -13,7 +13,7 @@ from daemon.state.draft import Draft
 from daemon.state.services import is_job, is_ordered, is_scaled_to_zero
 from daemon.state.stop_order import waits_for_dependants
 from daemon.state.task_steps import mark_lost_tasks, stop_task
-from daemon.state.tasks import SERVICE_STOPPED, age_key, assigned, done_well, ended, wanted
+from daemon.state.tasks import SERVICE_STOPPED, age_key, alive, assigned, done_well, ended, serving, wanted
 from proto.objects_pb2 import JobRun, Node, Service, Task
 
 
@@ -46,9 +46,19 @@ def finish_start(draft: Draft, service: Service) -> Service:
     tasks = draft.tasks_of(service.meta.id)
     is_idle = is_scaled_to_zero(service) or (is_job(service.spec) and not going(service))
     has_run = any(wanted(task) and task.status.started_unix_ms for task in tasks)
-    if (is_idle or has_run) and all(wanted(task) or ended(task) for task in tasks):
+    is_stopping = not all(wanted(task) or ended(task) for task in tasks)
+    if (is_idle or has_run) and not is_stopping and not restores_older_tasks(service, tasks):
         (service := draft.edit(service)).stopped_generation = 0
     return service
+
+
+def restores_older_tasks(service: Service, tasks: Iterable[Task]) -> bool:
+    """Returns whether a start is bringing back tasks of an older version. The update waits for their first try,
+    since it would replace all that are not ready at once."""
+    older = (task for task in tasks if alive(task) and task.generation != service.generation)
+    return service.stopped_generation == service.generation and any(
+        not (serving(task) or task.attempt) for task in older
+    )
 
 
 def older_task_at_stop(service: Service, tasks: Iterable[Task], slot: int) -> Task | None:

@@ -26,6 +26,7 @@ from daemon.workloads.commands.stopping import plan_start, plan_stop
 from daemon.workloads.deploy.project_files import check_held
 from daemon.workloads.deploy.repeated import original_reply
 from daemon.workloads.releases.listing import unproven_services
+from daemon.workloads.releases.record import close_before_stop
 from daemon.workloads.releases.request import Deployer, plan_request
 from daemon.workloads.releases.rollouts import plan_steer, promotion_warnings
 from proto import control_pb2 as control
@@ -145,7 +146,11 @@ class ControlApps:
         return control.ScaleServiceReply(service=stored, warnings=warnings)
 
     async def stop_services(self, request: control.ServicesRequest, call: Call) -> control.ServicesReply:
-        names, revision = await call.commit_with_revision(lambda draft: plan_stop(draft, request))
+        def plan(draft: Draft) -> list[str]:
+            close_before_stop(draft, request.app, names := plan_stop(draft, request))
+            return names
+
+        names, revision = await call.commit_with_revision(plan)
         return control.ServicesReply(names=names, revision=revision)
 
     async def start_services(self, request: control.ServicesRequest, call: Call) -> control.ServicesReply:

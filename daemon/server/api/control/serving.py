@@ -25,6 +25,7 @@ class ControlServing:
         services = [each for each in lookup.find_services(store, "", request.app) if not each.removing]
         if not services:
             raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)
+        services = [each for each in services if not each.stopped]
         revision = store.revision
 
         def faults() -> list[PlannerFault]:
