@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from daemon.node.identity.variable_sealing import VariableCipher
 from daemon.state.draft import Draft
+from daemon.state.lookup import find_app
 from daemon.state.releases import (
     is_released,
     key_of,
@@ -16,6 +17,7 @@ from daemon.state.releases import (
 )
 from daemon.state.services import external_name
 from daemon.state.variables import owner_of_variables
+from daemon.workloads.deploy.services import WAS_STOPPED
 from daemon.workloads.releases.outcome import GOING, UNFINISHED, note_results, outcome_of, record_outcome
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -38,7 +40,7 @@ def plan_release(
     store = draft.store
     if feature_level_of(store) < RELEASES_LEVEL:
         return
-    changed = {each.service for each in reply.changes if each.action != control.ServiceChange.UNCHANGED}
+    changed = {each.service for each in reply.changes if _is_change(each)}
     stored, releases = services_of(store, app), releases_of(store, app)
     services = _drafted_services(draft, app)
     networks = _networks_of(draft, app, services, earlier=False)
@@ -61,6 +63,19 @@ def plan_release(
         if (earlier := releases[0].services.get(name)) is not None and earlier.generation == services[name].generation:
             release.services[name].completed = earlier.completed
     _delete_oldest(draft, [release, *releases])
+
+
+def close_before_stop(draft: Draft, app_name: str, names: Collection[str]) -> None:
+    """Judges a release that waits for one of these services now, so that the stop never makes it fail."""
+    app = find_app(draft.store, app_name)
+    for release in releases_of(draft.store, app)[:1]:
+        if release.state == Release.STATE_GOING and set(release.changed).intersection(names):
+            _close(draft, app, release)
+
+
+def _is_change(change: control.ServiceChange) -> bool:
+    only_starts = [*change.reasons] == [WAS_STOPPED] and change.replicas_before == change.replicas_after
+    return change.action != control.ServiceChange.UNCHANGED and not only_starts
 
 
 def _is_unchanged(

@@ -47,6 +47,9 @@ def plan_request(
         release.commit.CopyFrom(request.commit)
     to_build: Sequence[str] = request.images_to_build
     warnings = list(left_in_default(store, app.tenant, app)) if by.is_admin else []
+    if request.only_services and release.roll_back_on_failure:
+        release.roll_back_on_failure = False
+        warnings.append("`on_failure: rollback` does not apply to this deploy, since it could change other services")
     if request.HasField("from_release"):
         require_level(store, RELEASES_LEVEL, "releases")
         promotion = promote(store, app, request.from_release, to_build, draft.now_unix_ms)
@@ -78,6 +81,7 @@ def plan_request(
             pins=pins,
             is_copy=is_copy,
             renews_volumes=request.renew_anonymous_volumes,
+            only=request.only_services,
         )
     except Refused as refused:  # a renamed app clashes with its own routes and ports
         hints = renamed_app(caller_view(store), app.tenant, app, origin)
