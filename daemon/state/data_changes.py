@@ -14,7 +14,7 @@ from daemon.state import unused_data
 from daemon.state.anonymous_volumes import of_service
 from daemon.state.draft import Draft
 from daemon.state.services import external_name, has_own_volumes, is_global, is_job, slots_of, volume_of
-from daemon.state.tasks import data_mounts
+from daemon.state.tasks import data_mounts, named_volumes
 from proto import control_pb2 as control
 from proto.objects_pb2 import App, Mount, Node, Origin, Service, ServiceSpec, Volume
 from raft.store import Store
@@ -121,8 +121,8 @@ class _Change:
             new = self._mounts(name, spec)
             old = self._mounts(name, before.spec) if before is not None else self._removed_mounts(new)
             yield from (f"service {name}: {words}" for words in self._replaced(name, old, new))
-            if before is not None:
-                yield from (f"service {name}: {words}" for words in self._fewer_tasks(before, spec))
+            if (former := before or self._renamed_from(spec)) is not None:
+                yield from (f"service {name}: {words}" for words in self._fewer_tasks(former, spec))
             known = {each.key for each in old.values()}
             fresh = {target: data for target, data in new.items() if target not in old and data.key not in known}
             added += [(name, target, data) for target, data in fresh.items()]
@@ -139,6 +139,11 @@ class _Change:
             if found := unused_data.named(self._store, self._tenant, app, name):
                 places, advice = unused_data.places_text(found), unused_data.adoption_advice(volume, found)
                 yield f"volume {volume} does not have the data that lie unused in {places}; {advice}"
+
+    def _renamed_from(self, spec: ServiceSpec) -> Service | None:
+        """Returns a removed service that has one of a new service's volumes."""
+        removed = (self._before[name] for name in self._removed)
+        return next((each for each in removed if {*named_volumes(each.spec)} & {*named_volumes(spec)}), None)
 
     def _removed_mounts(self, new: Mapping[str, _Data]) -> dict[str, _Data]:
         """Returns the mounts of removed services at a new service's targets: it may be one of them, renamed."""

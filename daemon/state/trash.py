@@ -31,11 +31,11 @@ def has_entries(volume: Volume) -> bool:
 def all_entries(store: Store) -> list[Entry]:
     """Returns the entries, the newest first. Of two with one id, that within a volume in use comes first."""
     entries = (entry for volume in store.table(Volume).where(has_entries) for entry in entries_of(volume))
-    return sorted(entries, key=lambda each: (-each.since_unix_ms, each.id, in_trash(each.volume)))
+    return sorted(entries, key=lambda each: (-each.since_unix_ms, each.id, _remoteness(each.volume)))
 
 
 def entries_with_id(store: Store, wanted_id: str) -> list[Entry]:
-    holders = sorted(store.table(Volume).grouped(_entry_ids, wanted_id), key=in_trash)
+    holders = sorted(store.table(Volume).grouped(_entry_ids, wanted_id), key=_remoteness)
     return [each for volume in holders for each in entries_of(volume) if each.id == wanted_id]
 
 
@@ -148,6 +148,10 @@ def keeps_secret(draft: Draft, file_id: str) -> bool:
     return bool(draft.store.table(Volume).grouped(_secret_ids, file_id)) or any(
         file_id in _secret_ids(each) for each in changed
     )
+
+
+def _remoteness(volume: Volume) -> tuple[bool, bool]:
+    return in_trash(volume), volume.trash.foreign
 
 
 def _secret_ids(volume: Volume) -> set[str]:

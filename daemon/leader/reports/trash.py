@@ -67,11 +67,15 @@ def merge_replaced(draft: Draft, volume: Volume, node_id: str, report: VolumeRep
 
 
 def _inner_record(draft: Draft, volume: Volume, told: Trashed) -> Trashed:
-    """Keeps the time and the secrets of an entry that another copy of the same image has too."""
-    for twin in entries_with_id(draft.store, told.id):
-        if twin.volume.meta.tenant == volume.meta.tenant and not (twin.is_going or volume.trash.foreign):
+    """Keeps the time of an entry that another copy of the same image has too, and its secrets if the owner is known."""
+    twins = [each for each in entries_with_id(draft.store, told.id) if not each.is_going]
+    for twin in twins:
+        if twin.volume.meta.tenant == volume.meta.tenant and not volume.trash.foreign:
             return twin.record
-    return _record(draft, volume, told)
+    record = _record(draft, volume, told)
+    if twins and volume.trash.foreign:
+        record.since_unix_ms = twins[0].since_unix_ms
+    return record
 
 
 def _confirm(draft: Draft, stored: Entry, size_bytes: int) -> None:

@@ -55,6 +55,11 @@ CHANGES = {
     "stateful on": (app(), app(**STATEFUL), "from volume shop/data to volume shop/data.1, which starts empty"),
     "stateful off": (app(**STATEFUL), app(), "from volume shop/data.1 to volume shop/data, which starts empty"),
     "many slots": (app(replicas=5, **STATEFUL), app(), "shop/data.4 and shop/data.5 to volume shop/data,"),
+    "renamed with fewer slots": (
+        app(replicas=2, **STATEFUL),
+        app(service="pg", **STATEFUL),
+        "no task mounts volume shop/data.2",
+    ),
     "to global": (app(), app(**GLOBAL), "from volume shop/data to volumes shop/data.1 and shop/data.2"),
     "from global": (app(**GLOBAL), app(), "shop/data.2 (one for each host) to volume shop/data,"),
     "stateful to global": (app(**STATEFUL), app(**GLOBAL), "from volume shop/data.1 to volumes shop/data.1 and"),
