@@ -1033,11 +1033,14 @@ class ServiceChange(_message.Message):
     REPLICAS_AFTER_FIELD_NUMBER: _builtins.int
     TASKS_REPLACED_FIELD_NUMBER: _builtins.int
     REASONS_FIELD_NUMBER: _builtins.int
+    ONLY_STARTS_FIELD_NUMBER: _builtins.int
     action: Global___ServiceChange.Action.ValueType
     service: _builtins.str
     replicas_before: _builtins.int
     replicas_after: _builtins.int
     tasks_replaced: _builtins.int
+    only_starts: _builtins.bool
+    """it was stopped, and nothing else changes"""
     @_builtins.property
     def reasons(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """"image redis:7 -> redis:8", "environment LOG: info -> debug" """
@@ -1051,10 +1054,11 @@ class ServiceChange(_message.Message):
         replicas_after: _builtins.int = ...,
         tasks_replaced: _builtins.int = ...,
         reasons: _abc.Iterable[_builtins.str] | None = ...,
+        only_starts: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "reasons", b"reasons", "replicas_after", b"replicas_after", "replicas_before", b"replicas_before", "service", b"service", "tasks_replaced", b"tasks_replaced"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "only_starts", b"only_starts", "reasons", b"reasons", "replicas_after", b"replicas_after", "replicas_before", b"replicas_before", "service", b"service", "tasks_replaced", b"tasks_replaced"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1381,6 +1381,7 @@ class JobRun(_message.Message):
     GENERATION_FIELD_NUMBER: _builtins.int
     WANTED_FIELD_NUMBER: _builtins.int
     SUCCEEDED_FIELD_NUMBER: _builtins.int
+    BY_SERVICE_STOP_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """from 1, unique in the service"""
     moment_unix_ms: _builtins.int
@@ -1397,6 +1398,8 @@ class JobRun(_message.Message):
     """completions"""
     succeeded: _builtins.int
     """completions so far"""
+    by_service_stop: _builtins.bool
+    """it ended because an operator stopped its service"""
     def __init__(
         self,
         *,
@@ -1409,10 +1412,11 @@ class JobRun(_message.Message):
         generation: _builtins.int = ...,
         wanted: _builtins.int = ...,
         succeeded: _builtins.int = ...,
+        by_service_stop: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["finished_unix_ms", b"finished_unix_ms", "generation", b"generation", "message", b"message", "moment_unix_ms", b"moment_unix_ms", "number", b"number", "outcome", b"outcome", "started_unix_ms", b"started_unix_ms", "succeeded", b"succeeded", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by_service_stop", b"by_service_stop", "finished_unix_ms", b"finished_unix_ms", "generation", b"generation", "message", b"message", "moment_unix_ms", b"moment_unix_ms", "number", b"number", "outcome", b"outcome", "started_unix_ms", b"started_unix_ms", "succeeded", b"succeeded", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2281,6 +2285,7 @@ class Task(_message.Message):
     ZONE_FIELD_NUMBER: _builtins.int
     HAND_OVER_UNIX_MS_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
+    BY_SERVICE_STOP_FIELD_NUMBER: _builtins.int
     RUNS_NGINX_FIELD_NUMBER: _builtins.int
     REVISION_ID_FIELD_NUMBER: _builtins.int
     SPEC_REPLICAS_FIELD_NUMBER: _builtins.int
@@ -2327,6 +2332,8 @@ class Task(_message.Message):
     """when the leader asked it to hand its primary role over; 0: it is not asked"""
     hostname: _builtins.str
     """the default that it inherits from its slot; empty: the start of its id"""
+    by_service_stop: _builtins.bool
+    """it was told to stop because an operator stopped its service"""
     runs_nginx: _builtins.bool
     """it gets one address for a name; set with its host, from feature level 14"""
     revision_id: _builtins.str
@@ -2399,6 +2406,7 @@ class Task(_message.Message):
         zone: _builtins.str = ...,
         hand_over_unix_ms: _builtins.int = ...,
         hostname: _builtins.str = ...,
+        by_service_stop: _builtins.bool = ...,
         runs_nginx: _builtins.bool = ...,
         revision_id: _builtins.str = ...,
         spec_replicas: _builtins.int = ...,
@@ -2406,7 +2414,7 @@ class Task(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "hostname", b"hostname", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "runs_nginx", b"runs_nginx", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "by_service_stop", b"by_service_stop", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "hostname", b"hostname", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "runs_nginx", b"runs_nginx", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__interrupted: _TypeAlias = _typing.Literal["interrupted"]  # noqa: Y015
     _WhichOneofArgType__interrupted: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted"]  # noqa: Y015

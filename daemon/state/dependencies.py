@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from daemon.state.draft import Draft
 from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import SERVICE_STOPPED, assigned, done_well, kept, serving, succeeded, wanted
+from daemon.state.tasks import assigned, done_well, kept, serving, succeeded, wanted
 from proto import objects_pb2 as objects
 from proto.rules.primary import has_primary_probe, is_ready_for_clients
 
@@ -135,7 +135,7 @@ def _reason(
             failed = f", which has failed: {fresh[-1].message}"
     elif dependency.condition == objects.Dependency.CONDITION_COMPLETED:
         # A dependency that runs again and again has completed once one of its past runs has.
-        whole = (task for task in tasks if not (task.interrupted and task.desired_message == SERVICE_STOPPED))
+        whole = (task for task in tasks if not (task.interrupted and task.by_service_stop))
         slots = {task.slot for task in whole if succeeded(task) and task.generation == other.generation}
         done, state = len(slots) >= max(other.spec.replicas, 1), "completed"
     elif dependency.condition == objects.Dependency.CONDITION_HEALTHY:

@@ -14,7 +14,6 @@ from proto import objects_pb2 as objects
 from proto.process.backoff import delay_after
 from spec.formatting import duration_text
 
-SERVICE_STOPPED = "its service was stopped"  # why a task was told to stop, or a run has ended
 ENDED_STATES = frozenset(
     {objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED, objects.TASK_STATE_LOST},
 )

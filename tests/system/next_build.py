@@ -28,7 +28,7 @@ _EDITS = {
         (
             "message Service {\n",
             "message FutureNotice { Meta meta = 1; string text = 2; }\n\n"
-            "message Service {\n  string scaled_by = 900;\n",
+            "message Service {\n  string scaled_by = 90000;\n",
         ),
     ],
     "raft/schema.py": [

@@ -149,8 +149,11 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
 
 
 def _with_idle_dependency(trouble: ServiceProblem, service: objects.Service, context: HealthContext) -> ServiceProblem:
-    """Names a dependency that is scaled to 0 as the cause, since that has no problem of its own to refer to."""
+    """Names a dependency that is stopped or scaled to 0 as the cause, since that has no problem of its own."""
     for other in _dependencies(service, context):
+        if other.service.stopped:
+            message = f"{trouble.message}; it depends on {other.name}, which is stopped"
+            return replace(trouble, message=message, advice=advice_on(service, f"run `fairway start {other.name}`"))
         if is_scaled_to_zero(other.service):
             message = f"{trouble.message}; it depends on {other.name}, which is scaled to 0"
             return replace(trouble, message=message, advice=advice_on(service, f"run `fairway scale {other.name}=1`"))

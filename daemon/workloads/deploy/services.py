@@ -32,7 +32,6 @@ from proto.rules.levels import WORKLOADS_LEVEL
 from spec.kinds import Pairs
 from spec.levels import levels_needed
 
-WAS_STOPPED = "it was stopped"  # as the reason of a change
 Change = control.ServiceChange
 
 
@@ -138,7 +137,6 @@ class ServiceChanges:
             quiet_reasons[:0] = Pairs().changes("label", before.meta.labels, labels)
         if before.stopped and (self.starts_stopped or before.removing):
             mark_started(after, self.draft.now_unix_ms)
-            quiet_reasons.append(WAS_STOPPED)
         settle_runs(before, after)
         after.image_digest = self.digest(name, before)
         others = completion_changes(before.spec, spec)
@@ -164,6 +162,11 @@ class ServiceChanges:
         settle_vip(self.store, self.draft.leases, self.draft, after)
         self._ports.want(after)
         self._describe(before, spec, replaced, [*reasons, *quiet_reasons])
+        if before.stopped and not (after.stopped or before.removing):
+            change = self.reply.changes[-1]
+            change.only_starts = change.action == Change.UNCHANGED
+            change.action = Change.UPDATE
+            change.reasons.append("it was stopped")
         if reasons or after != before:
             after.deployed = self.stored_app.generation
             self.cipher.seal(after, owner_of_variables(after))

@@ -17,7 +17,6 @@ from daemon.state.releases import (
 )
 from daemon.state.services import external_name
 from daemon.state.variables import owner_of_variables
-from daemon.workloads.deploy.services import WAS_STOPPED
 from daemon.workloads.releases.outcome import GOING, UNFINISHED, note_results, outcome_of, record_outcome
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -74,8 +73,7 @@ def close_before_stop(draft: Draft, app_name: str, names: Collection[str]) -> No
 
 
 def _is_change(change: control.ServiceChange) -> bool:
-    only_starts = [*change.reasons] == [WAS_STOPPED] and change.replicas_before == change.replicas_after
-    return change.action != control.ServiceChange.UNCHANGED and not only_starts
+    return change.action != control.ServiceChange.UNCHANGED and not change.only_starts
 
 
 def _is_unchanged(

@@ -13,8 +13,10 @@ from daemon.state.draft import Draft
 from daemon.state.services import is_job, is_ordered, is_scaled_to_zero
 from daemon.state.stop_order import waits_for_dependants
 from daemon.state.task_steps import mark_lost_tasks, stop_task
-from daemon.state.tasks import SERVICE_STOPPED, age_key, alive, assigned, done_well, ended, serving, wanted
+from daemon.state.tasks import age_key, alive, assigned, done_well, ended, serving, wanted
 from proto.objects_pb2 import JobRun, Node, Service, Task
+
+SERVICE_STOPPED = "its service was stopped"
 
 
 def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> None:
@@ -31,12 +33,19 @@ def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> N
             return
         if ended(task):
             if not (is_job(service.spec) or done_well(task)):
-                stop_task(draft, task, SERVICE_STOPPED)
+                _stop(draft, task)
         elif not assigned(task) or (not waits and task.slot >= lowest):
-            stop_task(draft, task, SERVICE_STOPPED)
+            _stop(draft, task)
     if service.spec.HasField("schedule") and going(service):
         for run in going(draft.edit(service)):
             end_run(run, JobRun.OUTCOME_STOPPED, SERVICE_STOPPED, draft.now_unix_ms)
+            run.by_service_stop = True
+
+
+def _stop(draft: Draft, task: Task) -> None:
+    if assigned(task) and wanted(task):
+        draft.edit(task).by_service_stop = True
+    stop_task(draft, task, SERVICE_STOPPED)
 
 
 def finish_start(draft: Draft, service: Service) -> Service:
@@ -68,7 +77,7 @@ def older_task_at_stop(service: Service, tasks: Iterable[Task], slot: int) -> Ta
         return None
     of_slot = [task for task in tasks if task.slot == slot]
     older = max((task for task in of_slot if task.generation != service.generation), key=age_key, default=None)
-    if older is None or older.desired_message != SERVICE_STOPPED:
+    if older is None or not older.by_service_stop:
         return None
     is_of_earlier_stop = any(task.meta.created_unix_ms > older.meta.updated_unix_ms for task in of_slot)
     return None if is_of_earlier_stop else older

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from daemon.leader.orchestration.services.job_runs import going, schedule_of
-from daemon.state.tasks import SERVICE_STOPPED, alive, assigned
+from daemon.state.tasks import alive, assigned
 from proto import objects_pb2 as objects
 from spec.formatting import utc_text
 
@@ -27,7 +27,7 @@ def why_overdue(service: objects.Service, tasks: Sequence[objects.Task], now_uni
     if len(service.runs) > 1:
         before, last = service.runs[-2:]
         replaced = before.outcome == objects.JobRun.OUTCOME_STOPPED and before.generation == last.generation
-        replaced = replaced and before.message != SERVICE_STOPPED
+        replaced = replaced and not before.by_service_stop
         if replaced and before.moment_unix_ms and last.moment_unix_ms and not last.outcome:
             return f"run {before.number} was stopped unfinished, because the next one was due"
     return ""
