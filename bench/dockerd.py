@@ -60,6 +60,7 @@ class Dockerd:
 
     def __enter__(self) -> Self:
         try:
+            self._link_programs()
             self._start()
         except BaseException:
             self.stop()
@@ -84,11 +85,13 @@ class Dockerd:
             "HOME": str(self.folder),
         }
 
-    def _start(self) -> None:
+    def _link_programs(self) -> None:
         links = self.folder / "bin"
         links.mkdir()
         for name in _IPTABLES:
             (links / name).symlink_to(self._tree / "usr/sbin/xtables-nft-multi")
+
+    def _start(self) -> None:
         script = (
             f"mount --make-rprivate / && mount -t tmpfs tmpfs /run && hostname {self.name} && ip link set lo up && "
             f"exec dockerd --data-root {self.folder}/data --exec-root /run/docker "
@@ -152,13 +155,22 @@ class Dockerd:
         argv = [str(self._tree / "usr/bin/docker"), *words]
         return output_of(argv, f"`docker {' '.join(words)}`", self.environment)
 
-    def stop(self) -> None:
-        """Ends all that runs there, and removes its files. LabError where something stays."""
+    def reboot(self) -> None:
+        """Cuts the power, and starts the host again without its cables."""
+        self._power_off()
+        self._start()
+
+    def _power_off(self) -> list[str]:
+        """Returns the control groups that could not be removed."""
         if self._process is not None:
             # --kill-child: the first process of the PID namespace goes with it, and so do all others.
             self._process.send_signal(signal.SIGKILL)
             self._process.wait()
-        left = cgroups.remove(self._cgroup)
+        return cgroups.remove(self._cgroup)
+
+    def stop(self) -> None:
+        """Ends all that runs there, and removes its files. LabError where something stays."""
+        left = self._power_off()
         shutil.rmtree(self.folder, ignore_errors=True)
         if left or self.folder.exists():
             raise LabError(f"this of Docker's could not be removed: {', '.join([*left, str(self.folder)])}")

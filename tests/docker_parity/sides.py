@@ -40,7 +40,6 @@ _NEVER = ("--pull", "never")
 
 
 def write_images(folder: Path) -> None:
-    """In the format of `docker save`."""
     root = images.base_root()
     root.add_text("probe", (HERE / "probe.sh").read_text(), 0o755)
     root.add_text("etc/passwd", "root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n")
@@ -51,15 +50,20 @@ def write_images(folder: Path) -> None:
         root.add_text(f"cases/{case.name}", case.run)
     layer = root.layer()
     for number, (name, config) in enumerate(_IMAGES.items()):
-        layers = {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]}
-        whole = {"architecture": images.ARCHITECTURE, "os": "linux", "config": config, "rootfs": layers}
-        manifest = [{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]
-        files = {"manifest.json": json.dumps(manifest).encode(), "config.json": json.dumps(whole).encode()}
-        with tarfile.open(folder / f"image-{number}.tar", "w") as tar:
-            for path, content in {**files, "layer.tar": layer}.items():
-                entry = tarfile.TarInfo(path)
-                entry.size = len(content)
-                tar.addfile(entry, io.BytesIO(content))
+        write_image(folder / f"image-{number}.tar", name, config, layer)
+
+
+def write_image(archive: Path, name: str, config: Mapping[str, Any], layer: bytes) -> None:
+    """Writes it in the format of `docker save`."""
+    layers = {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]}
+    whole = {"architecture": images.ARCHITECTURE, "os": "linux", "config": config, "rootfs": layers}
+    manifest = [{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]
+    files = {"manifest.json": json.dumps(manifest).encode(), "config.json": json.dumps(whole).encode()}
+    with tarfile.open(archive, "w") as tar:
+        for path, content in {**files, "layer.tar": layer}.items():
+            entry = tarfile.TarInfo(path)
+            entry.size = len(content)
+            tar.addfile(entry, io.BytesIO(content))
 
 
 def write_files(folder: Path) -> None:
