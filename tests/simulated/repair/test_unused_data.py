@@ -13,6 +13,7 @@ from tests.damage import commands_in, remove
 from tests.simulated.access.accounts import add_account, add_tenant, grant, put
 from tests.simulated.backups import add_target
 from tests.simulated.repair.notes import back_up, database, deploy_notes, follow_status, reboot, wait_whole
+from tests.simulated.trash.app import exported, load, wait_entries
 from tests.simulated.volumes import Data, compose, image
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -124,3 +125,12 @@ def test_a_volume_that_is_newer_than_the_backup_is_named_when_it_is_deployed_aga
     single.fairway("scale", "notes/s=1")
     wait_whole(single, Data(single, "notes/data"), before)
     single.poll(lambda: not finding(single, "notes/data"), "nothing is unused")
+
+
+def test_a_volume_adopts_its_last_data_and_not_those_that_they_replaced(cluster: Cluster) -> None:
+    load(cluster, "notes/data", rows="replaced")
+    load(cluster, "notes/data", "--replace", rows="last")
+    remove_and_join(cluster, host := Data(cluster, "notes/data").home)
+    assert all(each["since_unix_ms"] for each in wait_entries(cluster, 2))
+    cluster.fairway("volume", "adopt", "notes/data", host.name)
+    assert exported(cluster, "notes/data", "rows") == "last"
