@@ -218,7 +218,7 @@ def test_the_old_version_starts_again_after_a_failed_deploy(cluster: Cluster, mi
     "broken",
     [
         MISTYPED,
-        runs("sleep 9000") | {"x-fairway": {"probes": {"ready": {"tcp": {"port": 80}}}}},
+        runs("sleep 9000", expose=["80"]),
         runs("sleep 9000", deploy={"replicas": 2, **NOWHERE}),
         runs("exit 1", deploy={"replicas": 2, "update_config": {"failure_action": "continue"}}),
     ],

@@ -15,7 +15,7 @@ from proto.objects_pb2 import ServiceSpec
 
 # Each counts from when the task last began to answer on a declared port, or on its first other one.
 FURTHER_PORT_S_MAX = 5.0
-FIRST_PORT_S_MAX = 60.0
+FIRST_PORT_S_MAX = 240.0  # it may be a slow server, and no client would gain from a shorter wait
 FIRST_DECLARED_PORT_S_MAX = 20.0
 REQUIRED_PORT_S_MAX = 30.0  # while no other task serves the ports that do answer
 
@@ -51,4 +51,5 @@ def port_wait(spec: ServiceSpec, ports: Ports, answering: Set[int], listening: S
         return PortWait(REQUIRED_PORT_S_MAX if is_alone and serves_some else math.inf, message)
     if serves_some:
         return PortWait(FURTHER_PORT_S_MAX, message)
-    return PortWait(FIRST_DECLARED_PORT_S_MAX if answering else FIRST_PORT_S_MAX, message)
+    serves_others = bool(answering) or any(port.protocol == "udp" for port in spec.ports)
+    return PortWait(FIRST_DECLARED_PORT_S_MAX if serves_others else FIRST_PORT_S_MAX, message)

@@ -72,7 +72,7 @@ def check_app_serving(
         reply.errors.extend(refusing)
     elif any(map(needs_other_hosts, services)):
         _check_hosts(store, services, confirmed, reply)
-        reply.warnings.extend(filter(None, (_silent_ports(store, service) for service in services)))
+    reply.warnings.extend(filter(None, (_silent_ports(store, service) for service in services)))
     reply.warnings.extend(_ipv6_only_servers(store, services))
     return reply
 

@@ -44,7 +44,7 @@ def test_the_only_task_serves_what_it_can(one):
     assert "port 2222" in deploy(one, web=service(ports=PORTS, volumes=DATA)).stderr
 
 
-@pytest.mark.parametrize(("script", "wait_s"), [(SERVE, 20), ("exec sleep infinity", 60)], ids=["server", "worker"])
+@pytest.mark.parametrize(("script", "wait_s"), [(SERVE, 20), ("exec sleep infinity", 240)], ids=["server", "worker"])
 def test_a_program_whose_only_port_is_for_a_debugger_gets_ready(one, script, wait_s):
     assert "port 9229" in deploy(one, web=service(script, ports=["9229:9229"])).stderr
     assert wait_s <= start_ms(one) / 1000 < wait_s + 2
