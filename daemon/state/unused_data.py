@@ -81,7 +81,7 @@ def places_text(found: Iterable[Found]) -> str:
 def adoption_advice(name: str, found: list[Found]) -> str:
     return (
         f"to use them, stop its services and run `fairway volume adopt {name} {found[0][0].meta.name}`, which deletes "
-        "nothing. If they are no longer needed, see `fairway trash ls` and `fairway trash rm`"
+        "nothing. If they are no longer needed, delete them from the trash"
     )
 
 
