@@ -44,11 +44,11 @@ def remember_hostnames(draft: Draft, service: Service, tasks: Iterable[Task], fi
     scaled down gets new ones, unless each slot has its own data."""
     if not (is_scaled_to_zero(service) or has_own_volumes(service.spec)):
         return
-    emptied: dict[int, list[Task]] = {}
+    emptied = set()
     for task in tasks:
-        if task.slot not in filled and task.slot <= REMEMBERED_SLOTS_MAX and wanted(task):
-            emptied.setdefault(task.slot, []).append(task)
-    for slot in emptied:
+        if task.slot not in filled and task.slot <= REMEMBERED_SLOTS_MAX and (wanted(task) or task.by_service_stop):
+            emptied.add(task.slot)
+    for slot in sorted(emptied):
         last = _predecessor(draft.tasks_of(service.meta.id, (slot,)), service.generation)
         is_new = last is not None and service.hostnames.get(slot) != default_hostname(last)
         if last is not None and is_new and feature_level_of(draft.store) >= LIFE_CYCLE_LEVEL:
@@ -59,8 +59,7 @@ def _predecessor(tasks: Iterable[Task], generation: int) -> Task | None:
     """Returns the task that ran last, of that generation if any is. After a failed update, that is not the newest."""
 
     def rank(task: Task) -> tuple[bool, bool, bool, int, str]:
-        is_certain = task.status.state != TASK_STATE_LOST or not gone(task)  # a host that returns updates it late
-        last_unix_ms = task.meta.updated_unix_ms if is_certain else task.meta.created_unix_ms
+        last_unix_ms = max(task.status.reported_unix_ms, task.meta.created_unix_ms)  # its clean-up may come much later
         return task.generation == generation, serving(task), not ended(task), last_unix_ms, task.meta.id
 
     return max(filter(assigned, tasks), key=rank, default=None)

@@ -7,12 +7,13 @@ import pytest
 from daemon.leader.orchestration.services.revisions import plan_revert
 from daemon.node.errors import Refused
 from daemon.state.allocator import LeasePool
+from daemon.state.draft import Draft
 from daemon.workloads.commands.services import mark_removing
 from proto import objects_pb2 as objects
-from raft.transaction import TransactionBuilder
 from spec.network import ANY_PORT
 from tests.daemon.access.tenants.shared_cluster import SharedCluster
 from tests.daemon.cluster_model import app_spec, service_spec
+from tests.daemon.plans import transaction_of
 
 
 @pytest.fixture
@@ -79,7 +80,7 @@ def test_a_port_of_a_hidden_service_is_taken_until_that_is_gone(model):
     for _ in ("running", "being removed"):
         with pytest.raises(Refused, match="published by another service already"):
             model.deploy_as("default", publishing(8080))
-        model.apply(TransactionBuilder().update(mark_removing(model.web_of("legacy", "secret"))))
+        model.apply(transaction_of(mark_removing, Draft(model.store, 0, str), [model.web_of("legacy", "secret")]))
 
 
 def test_a_program_on_a_host_keeps_its_port_and_is_not_named(model):
