@@ -69,7 +69,7 @@ class Cluster:
         return self.lab.formed
 
     def fairway(
-        self, *arguments: str, host: str = "host-1", ok: bool = True, text_in: str = ""
+        self, *arguments: str, host: str = "host-1", ok: bool = True, text_in: str = "", cwd: Path | None = None
     ) -> subprocess.CompletedProcess[str]:
         """Runs the command line against a host's own daemon; Failed where its exit status is not 0."""
         self._story.append((time.time(), " ".join(arguments)[:100]))
@@ -78,10 +78,11 @@ class Cluster:
             "FAIRWAY_CONFIG": str(self.folder / "config"),
             "NO_COLOR": "1",
         }
-        if arguments[0] in WITH_THREADS or threading.current_thread() is not threading.main_thread():
+        if cwd or arguments[0] in WITH_THREADS or threading.current_thread() is not threading.main_thread():
             done = subprocess.run(
                 [sys.executable, "-m", "cli.main", *arguments],
                 env=os.environ | environment,
+                cwd=cwd,
                 input=text_in,
                 capture_output=True,
                 text=True,
