@@ -172,7 +172,6 @@ OPTION_HINTS: Mapping[tuple[str, str], str] = {
     ("", "--namespace"): _NO_NAMESPACES,
     ("", "-n"): _NO_NAMESPACES,
     ("deploy", "--dry-run"): "`fairway plan` shows what a deploy would change",
-    ("deploy", "--force-recreate"): "`fairway restart` replaces the tasks of an app or service",
     ("deploy", "--scale"): "`fairway scale SERVICE=N` does this after the deploy",
     ("deploy", "--with-registry-auth"): "`fairway registry login` gives the cluster the password of a registry",
     ("ps", "--filter"): "name an app, service or task instead: fairway ps shop/web",

@@ -169,7 +169,7 @@ class Endpoint:
     standby: bool = False  # not ready only because it is not the primary
     avoided: bool = False  # its host is silent: it gets no new connections here, but keeps its names and UDP flows
     runs_nginx: bool = False
-    ipv6_only: bool = False  # one of its TCP ports takes no IPv4
+    ipv6_only: bool = False  # one of its ports takes no IPv4
 
 
 @dataclass(frozen=True, slots=True)

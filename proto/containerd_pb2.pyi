@@ -407,6 +407,51 @@ class DeleteLeaseRequest(_message.Message):
 Global___DeleteLeaseRequest: _TypeAlias = DeleteLeaseRequest  # noqa: Y015
 
 @_typing.final
+class LeaseResource(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    type: _builtins.str
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        type: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "type", b"type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LeaseResource: _TypeAlias = LeaseResource  # noqa: Y015
+
+@_typing.final
+class AddLeaseResourceRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    @_builtins.property
+    def resource(self) -> Global___LeaseResource: ...
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        resource: Global___LeaseResource | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["resource", b"resource"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "resource", b"resource"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AddLeaseResourceRequest: _TypeAlias = AddLeaseResourceRequest  # noqa: Y015
+
+@_typing.final
 class ListLeasesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -943,6 +943,7 @@ class DeployAppRequest(_message.Message):
     IMAGE_DIGESTS_FIELD_NUMBER: _builtins.int
     FROM_RELEASE_FIELD_NUMBER: _builtins.int
     LIFETIME_MS_FIELD_NUMBER: _builtins.int
+    FORCE_RECREATE_FIELD_NUMBER: _builtins.int
     RENEW_ANONYMOUS_VOLUMES_FIELD_NUMBER: _builtins.int
     ONLY_SERVICES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
@@ -951,6 +952,8 @@ class DeployAppRequest(_message.Message):
     """also where the app comes from another project"""
     lifetime_ms: _builtins.int
     """makes a new app a preview; 0: a preview keeps the lifetime that it has"""
+    force_recreate: _builtins.bool
+    """needs feature level 15"""
     renew_anonymous_volumes: _builtins.bool
     """needs feature level 13"""
     @_builtins.property
@@ -993,12 +996,13 @@ class DeployAppRequest(_message.Message):
         image_digests: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         from_release: _releases_pb2.ReleaseName | None = ...,
         lifetime_ms: _builtins.int = ...,
+        force_recreate: _builtins.bool = ...,
         renew_anonymous_volumes: _builtins.bool = ...,
         only_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "commit", b"commit", "from_release", b"from_release", "origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "commit", b"commit", "from_release", b"from_release", "image_digests", b"image_digests", "images_to_build", b"images_to_build", "lifetime_ms", b"lifetime_ms", "only_services", b"only_services", "origin", b"origin", "renew_anonymous_volumes", b"renew_anonymous_volumes", "request_id", b"request_id", "take_over", b"take_over"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "commit", b"commit", "force_recreate", b"force_recreate", "from_release", b"from_release", "image_digests", b"image_digests", "images_to_build", b"images_to_build", "lifetime_ms", b"lifetime_ms", "only_services", b"only_services", "origin", b"origin", "renew_anonymous_volumes", b"renew_anonymous_volumes", "request_id", b"request_id", "take_over", b"take_over"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

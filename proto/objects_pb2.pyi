@@ -1805,6 +1805,7 @@ class Service(_message.Message):
     STOPPED_FIELD_NUMBER: _builtins.int
     STOPPED_GENERATION_FIELD_NUMBER: _builtins.int
     RENEWED_GENERATION_FIELD_NUMBER: _builtins.int
+    RESTART_OF_FIELD_NUMBER: _builtins.int
     HOSTNAMES_FIELD_NUMBER: _builtins.int
     REMOVED_IN_ORDER_FIELD_NUMBER: _builtins.int
     app: _builtins.str
@@ -1835,6 +1836,8 @@ class Service(_message.Message):
     """its generation at that stop; 0 once a task has started again"""
     renewed_generation: _builtins.int
     """its tasks begin with new anonymous volumes; needs feature level 13"""
+    restart_of: _builtins.int
+    """if `spec.restarted` is its generation: the last one that was more than a restart"""
     removed_in_order: _builtins.bool
     """it is removed with a dependency or a dependant, and keeps its name until it is gone"""
     @_builtins.property
@@ -1889,12 +1892,13 @@ class Service(_message.Message):
         stopped: _builtins.bool = ...,
         stopped_generation: _builtins.int = ...,
         renewed_generation: _builtins.int = ...,
+        restart_of: _builtins.int = ...,
         hostnames: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
         removed_in_order: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "meta", b"meta", "rollout", b"rollout", "spec", b"spec", "traffic", b"traffic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "hostnames", b"hostnames", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removed_in_order", b"removed_in_order", "removing", b"removing", "renewed_generation", b"renewed_generation", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "stopped", b"stopped", "stopped_generation", b"stopped_generation", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "hostnames", b"hostnames", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removed_in_order", b"removed_in_order", "removing", b"removing", "renewed_generation", b"renewed_generation", "restart_of", b"restart_of", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "stopped", b"stopped", "stopped_generation", b"stopped_generation", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2287,6 +2291,8 @@ class Task(_message.Message):
     HOSTNAME_FIELD_NUMBER: _builtins.int
     BY_SERVICE_STOP_FIELD_NUMBER: _builtins.int
     RUNS_NGINX_FIELD_NUMBER: _builtins.int
+    LAYER_FIELD_NUMBER: _builtins.int
+    SCAN_ASKED_UNIX_MS_FIELD_NUMBER: _builtins.int
     REVISION_ID_FIELD_NUMBER: _builtins.int
     SPEC_REPLICAS_FIELD_NUMBER: _builtins.int
     SPEC_RESTARTED_FIELD_NUMBER: _builtins.int
@@ -2336,6 +2342,10 @@ class Task(_message.Message):
     """it was told to stop because an operator stopped its service"""
     runs_nginx: _builtins.bool
     """it gets one address for a name; set with its host, from feature level 14"""
+    layer: _builtins.str
+    """id of the first task that had its writable layer; empty: it is new"""
+    scan_asked_unix_ms: _builtins.int
+    """when the leader last asked for `status.written` to be brought up to date"""
     revision_id: _builtins.str
     """Only in the store, from feature level 9. Replies and hosts get `spec` instead.
     of the TaskRevision that has its spec
@@ -2408,13 +2418,15 @@ class Task(_message.Message):
         hostname: _builtins.str = ...,
         by_service_stop: _builtins.bool = ...,
         runs_nginx: _builtins.bool = ...,
+        layer: _builtins.str = ...,
+        scan_asked_unix_ms: _builtins.int = ...,
         revision_id: _builtins.str = ...,
         spec_replicas: _builtins.int = ...,
         spec_restarted: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "by_service_stop", b"by_service_stop", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "hostname", b"hostname", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "runs_nginx", b"runs_nginx", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "by_service_stop", b"by_service_stop", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "hostname", b"hostname", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "layer", b"layer", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "runs_nginx", b"runs_nginx", "scan_asked_unix_ms", b"scan_asked_unix_ms", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__interrupted: _TypeAlias = _typing.Literal["interrupted"]  # noqa: Y015
     _WhichOneofArgType__interrupted: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted"]  # noqa: Y015
@@ -2509,6 +2521,27 @@ Global___Absence: _TypeAlias = Absence  # noqa: Y015
 class TaskStatus(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    class _Written:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _WrittenEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[TaskStatus._Written.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        WRITTEN_NOTHING: TaskStatus._Written.ValueType  # 0
+        """also once the layer has been passed on or given up"""
+        WRITTEN_SCRATCH: TaskStatus._Written.ValueType  # 1
+        """only temporary files, and those of its start"""
+        WRITTEN_DATA: TaskStatus._Written.ValueType  # 2
+
+    class Written(_Written, metaclass=_WrittenEnumTypeWrapper):
+        """to its writable layer"""
+
+    WRITTEN_NOTHING: TaskStatus.Written.ValueType  # 0
+    """also once the layer has been passed on or given up"""
+    WRITTEN_SCRATCH: TaskStatus.Written.ValueType  # 1
+    """only temporary files, and those of its start"""
+    WRITTEN_DATA: TaskStatus.Written.ValueType  # 2
+
     STATE_FIELD_NUMBER: _builtins.int
     READY_FIELD_NUMBER: _builtins.int
     HEALTH_FIELD_NUMBER: _builtins.int
@@ -2533,6 +2566,9 @@ class TaskStatus(_message.Message):
     UNTRIED_PORTS_FIELD_NUMBER: _builtins.int
     IPV6_ONLY_FIELD_NUMBER: _builtins.int
     SPARED_FIELD_NUMBER: _builtins.int
+    WRITTEN_FIELD_NUMBER: _builtins.int
+    UP_UNIX_MS_FIELD_NUMBER: _builtins.int
+    SCAN_ANSWERED_UNIX_MS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     ready: _builtins.bool
     """may get traffic"""
@@ -2559,9 +2595,15 @@ class TaskStatus(_message.Message):
     hand_over_problem: _builtins.str
     """why its hand_over command has failed, while it is asked for"""
     ipv6_only: _builtins.bool
-    """one of its TCP ports takes no IPv4; preset from its predecessor"""
+    """one of its ports takes no IPv4; preset from its predecessor"""
     spared: _builtins.bool
     """it is unhealthy, and its host lets it run for the reason in `message`"""
+    written: Global___TaskStatus.Written.ValueType
+    """preset from the task whose layer it takes over"""
+    up_unix_ms: _builtins.int
+    """when its start was over; 0: it has not been ready"""
+    scan_answered_unix_ms: _builtins.int
+    """the last `Task.scan_asked_unix_ms` that `written` takes into account"""
     @_builtins.property
     def hindrances(self) -> _containers.RepeatedScalarFieldContainer[Global___Hindrance.ValueType]:
         """of a pending task: what keeps hosts from it, as far as planners act on it"""
@@ -2611,10 +2653,13 @@ class TaskStatus(_message.Message):
         untried_ports: _abc.Iterable[_builtins.int] | None = ...,
         ipv6_only: _builtins.bool = ...,
         spared: _builtins.bool = ...,
+        written: Global___TaskStatus.Written.ValueType = ...,
+        up_unix_ms: _builtins.int = ...,
+        scan_answered_unix_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk_stop", b"disk_stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "state", b"state", "untried_ports", b"untried_ports"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "scan_answered_unix_ms", b"scan_answered_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "state", b"state", "untried_ports", b"untried_ports", "up_unix_ms", b"up_unix_ms", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

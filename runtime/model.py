@@ -88,6 +88,7 @@ class ContainerRequest:
     spec: objects_pb2.ContainerSpec
     resources: objects_pb2.Resources
     labels: Mapping[str, str] = field(default_factory=dict)
+    layer: str = ""  # key of a kept writable layer of the same image; empty: its id is the key
     hostname: str = ""  # empty: the first 12 characters of the id
     network_namespace: Path | None = None  # None: a new one with nothing but loopback, or with spec.host_network none
     mounts: tuple[BindMount | TmpfsMount, ...] = ()

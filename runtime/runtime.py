@@ -30,6 +30,7 @@ from runtime.containerd.connection import Connection
 from runtime.containerd.containers import Containers
 from runtime.containerd.events import EventFan, Subscription, decode
 from runtime.containerd.fifos import FifoKeeper
+from runtime.containerd.layers import Layers
 from runtime.errors import MissingFeature, NotFound, RuntimeFailure, TimedOut, Unavailable
 from runtime.exec.attach import AttachSession
 from runtime.exec.exec import ExecSession, ProcessRequest
@@ -39,6 +40,7 @@ from runtime.images.manifests import host_architecture
 from runtime.images.space import ImageSpaces
 from runtime.images.store import ImageStore
 from runtime.images.users import ProcessUser
+from runtime.inside.written import LayerEntry, Written, classify, entries_of
 from runtime.logs import policy as log_policy
 from runtime.logs.choice import ALL, LogChoice
 from runtime.logs.lines import LogLines
@@ -231,9 +233,18 @@ class Runtime:
             raise NotFound(f"container {container_id} does not run")
         return process.pid
 
-    async def writable_layer(self, container_id: str) -> Path | None:
-        """The folder that holds what a container has written, if there is one. Raises NotFound."""
-        return await self._containers.writable_layer(container_id)
+    @property
+    def layers(self) -> Layers:
+        return self._containers.layers
+
+    async def written(self, layer: str, up_unix_ms: int) -> Written:
+        """Returns what a writable layer holds; see runtime/inside/written.py. Raises NotFound."""
+        if (folder := await self.layers.folder(layer)) is None:
+            return objects_pb2.TaskStatus.WRITTEN_SCRATCH
+        return await trio.to_thread.run_sync(classify, self._entries_of(folder), up_unix_ms, abandon_on_cancel=True)
+
+    def _entries_of(self, layer: Path) -> Iterator[LayerEntry]:
+        return entries_of(layer)
 
     async def stop(self, container_id: str, signal: str | int, grace_ms: int) -> ContainerExit:
         """Asks by `signal` ("": SIGTERM), waits at most `grace_ms`, then kills and waits for the end."""
@@ -269,7 +280,7 @@ class Runtime:
         raise AssertionError("subscriptions do not end")
 
     async def delete(self, container_id: str) -> None:
-        """Removes all of a container but its log, from any half-made state; kills it if it runs.
+        """Removes all of a container but its log and a kept layer, from any half-made state; kills it if it runs.
 
         What is gone already is fine. May be repeated.
         """
@@ -367,7 +378,7 @@ class Runtime:
         runtime = oci_runtimes.find(spec.isolation.runtime, self._settings.runtimes, self._settings.runc_root, owner)
         if stage is not None:
             stage.apply(oci, request.network_namespace)
-        await self._containers.create(request.id, labels, request.spec.image, oci, runtime)
+        await self._containers.create(request, labels, oci, runtime)
         try:
             mounts = await self._prepare(request)
             if stage is not None:
@@ -389,10 +400,11 @@ class Runtime:
 
     async def _prepare(self, request: ContainerRequest) -> Sequence[api.Mount]:
         """The root file system. Nearly always the image is unpacked already, so it is looked at only where not."""
+        key = request.layer or request.id
         try:
-            return await self._containers.prepare(request.id, await self.images.top_snapshot(request.image_digest))
+            return await self.layers.prepare(key, await self.images.top_snapshot(request.image_digest))
         except NotFound:
-            return await self._containers.prepare(request.id, await self.images.unpack(request.image_digest))
+            return await self.layers.prepare(key, await self.images.unpack(request.image_digest))
 
     async def _undo(self, container_id: str) -> None:
         with suppress(RuntimeFailure):  # usually there is no process yet

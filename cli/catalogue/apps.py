@@ -94,6 +94,7 @@ APPS: tuple[Command, ...] = (
                 action="store_true",
                 help="start with new anonymous volumes; the old ones go to the trash",
             ),
+            flag("--force-recreate", help="replace unchanged tasks too, and drop their files outside volumes"),
             flag("--take-over", help="replace an app of the same name that was deployed from another project"),
             DETACH,
             TIMEOUT,

@@ -30,6 +30,7 @@ from cli.targets import release_number
 from cli.transport.call_errors import refused_key
 from proto import control_pb2
 from proto.rules.levels import (
+    LAYER_LEVEL,
     LIFE_CYCLE_LEVEL,
     MONITORING_LEVEL,
     RELEASES_LEVEL,
@@ -199,6 +200,7 @@ def require_supported(cluster: Cluster, operation: str, request: control_pb2.Dep
     needed = [*levels_needed(app)]
     needed += [(RELEASES_LEVEL, "previews")] if request.lifetime_ms else []
     needed += [(TRASH_LEVEL, "renewals of anonymous volumes")] if request.renew_anonymous_volumes else []
+    needed += [(LAYER_LEVEL, "deploys with --force-recreate")] if request.force_recreate else []
     needed += [(RELEASES_LEVEL, "releases")] if request.HasField("from_release") else []
     needed += [(LIFE_CYCLE_LEVEL, "deploys of single services")] if request.only_services else []
     contents = {(file.kind, file.name): file.content for file in app.files}
@@ -235,6 +237,7 @@ def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project
         project = replace(project, mounts=[each for each in project.mounts if each.service in request.app.services])
     if options.expires is not None:
         request.lifetime_ms = option_duration_ms("--expires", options.expires, needs_unit=True)
+    request.force_recreate = getattr(options, "force_recreate", False)
     request.renew_anonymous_volumes = getattr(options, "renew_anon_volumes", False)
     if options.from_release is not None:
         if getattr(options, "pull", "") == "always" or getattr(options, "build", "") == When.ALWAYS.value:

@@ -6,6 +6,7 @@ task of the cluster.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import logging
 from collections import deque
@@ -25,6 +26,7 @@ from daemon.agent.network.withdrawals import Withdrawals
 from daemon.agent.reports import Reports
 from daemon.agent.tasks.container import ended
 from daemon.agent.tasks.debug_containers import LABEL_DEBUG
+from daemon.agent.tasks.layers import LayerRemover
 from daemon.agent.tasks.plan import ENDED
 from daemon.agent.tasks.runner import TaskHost, TaskRunner
 from daemon.agent.tasks.saved_state import SavedTaskState
@@ -99,6 +101,7 @@ class Agent:
         self._followers: Sequence[Callable[[], None]] = ()
         self._runners: dict[str, TaskRunner] = {}
         self._logs = LogAgent(runtime, view, self._runners.__contains__)
+        self._layers = LayerRemover(runtime, view)
         self._loads = loads
         self._containers: dict[str, ObservedContainer] = {}
         self._containers_known = False
@@ -271,6 +274,7 @@ class Agent:
             nursery.start_soon(self._floating.run)
             nursery.start_soon(keep_running, "task load", self._loads.run)
             nursery.start_soon(keep_running, "log removal", self._logs.run)
+            nursery.start_soon(keep_running, "layer removal", self._layers.run)
             nursery.start_soon(keep_running, "saved host state", self._save)
             nursery.start_soon(self._follow_events)
             nursery.start_soon(self._list_regularly)
@@ -289,6 +293,8 @@ class Agent:
             runner.update(None)
         for runner in runners:
             await runner.finished.wait()
+        with contextlib.suppress(RuntimeFailure):
+            await self._runtime.layers.release_all()
 
     async def stop_for_shutdown(self) -> None:
         """Stops the running containers, each after those that depend on it, and starts no others."""
@@ -327,6 +333,8 @@ class Agent:
             self._floating.changed()
         if "log" in kinds:
             self._logs.changed()
+        if "log" in kinds or "task" in kinds:
+            self._layers.changed()
         if "frontend" in kinds:
             self._loads.changed()
         self._note_withdrawals()
@@ -386,6 +394,7 @@ class Agent:
             self._runners.pop(runner.task.meta.id, None)
             self._reports.forget_task(runner.task.meta.id)
             self._logs.changed()
+            self._layers.changed()
 
     def _reported(self, runner: TaskRunner) -> None:
         if runner.status.state in ENDED and not runner.gone and runner.task.desired == objects.DESIRED_STATE_RUNNING:

@@ -59,6 +59,7 @@ async def _end_containers(runtime: Runtime) -> None:
     async with trio.open_nursery() as nursery:
         for container in await runtime.list():
             nursery.start_soon(end, container.id)
+    await runtime.layers.release_all()
 
 
 def _unmount(run_folder: Path) -> None:

@@ -1,7 +1,7 @@
 """Hands data from one task to the next: decides which task must end first, and which host has the data. Pure.
 
 Two tasks never have the same data open while one of them is being stopped, even if they belong to different
-services. The next task of a slot takes over its anonymous volumes if it is on the same host.
+services. The next task of a slot takes over its anonymous volumes and its writable layer if it is on the same host.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from daemon.state.anonymous_volumes import holder_of, is_renewed
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
+from daemon.state.layers import layer_owner
 from daemon.state.services import volume_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import (
@@ -20,6 +21,7 @@ from daemon.state.tasks import (
     ended,
     gone,
     has_local_data,
+    has_local_mounts,
     named_volumes,
     wanted,
 )
@@ -59,25 +61,35 @@ def waits_for_holder(
 
 
 def data_host(
-    draft: Draft, task: objects.Task, anonymous: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]
+    draft: Draft,
+    task: objects.Task,
+    image_digest: str,
+    anonymous: Sequence[objects.Volume],
+    nodes: Mapping[str, objects.Node],
 ) -> tuple[str, objects.Task | None]:
     """Returns the host with data that `task` may take over, if it accepts tasks or soon will again, and the task
     that still holds the data. `anonymous` has the volumes that are available to it."""
     places = [(each.node_id, holder_of(draft, each)) for each in anonymous]
     before = _last_that_ran(draft, task) if task.inherits else None
-    if before is not None and has_local_data(before):
+    if before is not None and has_local_mounts(before):
         places.append((before.node_id, None if gone(before) else before))
+    awaited = {node_id for node_id, _ in places}
+    if (owner := layer_owner(draft, task, image_digest)) is not None:
+        places.append((owner.node_id, None if gone(owner) else owner))
+        if has_local_data(owner):
+            awaited.add(owner.node_id)
     for node_id, _ in places:
         node = nodes.get(node_id, objects.Node())
         is_open = node.state == objects.NODE_STATE_READY and node.availability == objects.AVAILABILITY_ACTIVE
-        if is_open or is_temporarily_cordoned(node):
+        if is_open or (node_id in awaited and is_temporarily_cordoned(node)):
             return node_id, next((holder for host, holder in places if host == node_id and holder is not None), None)
     return "", None
 
 
 def waits_to_inherit(before: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     """Returns why the next task of a slot waits for `before`, which is being stopped."""
-    return _message(before, nodes, "it takes over the data of its volumes without a name")
+    what = "the data of its volumes without a name" if before.status.keeps_data else "its files"
+    return _message(before, nodes, f"it takes over {what}")
 
 
 def inherited(draft: Draft, task: objects.Task, node_id: str) -> str:

@@ -142,7 +142,7 @@ def prune_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[
     """Deletes the records of ended and cleaned-up tasks, except the newest few of each slot in `slots_kept`.
 
     Hosts below feature level 13 delete anonymous volumes with the record of their last task, so failed starts must not
-    push that out.
+    push that out. The same holds for a writable layer with data.
     """
     keepers: dict[int, list[str]] = {}  # by slot: the last that ran, and the last that failed with them since
     for task in sorted((each for each in tasks if each.status.keeps_data and each.slot in slots_kept), key=age_key):
@@ -152,7 +152,8 @@ def prune_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[
     for task in sorted(over, key=age_key, reverse=True):
         count = kept.get(task.slot, 0)
         if task.slot not in slots_kept or count >= HISTORY_PER_SLOT_MAX:
-            if task.meta.id not in keepers.get(task.slot, ()):
+            has_data = task.slot in slots_kept and task.status.written == objects.TaskStatus.WRITTEN_DATA
+            if not has_data and task.meta.id not in keepers.get(task.slot, ()):
                 draft.delete(task)
         else:
             kept[task.slot] = count + 1

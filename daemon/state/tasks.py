@@ -116,9 +116,24 @@ def data_mounts(spec: objects.ServiceSpec) -> list[str]:
     )
 
 
-def has_local_data(task: objects.Task) -> bool:
-    """Returns whether the task has data on its host that do not pin it there: anonymous volumes or writable paths."""
+def has_local_mounts(task: objects.Task) -> bool:
+    """Returns whether the task has anonymous volumes or writable paths of its host."""
     return task.status.keeps_data or bool(data_mounts(spec_of(task)))
+
+
+def may_stay_for_layer(spec: objects.ServiceSpec) -> bool:
+    """Returns whether data outside mounts are a reason not to move. Replicas cannot rely on such files."""
+    return spec.replicas == 1 and spec.update.order != objects.UPDATE_ORDER_START_FIRST
+
+
+def has_local_data(task: objects.Task) -> bool:
+    """Returns whether the task has data on its host that do not pin it there."""
+    in_layer = task.status.written == objects.TaskStatus.WRITTEN_DATA and may_stay_for_layer(spec_of(task))
+    return in_layer or has_local_mounts(task)
+
+
+def layer_of(task: objects.Task) -> str:
+    return task.layer or task.meta.id
 
 
 def named_volumes(spec: objects.ServiceSpec) -> list[str]:

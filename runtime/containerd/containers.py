@@ -6,7 +6,6 @@ import json
 import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import trio
@@ -16,9 +15,10 @@ from proto import containerd_pb2 as api
 from proto.process.backoff import Backoff
 from runtime.cgroups import Groups, init_pid
 from runtime.containerd.connection import Connection
+from runtime.containerd.layers import Layers
 from runtime.containerd.runtimes import OciRuntime
-from runtime.errors import AlreadyExists, NotFound, NotPossible, RuntimeFailure, Unavailable
-from runtime.model import EXIT_CODE_UNKNOWN, ContainerState, ObservedContainer, RuntimeSettings
+from runtime.errors import NotFound, NotPossible, RuntimeFailure, Unavailable
+from runtime.model import EXIT_CODE_UNKNOWN, ContainerRequest, ContainerState, ObservedContainer, RuntimeSettings
 
 log = logging.getLogger(__name__)
 
@@ -46,48 +46,23 @@ class Containers:
         self._connection = connection
         self._settings = settings
         self._groups = groups
+        self.layers = Layers(connection, settings.snapshotter)
         self._own_processes: dict[str, dict[str, Any]] = {}
 
     async def create(
-        self, container_id: str, labels: dict[str, str], image: str, spec: dict[str, Any], runtime: OciRuntime
+        self, request: ContainerRequest, labels: dict[str, str], spec: dict[str, Any], runtime: OciRuntime
     ) -> None:
         """The container, which refers to its snapshot; so it comes first, or that might be collected."""
         container = api.Container(
-            id=container_id,
+            id=request.id,
             labels=labels,
-            image=image,
+            image=request.spec.image,
             runtime=api.ContainerRuntime(name=runtime.shim, options=runtime.options),
             spec=AnyMessage(type_url=SPEC_TYPE, value=json.dumps(spec, separators=(",", ":")).encode()),
             snapshotter=self._settings.snapshotter,
-            snapshot_key=container_id,
+            snapshot_key=request.layer or request.id,
         )
         await self._connection.do("containers.v1.Containers/Create", api.CreateContainerRequest(container=container))
-
-    async def prepare(self, container_id: str, top_snapshot: str) -> Sequence[api.Mount]:
-        """The writable snapshot on top of the image's; returns the mounts of the root file system."""
-        method = "snapshots.v1.Snapshots/Prepare"
-        request = api.PrepareSnapshotRequest(
-            snapshotter=self._settings.snapshotter, key=container_id, parent=top_snapshot
-        )
-        try:
-            reply = await self._connection.unary(method, request, api.MountsResponse)
-        except AlreadyExists:
-            # Left of an earlier container of this id: nothing of it may show in the new one.
-            await self._remove_snapshot(container_id)
-            reply = await self._connection.unary(method, request, api.MountsResponse)
-        return reply.mounts
-
-    async def writable_layer(self, container_id: str) -> Path | None:
-        """The folder that holds what the container has written; None where the snapshotter has no such folder."""
-        request = api.SnapshotKeyRequest(snapshotter=self._settings.snapshotter, key=container_id)
-        reply = await self._connection.unary("snapshots.v1.Snapshots/Mounts", request, api.MountsResponse)
-        for mount in reply.mounts:
-            if mount.type == "bind":
-                return Path(mount.source)
-            for option in mount.options:
-                if option.startswith("upperdir="):
-                    return Path(option.removeprefix("upperdir="))
-        return None
 
     async def create_task(
         self,
@@ -171,7 +146,7 @@ class Containers:
         with suppress(NotFound):
             await self._connection.do("containers.v1.Containers/Delete", api.DeleteContainerRequest(id=container_id))
         self._own_processes.pop(container_id, None)
-        await self._remove_snapshot(container_id)
+        await self.layers.remove_unless_kept(container_id)
         for _ in range(CGROUP_REMOVE_TRIES_MAX):
             if await trio.to_thread.run_sync(self._groups.remove, container_id):
                 break
@@ -213,13 +188,6 @@ class Containers:
         request = api.WaitRequest(container_id=container_id)
         with suppress(RuntimeFailure):
             await self._connection.unary("tasks.v1.Tasks/Wait", request, api.WaitResponse, timeout_ms=wait_ms)
-
-    async def _remove_snapshot(self, key: str) -> None:
-        request = api.SnapshotKeyRequest(snapshotter=self._settings.snapshotter, key=key)
-        try:
-            await self._connection.do("snapshots.v1.Snapshots/Remove", request)
-        except NotFound:
-            return
 
     def _unlisted(self, container_id: str) -> api.Process | None:
         """From 2.3 on containerd leaves out tasks whose shims do not answer in time, though they may run."""

@@ -14,6 +14,7 @@ from daemon.agent.tasks.volumes import volume_ids
 from daemon.agent.volumes.anonymous import folder_id
 from daemon.node.config.sections import Config
 from daemon.node.host.view import HostView
+from daemon.state.tasks import layer_of
 from daemon.state.tenants import tenant_of
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
@@ -69,7 +70,8 @@ class WriteLocations:
         for key, task in keys.items():
             try:
                 if key not in self._layers:
-                    self._layers[key] = await self._runtime.writable_layer(key[0])
+                    layer = layer_of(task) if key[0] == task.meta.id else key[0]
+                    self._layers[key] = await self._runtime.layers.folder(layer)
                 if task.image_digest not in self._image_volumes:
                     config = await self._runtime.images.config(task.image_digest)
                     self._image_volumes[task.image_digest] = tuple(config.volumes)
@@ -108,7 +110,10 @@ class WriteLocations:
         for container_id in containers_of(task, task.status):
             yield Location(DiskStop.PLACE_DELETED_FILES, container_id), owned(None, None)
             if (layer := self._layers.get((container_id, task.status.host_restarts))) and self._containerd:
-                yield Location(DiskStop.PLACE_LAYER, container_id), owned(self._containerd, layer)
+                yield (
+                    Location(DiskStop.PLACE_LAYER, container_id),
+                    owned(self._containerd, layer, "", is_new and not task.layer),
+                )
         for volume_id, target in self._anonymous_mounts(task):
             path = self._volumes.path(volume_id)
             yield (

@@ -21,6 +21,7 @@ from daemon.agent.tasks.etc_files import TaskFolders
 from daemon.agent.tasks.hooks import TaskHooks
 from daemon.agent.tasks.init_tasks import InitTasks
 from daemon.agent.tasks.ipv6_servers import Ipv6Servers
+from daemon.agent.tasks.layers import delete_container
 from daemon.agent.tasks.listeners import Listeners
 from daemon.agent.tasks.network_mode import LOOPBACK, SELF, address_within, host_name, resolv_conf
 from daemon.agent.tasks.permissions import HostGuard
@@ -44,7 +45,8 @@ from daemon.agent.tasks.volumes import (
 )
 from daemon.node.host.view import HostView
 from daemon.node.identity.variable_sealing import is_sealed
-from daemon.state.tasks import gone, stop_grace_ms
+from daemon.state.services import is_job
+from daemon.state.tasks import gone, layer_of, stop_grace_ms
 from net.addresses import GATEWAY_ADDRESS
 from net.errors import NetworkError
 from net.network import Network
@@ -53,6 +55,7 @@ from runtime.errors import AlreadyExists, CannotStart, NotFound, RuntimeFailure
 from runtime.health.healthcheck import effective
 from runtime.health.probes import AT_ONCE_MAX as PROBES_AT_ONCE_MAX
 from runtime.health.probes import Way
+from runtime.inside.written import Written
 from runtime.model import BindMount, ContainerExit, ContainerRequest, ObservedContainer, TmpfsMount
 from runtime.oci import build as oci_spec
 from runtime.runtime import Runtime
@@ -216,6 +219,7 @@ class ContainerHost:
                 LABEL_APP: task.app,
                 LABEL_TENANT: task.meta.tenant,
             },
+            layer=task.layer,
             hostname=hostname,
             network_namespace=namespace,
             mounts=mounts,
@@ -424,19 +428,26 @@ class ContainerHost:
         """See TaskHost."""
         return await self._project_files.changed(task)
 
-    async def reset(self, task: objects.Task) -> None:
+    async def written(self, task: objects.Task, up_unix_ms: int) -> Written:
+        """See TaskHost. The layers of an isolated tenant's stopped tasks would escape its quota."""
+        if not (is_job(task.spec) or self._guard.is_isolated(task)):
+            with contextlib.suppress(NotFound):
+                return await self._runtime.written(layer_of(task), up_unix_ms)
+        return objects.TaskStatus.WRITTEN_NOTHING
+
+    async def reset(self, task: objects.Task, keeps_layer: bool) -> None:
         """See TaskHost."""
-        await self._remove_container(task)
+        await self._remove_container(task, keeps_layer)
         self._folders.remove(task.meta.id)
 
-    async def _remove_container(self, task: objects.Task) -> None:
-        await self._runtime.delete(task.meta.id)
+    async def _remove_container(self, task: objects.Task, keeps_layer: bool) -> None:
+        await delete_container(self._runtime, task, keeps_layer)
         await self._init_tasks.remove(task)
         await self._network.delete_task_network(task.meta.id)
 
-    async def clean_up(self, task: objects.Task) -> None:
+    async def clean_up(self, task: objects.Task, keeps_layer: bool) -> None:
         """See TaskHost."""
-        await self._remove_container(task)
+        await self._remove_container(task, keeps_layer)
         await self._volumes.release(task.meta.id)
         await self._anonymous.close(task)
         self._filled.pop(task.meta.id, None)

@@ -50,6 +50,7 @@ class InitTasks:
                 request,
                 id=log_ids.of_init(task.meta.id, number),
                 image_digest=digest,
+                layer="",
                 spec=spec_of(task.spec.container, init),
                 labels={**request.labels, LABEL_INIT: str(number)},
             )

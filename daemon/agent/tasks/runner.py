@@ -6,6 +6,7 @@ no leader answers. A runner can start at any point of a task's life, as it does 
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Callable, Sequence
 from copy import deepcopy
@@ -22,11 +23,15 @@ from daemon.agent.tasks.role import RoleHost, TaskRole
 from daemon.agent.tasks.start_progress import StartProgress
 from daemon.agent.tasks.volumes import FenceKill
 from daemon.state.disk_use import stop_message
+from daemon.state.layers import is_worth_keeping
 from daemon.state.tasks import Restart
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
 from proto.process.backoff import Backoff
+from proto.process.signals import Signal
 from proto.rules.primary import has_primary_probe, is_ready_for_clients
+from runtime.errors import RuntimeFailure
+from runtime.inside.written import Written
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
 from spec.zones import is_kept
 
@@ -37,6 +42,9 @@ BACK_OFF_S_MIN = 0.2
 BACK_OFF_S_MAX = 10.0
 LINGER_S_MAX = 3.0  # for clients that are connected still
 MESSAGE_CHARACTERS_MAX = 500
+START_MS_MIN = 2_000  # a task without ports or checks is ready before its program has started
+START_MS_ASSUMED = 60_000  # of a task that became ready under an earlier version
+SCAN_INTERVAL_S = 600.0  # of the writable layer, until it has data
 KILLED = 137  # exit code after SIGKILL
 STOPPED_BY_OPERATOR = "stopped by an operator"
 # A restarted daemon finds tasks in these states not ready, but perhaps not withdrawn yet.
@@ -86,10 +94,13 @@ class TaskHost(RoleHost, Protocol):
     def fence_kill(self, task_id: str, /) -> FenceKill | None:
         """Returns why the fence killed a task, if it did."""
 
-    async def clean_up(self, task: objects.Task) -> None:
+    async def written(self, task: objects.Task, up_unix_ms: int) -> Written:
+        """Scans the task's writable layer. Raises RuntimeFailure."""
+
+    async def clean_up(self, task: objects.Task, keeps_layer: bool) -> None:
         """Removes the container, network and files, if they exist."""
 
-    async def reset(self, task: objects.Task) -> None:
+    async def reset(self, task: objects.Task, keeps_layer: bool) -> None:
         """Removes container and network for another start. Data and secrets stay."""
 
     def linger_s(self, task: objects.Task) -> float:
@@ -142,6 +153,9 @@ class TaskRunner:
         # Balancers, including this host's own, may not have seen this status yet, and may still send to the task.
         self._was_ready = self.status.ready or self.status.state in MAY_HAVE_CLIENTS
         self._wake = trio.Event()
+        self._scan_asked = Signal()
+        if self.status.ready and not self.status.up_unix_ms:
+            self.status.up_unix_ms = min(self.status.started_unix_ms + START_MS_ASSUMED, now_unix_ms())
         self._role = TaskRole(host, self._wait_withdrawn, self._note_hand_over)
 
     def update(self, task: objects.Task | None) -> None:
@@ -151,6 +165,8 @@ class TaskRunner:
             self.task = task
             self._report_if_misjudged()
             self._role.update(task, self.status.primary)
+            if self._owes_scan:
+                self._scan_asked.set()
         if desired != self._desired:
             self._desired = desired
             self._wake.set()
@@ -227,6 +243,36 @@ class TaskRunner:
 
     async def run(self) -> None:
         """Steps until nothing of the task is left on the host; `gone` is true then."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._scan_regularly)
+            await self._take_steps()
+            nursery.cancel_scope.cancel()
+
+    @property
+    def _owes_scan(self) -> bool:
+        return self.task.scan_asked_unix_ms != self.status.scan_answered_unix_ms
+
+    async def _scan_regularly(self) -> None:
+        """Reports what the running task has written when the leader asks, and when it first has data."""
+        while True:
+            if not self._owes_scan:
+                with trio.move_on_after(SCAN_INTERVAL_S):
+                    await self._scan_asked.next.wait()
+            asked_unix_ms, before = self.task.scan_asked_unix_ms, self.status.written
+            with contextlib.suppress(RuntimeFailure):
+                await self._scan()
+            if self._owes_scan or before != self.status.written == objects.TaskStatus.WRITTEN_DATA:
+                self.status.scan_answered_unix_ms = asked_unix_ms
+                self._reported(self)
+
+    async def _scan(self) -> None:
+        status = self.status
+        if status.up_unix_ms and status.written != status.WRITTEN_DATA:
+            written = await self._host.written(self.task, status.up_unix_ms)
+            if status.state not in ENDED:
+                status.written = max(status.written, written)
+
+    async def _take_steps(self) -> None:
         backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
         while True:
             self._wake = trio.Event()
@@ -283,11 +329,12 @@ class TaskRunner:
                 message = "its container is gone: the host went down or lost it"
                 await self._end_or_restart(objects.TASK_STATE_FAILED, message)
             case Step.RECORD_EXIT:
+                await self._scan()
                 await self._end_or_restart(*self._outcome(await self._host.losses(self.task)))
             case Step.CLEAN_UP:
                 if self.status.state == objects.TASK_STATE_LOST:
                     self._note_fence_kill()
-                await self._host.clean_up(self.task)
+                await self._host.clean_up(self.task, keeps_layer=bool(self.status.written))
                 self._container, self._observed, self._cleaned = Container.ABSENT, None, True
 
     async def _end_or_restart(self, state: objects.TaskState.ValueType, message: str, ran: bool = True) -> None:
@@ -308,7 +355,10 @@ class TaskRunner:
 
     async def _start_again(self) -> None:
         assert self._restarts is not None and self._restart is not None
-        await self._host.reset(self.task)
+        if not is_worth_keeping(self.status, self._attempt):
+            self.status.ClearField("written")
+        self.status.up_unix_ms = 0
+        await self._host.reset(self.task, keeps_layer=bool(self.status.written))
         self._container, self._observed = Container.ABSENT, None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cancel_when_unwanted, nursery.cancel_scope)
@@ -401,6 +451,8 @@ class TaskRunner:
         self._was_ready = self._was_ready or now.ready
         if now.ready:
             self._withdrawn = False
+            earliest_unix_ms = self.status.started_unix_ms + START_MS_MIN
+            self.status.up_unix_ms = self.status.up_unix_ms or max(self._now_unix_ms(), earliest_unix_ms)
         now = replace(now, message=now.message[:MESSAGE_CHARACTERS_MAX], ports=now.ports or before.ports)
         if now != before:
             assert now.ports is not None
@@ -480,6 +532,8 @@ class TaskRunner:
     def _end(self, state: objects.TaskState.ValueType, message: str) -> None:
         if self._stopped_for_disk:
             state, message = objects.TASK_STATE_FAILED, stop_message(self.task, self.status.disk_stop)
+            if self.status.disk_stop.place == DiskStop.PLACE_LAYER:
+                self.status.ClearField("written")
         self.status.ready = self.status.primary = False
         self.status.message = message[:MESSAGE_CHARACTERS_MAX]
         self.status.finished_unix_ms = self._now_unix_ms()

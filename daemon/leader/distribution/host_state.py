@@ -27,7 +27,7 @@ from daemon.state.imports import concerns_imports, region_items
 from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.site_rules import is_any_stretched
 from daemon.state.task_spec import with_spec
-from daemon.state.tasks import gone, resumable
+from daemon.state.tasks import gone, layer_of, resumable
 from daemon.state.unused_data import UNUSED_DATA
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
@@ -296,7 +296,7 @@ class HostStates:
         if isinstance(source, objects.Volume):
             return HostItem(key=key, volume=source)
         if key.startswith("log/"):
-            return HostItem(key=key)
+            return HostItem(key=key, kept_layer=_kept_layer(source))
         item = HostItem(key=key, task=with_spec(_as_its_host_sees(source)))
         self._open_variables(item.task.spec)  # type: ignore[misc]
         return item
@@ -319,6 +319,10 @@ class HostStates:
         return concerned
 
 
+def _kept_layer(task: objects.Task) -> str:
+    return layer_of(task) if gone(task) and task.status.written else ""
+
+
 def _serialised(item: HostItem) -> bytes:
     return item.SerializeToString(deterministic=True)
 
@@ -326,10 +330,12 @@ def _serialised(item: HostItem) -> bytes:
 def _differs_for_host(key: str, before: Source, after: Source) -> bool:
     """Returns whether a change must be sent to the host. What the host itself reported is sent back only in a
     complete state."""
-    if before is after or key.startswith("log/"):
+    if before is after:
         return False
     if not isinstance(before, objects.Task) or not isinstance(after, objects.Task):
         return before != after
+    if key.startswith("log/"):
+        return _kept_layer(before) != _kept_layer(after)
     known, now = objects.Task(), _as_its_host_sees(after)
     known.CopyFrom(_as_its_host_sees(before))
     known.status.CopyFrom(now.status)

@@ -43,6 +43,8 @@ class StatusMerge:
             after = deepcopy(before)
             known = after.absence.reported if resumable(after) else after.status
             merge_status(known, report.status, self.draft.now_unix_ms)
+            if after.address and report.status.state in ENDED_STATES:  # also of a task that counts as lost
+                after.status.written = report.status.written
             if report.gone and after.address:
                 if after.status.state not in ENDED_STATES:
                     after.status.state = objects.TASK_STATE_FAILED

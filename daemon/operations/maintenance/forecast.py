@@ -144,7 +144,7 @@ class Forecaster:
         if task.shares_with in known:
             return known[task.shares_with][0], "it shares namespaces with a task that cannot be replaced first"
         if temporary and has_local_data(task):
-            return Fate.WAITS, "the host has its data (a writable bind mount or an anonymous volume)"
+            return Fate.WAITS, "the host has its data (in a bind mount, an anonymous volume or its container)"
         return self._place(task)
 
     def _stands_in(self, task: objects.Task) -> bool:

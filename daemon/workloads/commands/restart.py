@@ -9,6 +9,7 @@ from daemon.leader.orchestration.services.revisions import start_rollout
 from daemon.node.errors import Kind, Refused
 from daemon.state.dependencies import waits_for
 from daemon.state.draft import Draft
+from daemon.state.layers import mark_restarted, waits_for_scan
 from daemon.state.lookup import find_service, find_services, find_tasks, require_one_app
 from daemon.state.services import is_job
 from daemon.state.task_steps import request_stop
@@ -102,8 +103,7 @@ def _restarted(
     store: Store, service: objects.Service, why: str, now_unix_ms: int, together: int = 1
 ) -> objects.Service:
     after = deepcopy(service)
-    # The number makes the version another one, so none of the tasks that run can be taken over into it.
-    after.spec.restarted = service.generation + 1
+    mark_restarted(service, after)
     start_rollout(service, after, [why], now_unix_ms, together=together)
     after.rollout.released = not _update_waits(store, service)  # the restart itself waits for no other service
     return after
@@ -124,6 +124,7 @@ def _restart_task(draft: Draft, target: str) -> control.RestartReply:
         raise Refused(f"the service of {target} is gone", Kind.NOT_POSSIBLE)
     _checked_name(service)
     for task in found:  # two of them while one replaces the other
+        waits_for_scan(draft, task)  # its successor does the waiting
         edited = draft.edit(task)
         request_stop(edited, RESTARTED)
         edited.ClearField("absence")  # a lost task is not to be resumed

@@ -65,6 +65,7 @@ def plan_deploy(
     pins: Pins = NO_PINS,
     is_copy: bool = False,
     renews_volumes: bool = False,
+    recreates: bool = False,
     only: Collection[str] = (),
 ) -> tuple[control.PlanAppReply, objects.App]:
     """Drafts a deploy, and returns the description of its changes and the app as it will be stored.
@@ -72,7 +73,8 @@ def plan_deploy(
     `files`: the app's own secrets and configs, ready to be stored. `origin`: where the app's files come from, if
     known. `checked`: the app has passed `check_app`. `images_to_build`: given for `fairway plan`; see `note_images`.
     `is_copy`: the app is meant to run beside another one of the same files. `renews_volumes`: services get new
-    anonymous volumes. `only`: deploys these services and their dependencies, and leaves all others as they are.
+    anonymous volumes. `recreates`: they get new tasks, without the files of the old ones. `only`: deploys these
+    services and their dependencies, and leaves all others as they are.
 
     Raises Refused: INVALID for a bad spec, CONFLICT for a port that another app publishes, EXHAUSTED if an address
     pool or the tenant's quota is used up, NOT_POSSIBLE while the app's volumes are being removed.
@@ -112,6 +114,7 @@ def plan_deploy(
         cipher,
         find_image,
         renews_volumes,
+        recreated=(only or app.services) if recreates else (),
         starts_stopped=True,
         keeps_others=bool(only),
     ).plan()

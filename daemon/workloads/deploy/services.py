@@ -7,7 +7,7 @@ removed; the orchestrator stops their tasks and deletes them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
 
@@ -16,6 +16,7 @@ from daemon.node.identity.variable_sealing import VariableCipher, is_sealed
 from daemon.state.anonymous_volumes import of_service
 from daemon.state.draft import Draft
 from daemon.state.host_listeners import check_listeners
+from daemon.state.layers import mark_restarted
 from daemon.state.ports import PortLeases, settle_vip
 from daemon.state.releases import key_of
 from daemon.state.services import is_global, is_job, slots_of
@@ -47,6 +48,7 @@ class ServiceChanges:
     cipher: VariableCipher
     find_image: Callable[[str], objects.Image | None] = lambda _: None
     renews_volumes: bool = False
+    recreated: Container[str] = ()  # names of services that start from their images again
     starts_stopped: bool = False
     keeps_others: bool = False  # those that `app` lacks
 
@@ -94,7 +96,7 @@ class ServiceChanges:
         if not before.removing and (reasons := rerun_reasons(before, tasks)):
             return reasons
         if other := restarted_with(after.spec, self._replaced):
-            after.spec.restarted = before.generation + 1
+            mark_restarted(before, after)
             return [f"restarted with {other}, which it depends on"]
         return []
 
@@ -142,8 +144,11 @@ class ServiceChanges:
         others = completion_changes(before.spec, spec)
         others += image_change(before.spec, before.image_digest, spec, after.image_digest)
         if renews := self.renews_volumes and bool(of_service(self.draft, before)):
-            after.spec.restarted = before.generation + 1
+            mark_restarted(before, after, recreates=True)
             others.append("its anonymous volumes are renewed")
+        elif name in self.recreated:
+            mark_restarted(before, after, recreates=True)
+            others.append("--force-recreate")
         if not of_spec and not others:
             others = self.further_reasons(before, after)
         if reasons := [*of_spec, *others]:

@@ -80,6 +80,7 @@ def plan_request(
             cipher=by.cipher,
             pins=pins,
             is_copy=is_copy,
+            recreates=request.force_recreate,
             renews_volumes=request.renew_anonymous_volumes,
             only=request.only_services,
         )

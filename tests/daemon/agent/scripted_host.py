@@ -62,7 +62,10 @@ class ScriptedHost:
     def fence_kill(self, task_id: str) -> FenceKill | None:
         return self.kill
 
-    async def clean_up(self, task: objects.Task) -> None:
+    async def written(self, task: objects.Task, up_unix_ms: int) -> int:
+        return objects.TaskStatus.WRITTEN_NOTHING
+
+    async def clean_up(self, task: objects.Task, keeps_layer: bool) -> None:
         if self.clean_up_failures:
             self.clean_up_failures -= 1
             raise OSError("busy")

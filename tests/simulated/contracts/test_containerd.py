@@ -11,7 +11,7 @@ from typing import TypeVar
 import pytest
 
 from lab import cgroups
-from proto.objects_pb2 import ContainerSpec, Resources
+from proto.objects_pb2 import ContainerSpec, Resources, TaskStatus
 from runtime import errors
 from runtime.exec.exec import ExecSession
 from runtime.inside import usage
@@ -155,6 +155,35 @@ async def failure(call: Awaitable[object]) -> type[errors.RuntimeFailure]:
     with pytest.raises(errors.RuntimeFailure) as raised:
         await call
     return raised.type
+
+
+def test_a_kept_layer_outlasts_its_container_and_a_reboot(rig: Rig) -> None:
+    first = request_for(rig.image, "sh", "-c", "echo saved >/file")
+
+    async def exit_code(runtime: Runtime) -> int:
+        async with running(runtime, request := request_for(rig.image, "cat", "/file", layer=first.id)):
+            return (await runtime.wait(request.id)).exit_code
+
+    async def write(runtime: Runtime) -> None:
+        async with running(runtime, idle := request_for(rig.image, "sleep", "1000", spec=INIT)):
+            assert await runtime.written(idle.id, 0) == TaskStatus.WRITTEN_NOTHING
+        async with running(runtime, first):
+            end = await runtime.wait(first.id)
+            assert await runtime.written(first.id, end.unix_ms) == TaskStatus.WRITTEN_SCRATCH
+            assert await runtime.written(first.id, 0) == TaskStatus.WRITTEN_DATA
+            await runtime.layers.keep(first.id)
+            assert await failure(exit_code(runtime)) is errors.NotPossible
+        await runtime.spaces.drop_loose()
+
+    async def read(runtime: Runtime) -> None:
+        assert await runtime.layers.kept() == {first.id}
+        assert await exit_code(runtime) == await exit_code(runtime) == 0
+        await runtime.layers.release(first.id)
+        assert await failure(runtime.layers.folder(first.id)) is errors.NotFound
+
+    rig.run(write)
+    rig.reboot()
+    rig.run(read)
 
 
 def test_failed_create_leaves_nothing(rig: Rig, tmp_path: Path) -> None:

@@ -28,7 +28,17 @@ from daemon.state.draft import Draft
 from daemon.state.migration import READY_MS_MAX, begin_move, is_move, is_rebalancing_enabled
 from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import age_key, assigned, data_mounts, ended, named_volumes, pending, settled, wanted
+from daemon.state.tasks import (
+    age_key,
+    assigned,
+    data_mounts,
+    ended,
+    has_local_data,
+    named_volumes,
+    pending,
+    settled,
+    wanted,
+)
 from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
@@ -62,7 +72,7 @@ def why_unmovable(draft: Draft, service: objects.Service, nodes: Mapping[str, ob
         return "its tasks run to their end" if is_job(spec) else "it has one task on each host"
     if is_companion(spec):
         return f"its tasks are where those of {owner_name(spec)} are, whose {format_shared(spec)} they share"
-    if stops_first(spec) or data_mounts(spec) or any(task.status.keeps_data for task in tasks if wanted(task)):
+    if stops_first(spec) or data_mounts(spec) or any(has_local_data(task) for task in tasks if wanted(task)):
         return "its tasks keep data in volumes, or are the only ones of their slots"
     for other in sharing_services(draft, service):
         if _has_host_requirements(other.spec):

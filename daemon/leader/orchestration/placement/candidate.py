@@ -14,6 +14,7 @@ from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
 from daemon.state.handover import data_host, inherited, waits_for_holder, waits_to_inherit
 from daemon.state.images import SHARED, find_image, image_of_digest, missing_image, replaced_image, scopes_for
+from daemon.state.layers import take_layer
 from daemon.state.pending_reasons import PER_NODE_MAX, Refusal
 from daemon.state.permissions import permissions_of, scope_on
 from daemon.state.rehearsal import is_rehearsal
@@ -82,7 +83,7 @@ def candidate_of(
     anonymous = available_to(draft, task, image)
     if closed := next(filter(None, (unavailable_reason(each, nodes) for each in anonymous)), ""):
         return closed
-    home, before = data_host(draft, task, anonymous, nodes)
+    home, before = data_host(draft, task, image.manifest_digest, anonymous, nodes)
     if home and is_temporarily_cordoned(nodes[home]):
         return f"waits for {nodes[home].meta.name}, which has its data and is in maintenance"
     if before is not None and not wanted(before):
@@ -197,6 +198,7 @@ def assign(
     succeed(draft, edited, candidate.image)
     hand_to(draft, task, candidate.image, node.meta.id)
     edited.image_digest = candidate.image.manifest_digest
+    take_layer(draft, edited)
     digests = {}
     for position, init in enumerate(spec_of(task).container.init_tasks):
         if not init.image_digest and (image := find_image(draft.store, scopes_for(draft.store, task), init.image)):

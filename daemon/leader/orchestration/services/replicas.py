@@ -52,9 +52,11 @@ from daemon.state.allocator import clash, host_ports
 from daemon.state.budget import may_disrupt, update_wait
 from daemon.state.companions import is_companion
 from daemon.state.constraint_violations import misfits
+from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.disconnected import kept_slots
 from daemon.state.draft import CHANGES_MAX, Draft
 from daemon.state.images import is_fetching_images
+from daemon.state.layers import created_generation, give_up_layers, waits_for_scan
 from daemon.state.migration import abandon_failed_move, is_move
 from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, hindered_by
 from daemon.state.primaries import claims_role, expire_hand_overs, hand_over_first
@@ -78,7 +80,8 @@ from daemon.state.tasks import (
     assigned,
     done_well,
     ended,
-    has_local_data,
+    has_local_mounts,
+    may_stay_for_layer,
     named_volumes,
     serving,
     settled,
@@ -213,6 +216,7 @@ def plan_service(
     if filled or not away:  # else its rollout would be done before any task has tried the new version
         _update(draft, slots, len(filled), closed_slots(service, hosts))
     _drain(draft, slots, nodes)
+    give_up_layers(draft, draft.tasks_of(service.meta.id, planned))
     prune_tasks(draft, draft.tasks_of(service.meta.id, planned), remembered)
 
 
@@ -447,7 +451,15 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
     def turn(slot: int) -> tuple[bool, bool, bool, int]:
         return slot in closed, claims_role(slots.wanted[slot][-1]), _costs_a_ready_task(slots, slot), slot
 
-    for slot in sorted(outdated, key=turn):
+    def hold_delay() -> None:
+        if not unsettled and rollout_unfinished(slots.service):  # nothing has begun, so `delay` has still passed
+            draft.edit(slots.service).rollout.settled_unix_ms = settled_unix_ms
+
+    outdated.sort(key=turn)
+    if _waits_for_scans(draft, slots, outdated[: max(min(room, slots.limits.at_once - unsettled), 0)]):
+        hold_delay()
+        return
+    for slot in outdated:
         if draft.full or room <= 0:
             return
         if slot in fetching or slot in kept:
@@ -458,12 +470,20 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
         has_turn = not claims_role(old) or counts.outdated <= claiming
         if why := update_wait(draft, slots.service, old) if has_turn else "waits until the standbys are updated":
             set_waiting_message(draft, slots.service, why)
-            if not unsettled and rollout_unfinished(slots.service):  # nothing has begun, so `delay` has still passed
-                draft.edit(slots.service).rollout.settled_unix_ms = settled_unix_ms
+            hold_delay()
             return
         unsettled += 1
         room -= 1
         _replace(draft, slots, slot, old, None, "replaced by a newer version")
+
+
+def _waits_for_scans(draft: Draft, slots: Slots, due: Iterable[int]) -> bool:
+    """Returns whether it is still open if the tasks that are restarted next have data, and so must stop first."""
+    waits = False
+    for old in (slots.wanted[slot][-1] for slot in due):
+        if _is_restarted(slots, old) and not (slots.stop_first or _stops_first(slots, old)):
+            waits |= draft.full or waits_for_scan(draft, old)
+    return waits
 
 
 def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
@@ -533,6 +553,9 @@ def _drain(draft: Draft, slots: Slots, nodes: Mapping[str, objects.Node]) -> Non
         if stops_first(spec_of(newest)) and not may_disrupt(draft, newest, nodes):
             continue
         moving += 1
+        may_stay = is_temporarily_cordoned(nodes[newest.node_id]) and may_stay_for_layer(spec_of(newest))
+        if may_stay and waits_for_scan(draft, newest):
+            continue
         like = None if slots.current(newest) else newest
         why = slots.misfits.get(newest.meta.id) or f"drain of {nodes[newest.node_id].meta.name}"
         _replace(draft, slots, slot, newest, like, why, leaves=True)
@@ -573,7 +596,12 @@ def _stops_first(slots: Slots, old: objects.Task, leaves: bool = False) -> bool:
 def _hands_over(slots: Slots, old: objects.Task) -> bool:
     """Returns whether the old task passes host-local data to the next one; never with start-first or blue/green."""
     said = slots.limits.config.order == objects.UPDATE_ORDER_START_FIRST or slots.service.HasField("traffic")
-    return not said and has_local_data(old)
+    in_layer = old.status.written == objects.TaskStatus.WRITTEN_DATA and _is_restarted(slots, old)
+    return not said and (in_layer or has_local_mounts(old))
+
+
+def _is_restarted(slots: Slots, old: objects.Task) -> bool:
+    return created_generation(slots.service) <= old.generation < slots.service.generation
 
 
 def _waits_for_image(draft: Draft, slots: Slots, old: objects.Task) -> bool:

@@ -48,6 +48,7 @@ class Container:
         self.oom_kills = 0  # of processes other than the first
         self.received_bytes = self.sent_bytes = self.read_bytes = self.written_bytes = 0
         self.files: dict[str, bytes] = {}  # outside its bind mounts
+        self.written_unix_ms: dict[str, int] = {}
         self.programs: list[Program] = []
         self._containerd = containerd
         self._first: Program | None = None
@@ -132,7 +133,7 @@ class Container:
     def write(self, path: str, data: bytes = b"", *, append: bool = False) -> None:
         data = (self.read(path) or b"") + data if append else data
         if (mounted := self._mounted(path)) is None:
-            self.files[path] = data
+            self.files[path], self.written_unix_ms[path] = data, self.host.clock.unix_ns() // 1_000_000
         else:
             mounted.parent.mkdir(parents=True, exist_ok=True)
             mounted.write_bytes(data)

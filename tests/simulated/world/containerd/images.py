@@ -50,6 +50,7 @@ def _unpacked(layer: bytes) -> tuple[str, Mapping[str, bytes]]:
 class Snapshot:
     parent: str
     files: dict[str, bytes] = field(default_factory=dict)  # with those of its parents
+    written_unix_ms: dict[str, int] = field(default_factory=dict)  # of the files that containers have written
     size_bytes: int = 0
     committed: bool = False
 
@@ -69,6 +70,7 @@ class Images:
         self.calls: dict[str, Callable[[Any, str], Any]] = {
             "introspection.v1.Introspection/Plugins": self._plugins,
             "leases.v1.Leases/Create": lambda request, _: self.leases.setdefault(request.id, set()),
+            "leases.v1.Leases/AddResource": lambda asked, _: self.leases[asked.id].add((SNAPSHOT, asked.resource.id)),
             "leases.v1.Leases/Delete": self._delete_lease,
             "leases.v1.Leases/List": lambda *_: api.ListLeasesResponse(leases=[api.Lease(id=id) for id in self.leases]),
             "content.v1.Content/Info": lambda request, _: api.ContentInfoResponse(info=self._blob(request.digest)[0]),

@@ -5,8 +5,9 @@ from __future__ import annotations
 import dataclasses
 import math
 import os
+import stat
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -29,6 +30,7 @@ from runtime.images.accounts import Accounts
 from runtime.images.manifests import host_architecture
 from runtime.images.space import ImageSpaces
 from runtime.images.store import ImageStore
+from runtime.inside.written import LayerEntry
 from runtime.logs import receivers
 from runtime.logs.live import Output
 from runtime.logs.logs import TAP_STALL_S_MAX, TaskLogs
@@ -383,6 +385,12 @@ class SimulatedRuntime(Runtime):
                 await self._create(dataclasses.replace(request, mounts=()), {"process": oci["process"]}, None)
             finally:
                 self._making.discard(request.id)
+
+    def _entries_of(self, layer: Path) -> Iterator[LayerEntry]:
+        snapshot = self._containerd.images.snapshot(layer.name)
+        for path, unix_ms in snapshot.written_unix_ms.items():
+            if path in snapshot.files:
+                yield LayerEntry(path, stat.S_IFREG, len(snapshot.files[path]), unix_ms)
 
     async def _exec(self, request: ProcessRequest) -> SimulatedExec:
         def start() -> SimulatedExec:

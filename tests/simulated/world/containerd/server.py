@@ -49,7 +49,7 @@ class Containerd:
         self.random = host.simulation.random(f"{host.name}/containerd")
         self.containers: dict[str, Container] = {}
         self.observers: list[Callable[[str, Container], None]] = []
-        self.images = Images(host, lambda: list(self.containers))
+        self.images = Images(host, lambda: [each.snapshot_key for each in self._records.values()])
         self.up = True
         self.requests: dict[str, ContainerRequest] = {}  # by id; the OCI specification does not have all of it
         self.subscribers: list[Callable[[api.Envelope | None], None]] = []  # None: the connection is over
@@ -172,7 +172,10 @@ class Containerd:
             if isinstance(mount, BindMount):
                 _check_mount(mount)
         check_program(container.process["args"][0])
-        container.files = self.images.snapshot(container.id).files
+        layer = self.images.snapshot(self._records[container.id].snapshot_key)
+        if any(each.has_task and each.files is layer.files for each in self.containers.values()):
+            self.host.simulation.fail(f"{container} shares its writable layer with another")
+        container.files, container.written_unix_ms = layer.files, layer.written_unix_ms
         container.has_task, container.pid = True, next(self._pids)
         self.tell("created", container)
         return api.CreateTaskResponse(pid=container.pid)

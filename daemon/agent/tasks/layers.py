@@ -1,0 +1,63 @@
+"""Keeps the writable layers of ended tasks for as long as a successor may take them over (daemon/state/layers.py)."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+import trio
+
+from daemon.node.host.view import HostView
+from daemon.state.tasks import layer_of
+from proto.objects_pb2 import Task
+from runtime.errors import NotFound, RuntimeFailure
+from runtime.inside.written import remove_stale_files
+from runtime.runtime import Runtime
+
+logger = logging.getLogger(__name__)
+
+PAUSE_S = 1.0  # tasks end many at a time
+RETRY_S = 60.0
+
+
+async def delete_container(runtime: Runtime, task: Task, keeps_layer: bool) -> None:
+    """Removes a task's container, and leaves its layer ready for another if asked to. Raises RuntimeFailure."""
+    layer = layer_of(task)
+    if keeps_layer:
+        await runtime.layers.keep(layer)
+    await runtime.delete(task.meta.id)
+    if not keeps_layer:
+        await runtime.layers.release(layer)
+        return
+    with suppress(NotFound):
+        if (folder := await runtime.layers.folder(layer)) is not None:
+            await trio.to_thread.run_sync(remove_stale_files, folder)
+
+
+class LayerRemover:
+    """Removes the kept layers that the leader no longer names."""
+
+    def __init__(self, runtime: Runtime, view: HostView) -> None:
+        self._runtime = runtime
+        self._view = view
+        self._wake = trio.Event()
+
+    def changed(self) -> None:
+        self._wake.set()
+
+    async def run(self) -> None:
+        while True:
+            await self._wake.wait()
+            await trio.sleep(PAUSE_S)
+            self._wake = trio.Event()
+            try:
+                kept = await self._runtime.layers.kept() if self._view.complete else set()
+                for layer in sorted(kept - self._needed()):
+                    await self._runtime.layers.release(layer)
+            except RuntimeFailure as error:
+                logger.warning("the files of ended tasks cannot be removed: %s", error)
+                await trio.sleep(RETRY_S)
+                self._wake.set()
+
+    def _needed(self) -> set[str]:
+        return {*map(layer_of, self._view.tasks), *(item.kept_layer for _, item in self._view.items_of("log"))}

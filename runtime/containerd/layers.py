@@ -1,0 +1,82 @@
+"""Manages the writable layers of containers. One that is kept has a lease, and outlasts its container."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from proto import containerd_pb2 as api
+from runtime.containerd.connection import Connection
+from runtime.errors import AlreadyExists, NotFound, NotPossible
+
+_LEASE = "kept-layer-"  # followed by the key; ImageSpaces would take Fairway's usual prefix for a leftover
+
+
+class Layers:
+    """All methods may be repeated, and raise RuntimeFailure."""
+
+    def __init__(self, connection: Connection, snapshotter: str) -> None:
+        self._connection = connection
+        self._snapshotter = snapshotter
+
+    async def prepare(self, key: str, top_snapshot: str) -> Sequence[api.Mount]:
+        """Returns the mounts of the kept layer with this key, or else of a new one on top of an image."""
+        method = "snapshots.v1.Snapshots/Prepare"
+        request = api.PrepareSnapshotRequest(snapshotter=self._snapshotter, key=key, parent=top_snapshot)
+        with suppress(AlreadyExists):
+            return (await self._connection.unary(method, request, api.MountsResponse)).mounts
+        if key in await self.kept():
+            await self._check_unshared(key)
+            return await self._mounts(key)
+        await self.remove_unless_kept(key)
+        return (await self._connection.unary(method, request, api.MountsResponse)).mounts
+
+    async def folder(self, key: str) -> Path | None:
+        """Returns the folder that holds what was written, if the snapshotter has one."""
+        for mount in await self._mounts(key):
+            if mount.type == "bind":
+                return Path(mount.source)
+            for option in mount.options:
+                if option.startswith("upperdir="):
+                    return Path(option.removeprefix("upperdir="))
+        return None
+
+    async def keep(self, key: str) -> None:
+        with suppress(AlreadyExists):
+            await self._connection.do("leases.v1.Leases/Create", api.CreateLeaseRequest(id=_LEASE + key))
+        resource = api.LeaseResource(id=key, type=f"snapshots/{self._snapshotter}")
+        request = api.AddLeaseResourceRequest(id=_LEASE + key, resource=resource)
+        await self._connection.do("leases.v1.Leases/AddResource", request)
+
+    async def kept(self) -> set[str]:
+        reply = await self._connection.unary("leases.v1.Leases/List", api.ListLeasesRequest(), api.ListLeasesResponse)
+        return {each.id.removeprefix(_LEASE) for each in reply.leases if each.id.startswith(_LEASE)}
+
+    async def release(self, key: str) -> None:
+        """Removes a kept layer, or lets it go with the container that has it."""
+        with suppress(NotFound):
+            await self._connection.do("leases.v1.Leases/Delete", api.DeleteLeaseRequest(id=_LEASE + key, sync=True))
+
+    async def release_all(self) -> None:
+        for key in await self.kept():
+            await self.release(key)
+
+    async def remove_unless_kept(self, key: str) -> None:
+        if key not in await self.kept():
+            with suppress(NotFound):
+                await self._connection.do("snapshots.v1.Snapshots/Remove", self._request(key))
+
+    async def _check_unshared(self, key: str) -> None:
+        """After a restore of the cluster's state, a container that the leader does not know may still have it."""
+        method, request = "containers.v1.Containers/List", api.ListContainersRequest()
+        reply = await self._connection.unary(method, request, api.ListContainersResponse)
+        if sum(each.snapshot_key == key for each in reply.containers) > 1:
+            raise NotPossible("another container still uses its files")
+
+    async def _mounts(self, key: str) -> Sequence[api.Mount]:
+        reply = await self._connection.unary("snapshots.v1.Snapshots/Mounts", self._request(key), api.MountsResponse)
+        return reply.mounts
+
+    def _request(self, key: str) -> api.SnapshotKeyRequest:
+        return api.SnapshotKeyRequest(snapshotter=self._snapshotter, key=key)

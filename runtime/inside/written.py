@@ -1,0 +1,71 @@
+"""Tells whether the files in a container's writable layer are data, or only what the next start would write again."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import NamedTuple
+
+from proto.objects_pb2 import TaskStatus
+
+ENTRIES_MAX = 200_000  # a layer with more counts as data
+PID_FILE_BYTES_MAX = 16
+_TEMPORARY = re.compile(
+    r"/(te?mp|\.?cache|__pycache__|logs?|sessions|\.npm|storage/framework)/"
+    r"|^/(run|var/run|var/lib/nginx)/|(\.pid|sh_history)$"
+)
+_MOUNT_POINT = re.compile(r"^/etc/(hosts|hostname|resolv\.conf)$|/docker-init$")
+
+Written = TaskStatus.Written.ValueType
+
+
+class LayerEntry(NamedTuple):
+    path: str  # in the container
+    mode: int
+    size_bytes: int
+    changed_unix_ms: int
+
+
+def classify(entries: Iterable[LayerEntry], up_unix_ms: int) -> Written:
+    """Counts a file as data if it has content, is not temporary, and changed after the container's start. Pure."""
+    found = TaskStatus.WRITTEN_NOTHING
+    for count, entry in enumerate(entries):
+        if count >= ENTRIES_MAX:
+            return TaskStatus.WRITTEN_DATA
+        if not stat.S_ISREG(entry.mode) or _MOUNT_POINT.search(entry.path):
+            continue
+        lasts = not _TEMPORARY.search(entry.path)
+        if lasts and entry.size_bytes and entry.changed_unix_ms > up_unix_ms:
+            return TaskStatus.WRITTEN_DATA
+        if lasts or entry.size_bytes:
+            found = TaskStatus.WRITTEN_SCRATCH
+    return found
+
+
+def entries_of(layer: Path) -> Iterator[LayerEntry]:
+    """Yields all that is in a layer's folder, except what vanishes meanwhile. Links are not followed. Blocks."""
+    waiting = [""]
+    while waiting:
+        folder = waiting.pop()
+        with suppress(OSError), os.scandir(f"{layer}{folder}") as entries:
+            for entry in entries:
+                with suppress(OSError):
+                    path, info = f"{folder}/{entry.name}", entry.stat(follow_symlinks=False)
+                    yield LayerEntry(path, info.st_mode, info.st_size, info.st_ctime_ns // 1_000_000)
+                    if stat.S_ISDIR(info.st_mode):
+                        waiting.append(path)
+
+
+def remove_stale_files(layer: Path) -> None:
+    """Removes the sockets and PID files of ended processes, over which many servers refuse to start. Nothing may run
+    on the layer. Blocks."""
+    for entry in islice(entries_of(layer), ENTRIES_MAX):
+        is_pid_file = stat.S_ISREG(entry.mode) and entry.path.endswith(".pid")
+        with suppress(OSError):
+            if stat.S_ISSOCK(entry.mode) or (is_pid_file and 0 < entry.size_bytes <= PID_FILE_BYTES_MAX):
+                Path(f"{layer}{entry.path}").unlink()

@@ -1,0 +1,101 @@
+"""Files outside volumes last as long as they would in a Docker container."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.simulated.lifecycle.app import DATA, SERVE, container, deploy, reboot, service
+
+FILE = "/var/lib/dashboards.db"
+
+
+def save(cluster, path=FILE):
+    cluster.sleep(3)
+    container(cluster, "web").write(path, b"saved")
+
+
+def has(cluster, path=FILE):
+    return container(cluster, "web").read(path) == b"saved"
+
+
+def layers(cluster):
+    snapshots = (each for host in cluster.hosts for each in host.containerd.images.snapshots.values())
+    return sum(not each.committed for each in snapshots)
+
+
+def stop_and_start(cluster):
+    cluster.fairway("service", "stop", "shop/web")
+    cluster.sleep(100)
+    cluster.fairway("start", "shop/web")
+
+
+def cut_power(cluster):
+    for host in cluster.hosts:
+        host.cut_power()
+    cluster.sleep(100)
+    for host in cluster.hosts:
+        host.boot()
+    cluster.wait_steady()
+
+
+EVENTS = {
+    "crash": lambda cluster: container(cluster, "web").kill(),
+    "restart": lambda cluster: cluster.fairway("restart", "shop/web"),
+    "restart of the task": lambda cluster: cluster.fairway("restart", "shop/web.1"),
+    "stop and start": stop_and_start,
+    "reboot": lambda cluster: reboot(cluster, container(cluster, "web").host),
+    "power cut": cut_power,
+}
+
+
+@pytest.mark.parametrize("size", ["one", "cluster"])
+@pytest.mark.parametrize("event", EVENTS)
+def test_data_outlast(request, size, event):
+    deploy(cluster := request.getfixturevalue(size), web=service())
+    save(cluster)
+    for _ in range(2):
+        before = container(cluster, "web")
+        EVENTS[event](cluster)
+        assert container(cluster, "web") is not before and has(cluster)
+    assert layers(cluster) == 1
+
+
+def test_a_change_a_forced_deploy_and_a_removal_drop_them(one):
+    deploy(one, web=service(volumes=DATA))
+    for options in ([], ["--force-recreate"]):
+        save(one)
+        one.fairway("restart", "shop/web")
+        deploy(one, *options, web=service(volumes=DATA, environment={"V": "2"}))
+        assert not has(one)
+        one.poll(lambda: layers(one) == 1, "the old layer is gone")
+    save(one)
+    one.fairway("rm", "shop")
+    one.poll(lambda: not layers(one), "no layer is left")
+
+
+def test_a_restart_starts_first_unless_there_are_data(one):
+    deploy(one, web=service(f"echo built >/www/assets; {SERVE}"))
+    save(one, "/tmp/upload")
+    old, overlaps = container(one, "web"), []
+    old.host.containerd.observers.append(lambda event, _: event == "started" and overlaps.append(old.running))
+    one.fairway("restart", "shop/web")
+    assert overlaps == [True]
+
+
+def test_files_that_keep_a_task_from_starting_are_dropped_unless_there_are_data(one):
+    deploy(one, web=service(f"cat /tmp/lock && exit 1; {SERVE}", expose=["8000"]))
+    save(one, "/tmp/other")
+    container(one, "web").kill()
+    assert has(one, "/tmp/other")
+    save(one, "/tmp/lock")
+    container(one, "web").kill()
+    assert not has(one, "/tmp/lock")
+
+    save(one)
+    save(one, "/tmp/lock")
+    one.sleep(20)
+    (old := container(one, "web")).kill()
+    one.sleep(20)
+    assert not one.serving("shop/web")
+    old.remove("/tmp/lock")
+    assert has(one)
