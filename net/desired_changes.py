@@ -74,7 +74,7 @@ class DesiredIndex:
         self.addresses: Counter[str] = Counter()  # of endpoints
         self.endpoint_hosts: Counter[str] = Counter()  # node ids
         self.ipv6_only: Counter[str] = Counter()  # ids of services with a port that takes no IPv4
-        self.nginx_networks: Counter[str] = Counter()  # ids of networks with a task that runs nginx
+
         self.host_addresses: Counter[str] = Counter()  # on underlay and overlay, of `hosts`
         self._members: Counter[str] = Counter()  # network id -> endpoints in it
         self._hosts = ChangeTracker[Host](model.HOST_KEY)
@@ -148,8 +148,6 @@ class DesiredIndex:
         count(self.endpoint_hosts, (endpoint.node_id,), step)
         if endpoint.ipv6_only:
             count(self.ipv6_only, (endpoint.service_id,), step)
-        if endpoint.runs_nginx:
-            count(self.nginx_networks, endpoint.networks, step)
         count(self._members, endpoint.networks, step)
 
     def _advance_tasks(self, tasks: tuple[LocalTask, ...]) -> None:

@@ -30,7 +30,7 @@ from net.firewall.faults import FirewallFaults
 from net.firewall.policy_chains import policy_of_counter
 from net.firewall.policy_log import PolicyLog, counts_reply
 from net.kernel import Kernel
-from net.model import Counters, DesiredNetwork, Host
+from net.model import Counters, DesiredNetwork, Frontend, Host
 from net.nftables.ruleset import RulesetChange
 from net.nftables.table import Nftables, table_name
 from net.probes import attempts as path_attempts
@@ -87,8 +87,7 @@ class Network:
         self._prefix = interface_prefix
         self._index = DesiredIndex()
         self._names = Answers()
-        self.names_changed = Signal()
-        self.nginx_arrived = Signal()  # in a network that had none
+        self.ipv6_only_changed = Signal()
         self._upstream = Upstream(self.counters, upstream_servers)
         self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
         self.silent_hosts = SilentHosts(self._hosts, self._has_endpoints, self.probes.probe, self.counters)
@@ -293,13 +292,24 @@ class Network:
     def has_endpoints(self, service_id: str) -> bool:
         return bool(self._index.endpoints_of(service_id))
 
-    def has_nginx(self, network_ids: Collection[str]) -> bool:
-        return any(each in self._index.nginx_networks for each in network_ids)
-
     def ipv6_only_services(self, network_ids: Collection[str]) -> set[str]:
         """Returns the ids of the services in these networks that have a port which takes no IPv4."""
-        frontends = filter(None, map(self._index.frontends.get, self._index.ipv6_only))
-        return {each.service_id for each in frontends if not set(each.networks).isdisjoint(network_ids)}
+        return {each.service_id for each in self._ipv6_only_frontends() if set(each.networks) & set(network_ids)}
+
+    def _ipv6_only_frontends(self) -> list[Frontend]:
+        return list(filter(None, map(self._index.frontends.get, self._index.ipv6_only)))
+
+    def needs_ipv6(self, service_id: str, network_ids: Collection[str]) -> bool:
+        """Returns whether a service's file asks for IPv6, or it can reach a port that takes nothing else."""
+        networks = filter(None, map(self._index.networks.get, network_ids))
+        if any(each.ipv6_wanted for each in networks) or self.ipv6_only_services(network_ids):
+            return True
+        return bool(self._index.ipv6_only) and not self._names.reach_of(service_id).isdisjoint(self._index.ipv6_only)
+
+    async def prefer_ipv6(self, task_id: str, address: str) -> None:
+        """Lets a task's clients try IPv6 first. Raises NetworkError, OSError."""
+        around = self._surroundings()
+        await self._tasks.with_one(task_id, lambda tasks: tasks.prefer_ipv6(task_id, address, around))
 
     async def reset_clients(self, service_id: str, address: str, process_id: int) -> None:
         """Resets the connections to a task of this host, except those of its service's tasks. Raises NetworkError."""
@@ -386,11 +396,10 @@ class Network:
     def _advance(self, desired: DesiredNetwork, retry: bool) -> DesiredNetwork:
         """Moves the index and the names on to what can be applied of `desired`, and returns that."""
         usable = self._faults.usable(desired)
-        with_nginx = set(self._index.nginx_networks)
+        ipv6_only = self._ipv6_only_frontends()
         change = self._lingering.hold(self._names.advance(self._index, usable, retry), self._index)
-        self.names_changed.set()
-        if self._index.nginx_networks.keys() - with_nginx:
-            self.nginx_arrived.set()
+        if self._ipv6_only_frontends() != ipv6_only:
+            self.ipv6_only_changed.set()
         self._pending = self._pending.then(change) if self._pending is not None else change
         return usable
 

@@ -120,6 +120,10 @@ class Answers:
                 return ready, None
             return ready, ready.of_asker.setdefault(asker, {}) if isinstance(asker, Asker) else None
 
+    def reach_of(self, service_id: str) -> frozenset[str]:
+        with self._lock:
+            return self._names.reach_of(service_id)
+
     def answer(self, data: bytes, address: str, port: int = 0, *, tcp: bool = False) -> Packets | Passed | None:
         """None where there is nothing to answer to. Over UDP the answer is kept ready for the next asker."""
         try:

@@ -137,6 +137,10 @@ class NameIndex:
             asker = replace(asker, runs_nginx=True)
         return replace(asker, service_id=service_id) if self._regions else asker
 
+    def reach_of(self, service_id: str) -> frozenset[str]:
+        """Returns the ids of the services that policies let this one reach."""
+        return self._reach.of(service_id)
+
     def _is_host(self, address: str) -> bool:
         return address in self._own or address in self._index.host_addresses
 
@@ -442,7 +446,7 @@ class NameIndex:
         return ""
 
     def _may_need_ipv6(self, frontend: Frontend) -> bool:
-        """Counts UDP ports too, since hosts watch only the families of TCP listeners."""
+        """Counts listed UDP ports too, since not every kernel lists UDP sockets."""
         return frontend.service_id in self._index.ipv6_only or any(each.protocol == "udp" for each in frontend.ports)
 
     def _complete(self, name: str, frontend: Frontend, asker: Asker) -> str:

@@ -18,7 +18,8 @@ SCOPE_GLOBAL: int = rtnl.rt_scope["universe"]
 SCOPE_LINK: int = rtnl.rt_scope["link"]
 
 _HEADER = struct.Struct("=BBBBI")
-_IFA_ADDRESS, _IFA_LOCAL = 1, 2
+_IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO = 1, 2, 6
+_DEPRECATED = struct.pack("=IIII", 0, 0xFFFFFFFF, 0, 0)  # preferred for no time, and valid for ever
 # No duplicate address detection, which would keep an IPv6 address from being used for a second (RFC 4862, 5.4).
 _IFA_F_NODAD = 0x02
 
@@ -32,10 +33,12 @@ class Address(NamedTuple):
     prefix_bits: int = 0  # 0: all of the address's
 
 
-def new_address(item: Address) -> Request:
+def new_address(item: Address, deprecated: bool = False) -> Request:
+    """A deprecated address works, but glibc then sorts destinations of its family last (RFC 6724, rule 3)."""
     packed = pack_address(item.address)
     body = _header(item, _IFA_F_NODAD if len(packed) == 16 else 0)
     body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
+    body += attribute(_IFA_CACHEINFO, _DEPRECATED) if deprecated else b""
     return Request(rtnl.RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, body, f"add address {item.address}")
 
 

@@ -2,7 +2,8 @@
 
 A task has its address as a /32, one permanent neighbour (the link-local gateway) and a default route to it;
 the host has a route to the /32 and a permanent neighbour: neither side ever asks by ARP. Its IPv6 address, a /128, has
-the same; no router advertisement or duplicate address detection is waited for.
+the same; no router advertisement or duplicate address detection is waited for. That address is deprecated at first, so
+that clients try IPv4 before IPv6: most servers from Compose files listen on 0.0.0.0.
 """
 
 from __future__ import annotations
@@ -101,6 +102,13 @@ class TaskInterfaces:
                 self._discard(task_id)
             raise
         return path
+
+    def prefer_ipv6(self, task_id: str, address: str, around: Surroundings) -> None:
+        """Ends the deprecation of a task's IPv6 address, if it has one. Raises NetworkError, OSError."""
+        with within_namespace(self.path(task_id), lambda: Netlink(NETLINK_ROUTE)) as inside:
+            if around.ipv6_prefix and (answer := inside.get(links.get_link("eth0"))) is not None:
+                ipv6 = ipv6_of(around.ipv6_prefix, address)
+                inside.execute(new_address(Address(ipv6, SCOPE_GLOBAL, links.read_link(answer).number)))
 
     def delete(self, task_id: str) -> None:
         """Takes a task's network away; repeatable."""
@@ -228,7 +236,7 @@ class TaskInterfaces:
         ]
         if ipv6_prefix:
             requests += [
-                new_address(Address(ipv6_of(ipv6_prefix, address), SCOPE_GLOBAL, number)),
+                new_address(Address(ipv6_of(ipv6_prefix, address), SCOPE_GLOBAL, number), deprecated=True),
                 routes.new_neighbour(Neighbour(number, GATEWAY_ADDRESS_IPV6, GATEWAY_MAC)),
                 routes.new_route(Route(TABLE_MAIN, _DEFAULT_IPV6, ROUTE_UNICAST, GATEWAY_ADDRESS_IPV6, number, "")),
             ]

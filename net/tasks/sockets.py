@@ -7,6 +7,7 @@ milliseconds each time.
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import struct
 from collections import Counter
@@ -25,6 +26,7 @@ from net.netlink.sock_diag import (
     NETLINK_SOCK_DIAG,
     REQUEST,
     SYN_RECEIVED,
+    UNCONNECTED,
 )
 from net.netlink.socket import attribute_map
 
@@ -35,6 +37,7 @@ _RECEIVE_BYTES = 1 << 16
 _HEADER = struct.Struct("=IHHII")
 _PORT_OFFSET = _HEADER.size + 4  # behind family, state, timer and retransmits; big-endian; then the other end's port
 _QUEUE_OFFSET = _HEADER.size + 56  # idiag_rqueue
+_CLIENT_PORTS = range(32768, 61000)  # the default of a new namespace
 _MAPPED = b"\0" * 10 + b"\xff\xff"  # begins IPv6 addresses that stand for IPv4 ones
 
 
@@ -77,13 +80,19 @@ class TaskSockets:
         """Those of them that others reach: not those of a loopback address alone."""
         return {port for port, address, *_ in self._sockets(1 << LISTEN) if not _is_loopback(address)}
 
-    def takes_ipv4(self) -> dict[int, bool]:
-        """Returns, for each port that answers, whether it does so over IPv4."""
-        ports: dict[int, bool] = {}
-        for port, address, _, attributes in self._sockets(1 << LISTEN):
-            if not _is_loopback(address):
-                ipv6_only = attribute_map(attributes).get(IPV6_ONLY) == b"\1"  # also if it is bound to one address
-                ports[port] = ports.get(port, False) or not ipv6_only
+    def takes_ipv4(self) -> dict[str, bool]:
+        """Returns, for each port that answers, such as "80/tcp", whether it does so over IPv4."""
+        found = {"tcp": self._sockets(1 << LISTEN)}
+        with contextlib.suppress(NetworkError):  # the kernel lacks udp_diag
+            bound = self._sockets(1 << UNCONNECTED, socket.IPPROTO_UDP)
+            found["udp"] = [each for each in bound if each[0] not in _CLIENT_PORTS]
+        ports: dict[str, bool] = {}
+        for protocol, sockets in found.items():
+            for port, address, _, attributes in sockets:
+                if not _is_loopback(address):
+                    ipv6_only = attribute_map(attributes).get(IPV6_ONLY) == b"\1"  # also if it is bound to one address
+                    name = f"{port}/{protocol}"
+                    ports[name] = ports.get(name, False) or not ipv6_only
         return ports
 
     def accept_queues(self) -> dict[int, int]:
@@ -106,13 +115,13 @@ class TaskSockets:
         """Local ports of sockets in these states, and how many have each."""
         return Counter(port for port, *_ in self._sockets(states))
 
-    def _sockets(self, states: int) -> list[tuple[int, bytes, int, bytes]]:
+    def _sockets(self, states: int, protocol: int = socket.IPPROTO_TCP) -> list[tuple[int, bytes, int, bytes]]:
         """Returns the local port and address, the receive queue and the attributes of sockets in these states."""
         found: list[tuple[int, bytes, int, bytes]] = []
         for family in (socket.AF_INET, socket.AF_INET6):
             self._sequence += 1
             header = _HEADER.pack(_HEADER.size + REQUEST.size, BY_FAMILY, REQUEST_DUMP, self._sequence, 0)
-            self._diagnosis.send(header + REQUEST.pack(family, socket.IPPROTO_TCP, states, b""))
+            self._diagnosis.send(header + REQUEST.pack(family, protocol, states, b""))
             while not self._take(found):
                 pass
         return found

@@ -1,4 +1,4 @@
-"""Debian's nginx finds its backends as it does in Docker, and also one that listens only on IPv6."""
+"""Debian's nginx and glibc find backends as they do in Docker, and also one that listens only on IPv6."""
 
 from __future__ import annotations
 
@@ -62,6 +62,12 @@ def get(cluster: Cluster, path: str) -> str:
     return run_in_task(cluster, "site/front", "sh", "-c", f"wget -qO- http://127.0.0.1/{path} 2>&1; true").strip()
 
 
+def first_family(cluster: Cluster) -> str:
+    """Returns what a client without a fallback connects with."""
+    script = "import socket; print(socket.getaddrinfo(b'six', 8000)[0][0].name)"
+    return run_in_task(cluster, "site/web", "python3", "-c", script).strip()
+
+
 def test_nginx_sees_one_server_for_a_name_and_reaches_every_backend(tmp_path: Path) -> None:
     with make_lab(1) as lab:
         cluster = Cluster(lab, tmp_path)
@@ -77,6 +83,8 @@ def test_nginx_sees_one_server_for_a_name_and_reaches_every_backend(tmp_path: Pa
             assert "502" in get(cluster, f"{path}/fail")
             assert get(cluster, path) == str(failed)
         assert "Address: fd" in run_in_task(cluster, "site/front", "nslookup", "-type=AAAA", "web.site")
+        assert first_family(cluster) == "AF_INET"
 
         run_in_task(cluster, "site/six", "touch", "/dev/shm/listen")
         cluster.wait(lambda: get(cluster, "six") == "0", "nginx reaches a server that began to listen after it")
+        cluster.wait(lambda: first_family(cluster) == "AF_INET6", "other clients of that server try IPv6 first")

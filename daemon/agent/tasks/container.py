@@ -168,8 +168,8 @@ class ContainerHost:
         if task.spec.container.attached:
             progress("waits for its client to attach")
             await self._attachments.wait_attached(task.meta.id)
+        await self._ipv6_servers.prepare(task)
         self._notes.note_starting(task.meta.id)
-        self._ipv6_servers.note_starting(task)
         progress("starting the container")
         return await self._runtime.start(task.meta.id)
 
@@ -316,8 +316,10 @@ class ContainerHost:
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
     ) -> None:
         """See TaskHost."""
-        async with self._ipv6_servers.watching(task, pid, known, report) as tell:
-            await self._restore_gate.watch(task, lambda gated: self._wait_ready(task, pid, known, gated), tell)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._ipv6_servers.follow, task)
+            await self._restore_gate.watch(task, lambda gated: self._wait_ready(task, pid, known, gated), report)
+            nursery.cancel_scope.cancel()
 
     async def _wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
@@ -352,7 +354,7 @@ class ContainerHost:
         find_excuse = excuses.Excuses(circumstances, known.ready or known.health in SEEN_READY).after_check
         probes, way = task.spec.container.probes, self._way_into(task, pid)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(listeners.follow)
+            await nursery.start(listeners.follow)
             if check is None and not task.spec.container.HasField("probes"):
                 if not known.ready:
                     await reachable(listeners.report)

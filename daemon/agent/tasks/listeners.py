@@ -1,4 +1,4 @@
-"""Watches on which of its declared ports a task listens."""
+"""Watches on which ports a task listens, and with which address families."""
 
 from __future__ import annotations
 
@@ -15,9 +15,11 @@ from net.errors import NetworkError
 from net.network import Network
 from net.tasks.sockets import TaskSockets
 from proto.objects_pb2 import Task
+from proto.process import ticker
+from proto.process.backoff import Backoff
 
 POLL_S_MIN, POLL_S_MAX = 0.02, 0.5
-SILENT_POLL_S_MAX = 10.0
+SETTLED_AFTER_S, SETTLED_POLL_S = 120.0, 60.0
 POLL_GROWTH = 1.5
 
 Report = Callable[[Readiness], None]
@@ -35,9 +37,8 @@ class Listeners:
         self._ports = known.ports or Ports()
         # Those who share its network may start, and listen, only once it is ready.
         self._declared = frozenset(() if task.spec.container.network_shared else declared_tcp_ports(task.spec))
-        self._waited = trio.Event()
-        if known.ready or task.spec.container.probes.HasField("ready") or not self._declared:
-            self._waited.set()
+        self._waited = known.ready or task.spec.container.probes.HasField("ready") or not self._declared
+        self._sockets: TaskSockets | None = None
 
     @property
     def all_silent(self) -> bool:
@@ -45,11 +46,13 @@ class Listeners:
 
     def report(self, now: Readiness) -> None:
         self._last = now
+        if now.ready:
+            self._poll()
         self._report(replace(now, ports=self._ports))
 
     async def wait(self, report: Report) -> None:
         """Waits for the ports that the task is expected to listen on. A ready probe decides without them."""
-        if self._waited.is_set():
+        if self._waited:
             return
         poll_s = POLL_S_MIN
         since_s: dict[tuple[frozenset[int], bool], float] = {}
@@ -64,19 +67,32 @@ class Listeners:
                 report(Readiness(False, message=wait.message))
                 await trio.sleep(poll_s)
                 poll_s = min(poll_s * POLL_GROWTH, POLL_S_MAX)
-        self._ports = Ports(silent=self._declared - answering)
-        self._waited.set()
+        self._ports = replace(self._ports, silent=self._declared - answering, untried=frozenset())
+        self._waited = True
 
-    async def follow(self) -> None:
-        """Reports the silent ports that begin to answer, which the task's successor must then listen on."""
-        await self._waited.wait()
-        poll_s = POLL_S_MAX
-        while self._ports.silent:
-            await trio.sleep(poll_s)
-            poll_s = min(poll_s * POLL_GROWTH, SILENT_POLL_S_MAX)
-            with contextlib.suppress(NetworkError, OSError), await self._network.inside.sockets(self._pid) as sockets:
-                self._ports = replace(self._ports, silent=self._ports.silent - self._answering(sockets))
-                self.report(self._last)
+    async def follow(self, task_status: trio.TaskStatus[None]) -> None:
+        """Reports the ports that take only IPv6, and the silent ones that begin to answer."""
+        with contextlib.ExitStack() as stack:
+            with contextlib.suppress(NetworkError):  # its process has ended
+                self._sockets = stack.enter_context(await self._network.inside.sockets(self._pid))
+            task_status.started()
+            settled_s, backoff = trio.current_time() + SETTLED_AFTER_S, Backoff(POLL_S_MAX, ticker.IDLE_INTERVAL_S)
+            while True:
+                is_settled = trio.current_time() >= settled_s and not self._ports.silent
+                await ticker.sleep(SETTLED_POLL_S if is_settled else backoff.delay)
+                backoff.increase()
+                if self._poll():
+                    self._report(replace(self._last, ports=self._ports))
+
+    def _poll(self) -> bool:
+        """Returns whether anything has changed. While nothing listens, the last families hold, or the predecessor's."""
+        before = self._ports
+        with contextlib.suppress(NetworkError, OSError):
+            if self._sockets and self._task.spec.networks and (families := self._sockets.takes_ipv4()):
+                self._ports = replace(self._ports, ipv6_only=not all(families.values()))
+            if self._sockets and self._waited and before.silent:
+                self._ports = replace(self._ports, silent=before.silent - self._answering(self._sockets))
+        return self._ports != before
 
     def _answering(self, sockets: TaskSockets) -> set[int]:
         """On the host's network, the ports that are not declared may be any program's."""

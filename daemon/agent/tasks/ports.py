@@ -26,6 +26,7 @@ class Ports:
 
     silent: frozenset[int] = frozenset()
     untried: frozenset[int] = frozenset()
+    ipv6_only: bool = False  # one of its ports, declared or not, takes no IPv4
 
 
 @dataclass(frozen=True)

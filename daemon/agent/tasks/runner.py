@@ -61,7 +61,6 @@ class Readiness:
     primary: bool = False  # it passes its primary probe
     spared: bool = False  # it is unhealthy, and runs on
     ports: Ports | None = None  # None: as before
-    ipv6_only: bool = False  # one of its ports takes no IPv4
 
 
 class TaskHost(RoleHost, Protocol):
@@ -435,10 +434,8 @@ class TaskRunner:
     @property
     def _readiness(self) -> Readiness:
         status = self.status
-        ports = Ports(frozenset(status.silent_ports), frozenset(status.untried_ports))
-        return Readiness(
-            status.ready, status.health, status.message, status.primary, status.spared, ports, status.ipv6_only
-        )
+        ports = Ports(frozenset(status.silent_ports), frozenset(status.untried_ports), status.ipv6_only)
+        return Readiness(status.ready, status.health, status.message, status.primary, status.spared, ports)
 
     async def _watch_readiness(self, pid: int, scope: trio.CancelScope) -> None:
         await self._host.wait_ready(self.task, pid, self._readiness, self._report_ready)
@@ -459,7 +456,7 @@ class TaskRunner:
             self.status.silent_ports[:] = sorted(now.ports.silent)
             self.status.untried_ports[:] = sorted(now.ports.untried)
             self.status.spared = now.spared
-            self.status.ipv6_only = now.ipv6_only
+            self.status.ipv6_only = now.ports.ipv6_only
             self.status.ready = now.ready
             self.status.health = now.health
             self.status.message = now.message

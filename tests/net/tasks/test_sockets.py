@@ -81,8 +81,17 @@ def test_ports_that_take_no_ipv4_are_found() -> None:
         shell(namespace, "ip link set lo up && ip address add 2001:db8::1/128 dev lo nodad")
         for each in (*listeners, (4, "2001:db8::1", True), (5, "::1", False)):
             stack.enter_context(listen(*each))
+        for port in (1, 0):  # a server and a client
+            udp = within_namespace(namespace, lambda: socket.socket(socket.AF_INET6, socket.SOCK_DGRAM))
+            stack.enter_context(udp).bind(("2001:db8::1", port))
         with TaskSockets.within(int(namespace.parts[2])) as sockets:
-            assert sockets.takes_ipv4() == {1: True, 2: True, 3: False, 4: False}
+            assert sockets.takes_ipv4() == {
+                "1/tcp": True,
+                "2/tcp": True,
+                "3/tcp": False,
+                "4/tcp": False,
+                "1/udp": False,
+            }
 
 
 def test_only_the_asked_namespace_is_seen() -> None:

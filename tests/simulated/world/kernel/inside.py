@@ -62,8 +62,8 @@ class Sockets:
     def answering(self) -> set[int]:
         return set() if self.container.loopback_only else self.listening()
 
-    def takes_ipv4(self) -> dict[int, bool]:
-        return dict.fromkeys(self.answering(), not self.container.ipv6_only)
+    def takes_ipv4(self) -> dict[str, bool]:
+        return {f"{port}/tcp": not self.container.ipv6_only for port in self.answering()}
 
     def accept_queues(self) -> dict[int, int]:
         return dict.fromkeys(self.container.listening, self.container.unaccepted)

@@ -221,6 +221,9 @@ class _Interfaces:
             self._kernel.notify("interface", task_id)
         return self._folder / task_id
 
+    def prefer_ipv6(self, task_id: str, address: str, around: Surroundings) -> None:
+        """Does nothing: no simulated client chooses between addresses."""
+
     def delete(self, task_id: str) -> None:
         self._kernel.detach(task_id)
 
