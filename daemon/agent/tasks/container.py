@@ -346,8 +346,8 @@ class ContainerHost:
             await self._wait_admitted(task, tell)
 
         def circumstances() -> excuses.Circumstances:
-            if self._restore_gate.is_closed(task):  # the failure ends the restore, and brings the old data back
-                return excuses.Circumstances()
+            if self._restore_gate.is_closed(task):
+                return excuses.Circumstances(is_restoring=True)
             has_new_volume = self._notes.has_new_volume(task.meta.id)
             return excuses.observe(task, self._view, self._network, has_new_volume, listeners.all_silent)
 

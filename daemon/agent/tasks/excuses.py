@@ -9,9 +9,8 @@ import trio
 
 from daemon.node.host.view import HostView
 from daemon.state.stop_order import dependencies_of
-from daemon.state.tasks import has_local_data
 from net.network import Network
-from proto.objects_pb2 import Mount, Task
+from proto.objects_pb2 import Task
 from runtime.health.healthcheck import Excuse
 
 STARTING_S_MAX = 240.0  # then a task that has never been healthy fails its release, even if it runs on
@@ -25,7 +24,7 @@ class Circumstances:
     down: frozenset[str] = frozenset()  # also those that have completed
     starting: frozenset[str] = frozenset()  # those of `down` that have a task
     is_alone: bool = True  # no task of its own service is ready
-    has_data: bool = False
+    is_restoring: bool = False  # a failure ends the restore, and brings the old data back
     has_new_volume: bool = False
     all_ports_silent: bool = False
 
@@ -37,12 +36,10 @@ def observe(
     names = dependencies_of(task.service, {each.service: set(each.depends_on) for each in frontends})
     ids = {each.service: each.service_id for each in frontends if each.service in names}
     down = frozenset(name for name in ids if not network.serves(ids[name]))
-    has_volume = any(each.kind == Mount.KIND_VOLUME and not each.read_only for each in task.spec.container.mounts)
     return Circumstances(
         down=down,
         starting=frozenset(name for name in down if network.has_endpoints(ids[name])),
         is_alone=not network.serves(task.service_id),
-        has_data=has_volume or has_local_data(task),
         has_new_volume=has_new_volume,
         all_ports_silent=all_ports_silent,
     )
@@ -59,7 +56,7 @@ def excuse_at_start(around: Circumstances, age_s: float) -> Excuse | None:
         return None
     if around.all_ports_silent:
         return Excuse("it does not listen yet", is_early)
-    return Excuse("it may still be recovering its data") if around.has_data else None
+    return None if around.is_restoring else Excuse("it may still be starting")
 
 
 class Excuses:
