@@ -74,7 +74,6 @@ class DesiredIndex:
         self.addresses: Counter[str] = Counter()  # of endpoints
         self.endpoint_hosts: Counter[str] = Counter()  # node ids
         self.ipv6_only: Counter[str] = Counter()  # ids of services with a port that takes no IPv4
-
         self.host_addresses: Counter[str] = Counter()  # on underlay and overlay, of `hosts`
         self._members: Counter[str] = Counter()  # network id -> endpoints in it
         self._hosts = ChangeTracker[Host](model.HOST_KEY)
@@ -131,7 +130,7 @@ class DesiredIndex:
                 if not self._by_service[before.service_id]:
                     del self._by_service[before.service_id]
                 if after is None or after.address != before.address:
-                    (change.vanished if before.ready else change.gone).append(before.address)
+                    (change.vanished if before.ready or before.stopping else change.gone).append(before.address)
                 elif before.ready and not after.ready:
                     change.withdrawn.append(before.address)
                 if before.primary and not (after is not None and after.primary):

@@ -147,6 +147,7 @@ class Frontend:
     labels: tuple[tuple[str, str], ...] = ()  # what policies may select by
     policy: Policy | None = None  # of its own, beside those that are applied apart
     export: Export | None = None
+    held: bool = False  # without a backend, first packets are dropped rather than refused, so clients repeat them
     follows_primary: bool = False  # it has the name standby.SERVICE
     lost_members: tuple[tuple[int, str], ...] = ()  # (slot, address) of tasks that keep only their name
 
@@ -169,6 +170,8 @@ class Endpoint:
     standby: bool = False  # not ready only because it is not the primary
     avoided: bool = False  # its host is silent: it gets no new connections here, but keeps its names and UDP flows
     runs_nginx: bool = False
+    starting: bool = False  # while no task is ready, the VIP leads to it
+    stopping: bool = False  # the same, and so do published ports
     ipv6_only: bool = False  # one of its ports takes no IPv4
 
 

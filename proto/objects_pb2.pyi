@@ -2567,6 +2567,7 @@ class TaskStatus(_message.Message):
     IPV6_ONLY_FIELD_NUMBER: _builtins.int
     SPARED_FIELD_NUMBER: _builtins.int
     WRITTEN_FIELD_NUMBER: _builtins.int
+    STARTING_FIELD_NUMBER: _builtins.int
     UP_UNIX_MS_FIELD_NUMBER: _builtins.int
     SCAN_ANSWERED_UNIX_MS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
@@ -2600,6 +2601,8 @@ class TaskStatus(_message.Message):
     """it is unhealthy, and its host lets it run for the reason in `message`"""
     written: Global___TaskStatus.Written.ValueType
     """preset from the task whose layer it takes over"""
+    starting: _builtins.bool
+    """it listens, and only its other ports or its health check hold it back"""
     up_unix_ms: _builtins.int
     """when its start was over; 0: it has not been ready"""
     scan_answered_unix_ms: _builtins.int
@@ -2654,12 +2657,13 @@ class TaskStatus(_message.Message):
         ipv6_only: _builtins.bool = ...,
         spared: _builtins.bool = ...,
         written: Global___TaskStatus.Written.ValueType = ...,
+        starting: _builtins.bool = ...,
         up_unix_ms: _builtins.int = ...,
         scan_answered_unix_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk_stop", b"disk_stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "scan_answered_unix_ms", b"scan_answered_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "state", b"state", "untried_ports", b"untried_ports", "up_unix_ms", b"up_unix_ms", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "scan_answered_unix_ms", b"scan_answered_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "starting", b"starting", "state", b"state", "untried_ports", b"untried_ports", "up_unix_ms", b"up_unix_ms", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2689,6 +2693,8 @@ class Endpoint(_message.Message):
     PRIMARY_FIELD_NUMBER: _builtins.int
     STANDBY_FIELD_NUMBER: _builtins.int
     RUNS_NGINX_FIELD_NUMBER: _builtins.int
+    STARTING_FIELD_NUMBER: _builtins.int
+    STOPPING_FIELD_NUMBER: _builtins.int
     IPV6_ONLY_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     task_name: _builtins.str
@@ -2719,6 +2725,10 @@ class Endpoint(_message.Message):
     """it would be `ready` if it were the primary"""
     runs_nginx: _builtins.bool
     """as in Task"""
+    starting: _builtins.bool
+    """as in TaskStatus; the VIP leads to it while no task is ready"""
+    stopping: _builtins.bool
+    """it was told to stop; the VIP and published ports lead to it while no task is ready"""
     ipv6_only: _builtins.bool
     """as in TaskStatus"""
     @_builtins.property
@@ -2746,11 +2756,13 @@ class Endpoint(_message.Message):
         primary: _builtins.bool = ...,
         standby: _builtins.bool = ...,
         runs_nginx: _builtins.bool = ...,
+        starting: _builtins.bool = ...,
+        stopping: _builtins.bool = ...,
         ipv6_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "ipv6_only", b"ipv6_only", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "primary", b"primary", "ready", b"ready", "runs_nginx", b"runs_nginx", "service_id", b"service_id", "standby", b"standby", "task_id", b"task_id", "task_name", b"task_name", "unreachable", b"unreachable", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "ipv6_only", b"ipv6_only", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "primary", b"primary", "ready", b"ready", "runs_nginx", b"runs_nginx", "service_id", b"service_id", "standby", b"standby", "starting", b"starting", "stopping", b"stopping", "task_id", b"task_id", "task_name", b"task_name", "unreachable", b"unreachable", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2863,6 +2875,7 @@ class Frontend(_message.Message):
     CANARY_FIELD_NUMBER: _builtins.int
     FOLLOWS_PRIMARY_FIELD_NUMBER: _builtins.int
     LOST_MEMBERS_FIELD_NUMBER: _builtins.int
+    IDLE_FIELD_NUMBER: _builtins.int
     DEPENDS_ON_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service: _builtins.str
@@ -2871,6 +2884,8 @@ class Frontend(_message.Message):
     vip: _builtins.str
     follows_primary: _builtins.bool
     """the service has a primary probe"""
+    idle: _builtins.bool
+    """no other task will follow one that ends"""
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___PortSpec]: ...
     @_builtins.property
@@ -2939,11 +2954,12 @@ class Frontend(_message.Message):
         canary: _http_pb2.Canary | None = ...,
         follows_primary: _builtins.bool = ...,
         lost_members: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
+        idle: _builtins.bool = ...,
         depends_on: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "export", b"export", "http", b"http", "policy", b"policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "depends_on", b"depends_on", "export", b"export", "fixed_addresses", b"fixed_addresses", "follows_primary", b"follows_primary", "http", b"http", "labels", b"labels", "lost_members", b"lost_members", "network_aliases", b"network_aliases", "networks", b"networks", "policy", b"policy", "ports", b"ports", "scraped", b"scraped", "service", b"service", "service_id", b"service_id", "tenant", b"tenant", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "autoscale", b"autoscale", "balance", b"balance", "canary", b"canary", "depends_on", b"depends_on", "export", b"export", "fixed_addresses", b"fixed_addresses", "follows_primary", b"follows_primary", "http", b"http", "idle", b"idle", "labels", b"labels", "lost_members", b"lost_members", "network_aliases", b"network_aliases", "networks", b"networks", "policy", b"policy", "ports", b"ports", "scraped", b"scraped", "service", b"service", "service_id", b"service_id", "tenant", b"tenant", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,12 +12,17 @@ from spec.app import needed_services
 
 def with_dependencies(specs: Mapping[str, ServiceSpec], names: Iterable[str]) -> set[str]:
     """Returns the names with those of their dependencies, also through others, as far as `specs` has them."""
-    found: set[str] = set()
-    waiting = [*names]
+    needs = {name: {other for _, other in needed_services(spec)} for name, spec in specs.items()}
+    return reachable(names, needs) & set(specs)
+
+
+def reachable(starts: Iterable[str], edges: Mapping[str, set[str]]) -> set[str]:
+    """Returns `starts` and all names that they lead to."""
+    waiting = list(found := set(starts))
     while waiting:
-        if (name := waiting.pop()) in specs and name not in found:
-            found.add(name)
-            waiting += [other for _, other in needed_services(specs[name])]
+        fresh = edges.get(waiting.pop(), set()) - found
+        found |= fresh
+        waiting.extend(fresh)
     return found
 
 

@@ -1,7 +1,8 @@
 """Derives the endpoints and frontends for balancers and DNS from services and tasks; they are never stored. Pure.
 
 A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not ready,
-so that it gets no new connections and keeps those it has until it ends. A task whose host is down has no endpoint,
+so that it keeps its connections until it ends, and gets new ones only while no other task is ready. A
+task whose host is down has no endpoint,
 unless only the daemon is down (daemon/leader/orchestration/services/lost_tasks.py). A kept task stays an endpoint
 that is not ready: hosts that return from a partition one by one keep using it
 (daemon/agent/disconnected/endpoints.py). Of a service with a primary, only that task is ready (primaries.py).
@@ -16,9 +17,9 @@ from daemon.state import constraints
 from daemon.state.export_permission import export_of
 from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.primaries import primaries, takes_clients
-from daemon.state.services import gets_traffic, metrics_to_scrape, network_of
+from daemon.state.services import gets_traffic, is_job, is_scaled_to_zero, metrics_to_scrape, network_of
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import age_key, kept, wanted
+from daemon.state.tasks import age_key, alive, ended, kept, wanted
 from daemon.state.templates import render_task_templates
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
@@ -90,7 +91,16 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
         standby=ready and not task.status.primary and has_primary_probe(spec),
         runs_nginx=task.runs_nginx,
         ipv6_only=task.status.ipv6_only,
+        starting=in_use and task.status.starting and alive(task),
+        stopping=in_use and _serves_to_its_end(task),
     )
+
+
+def _serves_to_its_end(task: objects.Task) -> bool:
+    """Many programs ignore their stop signal, or serve while they finish. Probes and hooks expect a withdrawal."""
+    if wanted(task) or ended(task) or not task.status.up_unix_ms or task.status.health == objects.HEALTH_UNHEALTHY:
+        return False
+    return not (spec_of(task).container.HasField("probes") or spec_of(task).container.pre_stop or task.fenced)
 
 
 def _hostname(task: objects.Task, node: objects.Node) -> str:
@@ -187,6 +197,7 @@ def frontend_with(
         export=export,
         canary=_canary_of(service) if service.spec.HasField("http") else None,
         depends_on=[each.service for each in service.spec.depends_on if each.condition != each.CONDITION_COMPLETED],
+        idle=service.stopped or service.removing or is_scaled_to_zero(service) or is_job(service.spec),
         follows_primary=has_primary_probe(service.spec),
     )
 

@@ -22,10 +22,13 @@ from daemon.state.tasks import (
     gone,
     has_local_data,
     has_local_mounts,
+    may_stay_for_layer,
     named_volumes,
     wanted,
 )
 from proto import objects_pb2 as objects
+
+REBOOT_WAIT_MS_MAX = 120_000
 
 Mounts = Mapping[str, Sequence[objects.Mount]]
 
@@ -81,9 +84,21 @@ def data_host(
     for node_id, _ in places:
         node = nodes.get(node_id, objects.Node())
         is_open = node.state == objects.NODE_STATE_READY and node.availability == objects.AVAILABILITY_ACTIVE
-        if is_open or (node_id in awaited and is_temporarily_cordoned(node)):
+        if is_open or (node_id in awaited and (is_temporarily_cordoned(node) or _may_reboot(draft, task, node, owner))):
             return node_id, next((holder for host, holder in places if host == node_id and holder is not None), None)
     return "", None
+
+
+def _may_reboot(draft: Draft, task: objects.Task, node: objects.Node, owner: objects.Task | None) -> bool:
+    """Returns whether a service's only task waits for its host, which was shut down or has data in a layer."""
+    has_layer = owner is not None and owner.status.written == objects.TaskStatus.WRITTEN_DATA
+    if node.state != objects.NODE_STATE_DOWN or not (has_layer or node.life.stop == objects.DaemonLife.STOP_HOST):
+        return False
+    until_unix_ms = node.state_since_unix_ms + REBOOT_WAIT_MS_MAX
+    is_active = node.availability == objects.AVAILABILITY_ACTIVE
+    if waits := is_active and may_stay_for_layer(spec_of(task)) and draft.now_unix_ms < until_unix_ms:
+        draft.wake_at(until_unix_ms)
+    return waits
 
 
 def waits_to_inherit(before: objects.Task, nodes: Mapping[str, objects.Node]) -> str:

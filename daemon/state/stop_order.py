@@ -8,6 +8,7 @@ from daemon.state.draft import Draft
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import ended, stop_grace_ms, wanted
 from proto.objects_pb2 import Service, ServiceSpec, Task
+from spec.selection import reachable
 
 OVERDUE_MS = 30_000  # beyond its grace period; a task that has not ended by then holds up nothing
 
@@ -28,20 +29,11 @@ def dependants_of(name: str, needs: Needs) -> set[str]:
     for dependant, dependencies in needs.items():
         for dependency in dependencies:
             needed_by.setdefault(dependency, set()).add(dependant)
-    return _reachable(name, needed_by) - _reachable(name, needs)
+    return reachable([name], needed_by) - reachable([name], needs)
 
 
 def dependencies_of(name: str, needs: Needs) -> set[str]:
-    return _reachable(name, needs) - {name}
-
-
-def _reachable(start: str, edges: Needs) -> set[str]:
-    found, waiting = {start}, [start]
-    while waiting:
-        fresh = edges.get(waiting.pop(), set()) - found
-        found |= fresh
-        waiting.extend(fresh)
-    return found
+    return reachable([name], needs) - {name}
 
 
 def waits_for_dependants(draft: Draft, service: Service, stops_too: Callable[[Service, Task], bool]) -> bool:

@@ -132,6 +132,9 @@ class Draw:
         return f"{what}_{packed(self.vip).hex()}"
 
 
+HOLD = Draw("held", RANDOM, 0)
+
+
 @dataclass(slots=True)
 class ServiceRules:
     """One service in the table of one host."""
@@ -143,7 +146,7 @@ class ServiceRules:
 def service_rules(
     frontend: Frontend, endpoints: Iterable[Endpoint], local: Host, ipv6_prefix: bytes = b""
 ) -> ServiceRules:
-    """One service as `local` balances it; only ready endpoints are backends. `ipv6_prefix`: of the cluster's addresses.
+    """One service as `local` balances it. `ipv6_prefix`: of the cluster's addresses.
 
     The numbers of slots are 0.. without a gap, since a chain draws one of their count.
     """
@@ -151,18 +154,21 @@ def service_rules(
     rules = ServiceRules()
     kind, count = draw_of(frontend.balance), 0
     if frontend.vip:
-        chosen = slots(frontend.balance, endpoints, local)
-        count = len(chosen)
+        published = slots(frontend.balance, endpoints, local) or _last_resort(e for e in endpoints if e.stopping)
+        chosen = published or _last_resort(each for each in endpoints if each.starting)
+        count = len(published)
         vip = packed(frontend.vip)
         for number, backend in enumerate(chosen):
             rules.elements["backends", vip + struct.pack("=I", number)] = packed(backend.address)
         if any(port.published and not port.host_mode for port in frontend.ports):
             of_vip = int.from_bytes(vip)
-            for number, backend in enumerate(chosen):
+            for number, backend in enumerate(published):
                 rules.elements["port_backends", struct.pack("=II", of_vip, number)] = packed(backend.address)
-        if count:
+        if chosen:
             # Taking turns counts connections, so that each service has a chain of its own for it.
-            _lead(rules, ("vips", vip), Draw("vip", kind, count, frontend.vip if kind == TURN else ""))
+            _lead(rules, ("vips", vip), Draw("vip", kind, len(chosen), frontend.vip if kind == TURN else ""))
+        elif frontend.held:
+            _lead(rules, ("vips", vip), HOLD)
     for port in frontend.ports:
         if not port.published:
             continue
@@ -172,9 +178,15 @@ def service_rules(
         elif count:
             _lead(rules, ("published" + at, key), Draw("published" + at, kind, count, frontend.vip, port.protocol))
             rules.elements["published_targets" + at, key] = struct.pack(">H", port.target)
+        elif frontend.held:
+            _lead(rules, ("published" + at, key), HOLD)
         else:
             rules.elements["refused" + at, key] = None
     return rules
+
+
+def _last_resort(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
+    return tuple(sorted((each for each in endpoints if not each.avoided), key=_by_task))
 
 
 def _lead(rules: ServiceRules, element: tuple[str, bytes], draw: Draw) -> None:

@@ -83,7 +83,7 @@ class NetworkAgent:
                 backoff.increase()
                 continue
             await trio.sleep(INTERVAL_S_MIN)
-            with trio.move_on_at(self._retries.due_s):
+            with trio.move_on_at(min(self._retries.due_s, self._desired.gaps.due_s)):
                 await self._wake.wait()
 
     async def _wait_for_leader(self) -> None:
@@ -97,7 +97,7 @@ class NetworkAgent:
         revision = self._view.revision
         if retry := self._retries.take(started_s := trio.current_time()):
             self._desired.retry()
-        desired = self._desired.desired(self._view, self._network.silent_hosts.node_ids)
+        desired = self._desired.desired(self._view, self._network.silent_hosts.node_ids, started_s)
         if desired is None:
             return
         unreadable = self._desired.faults(self._view)

@@ -9,6 +9,7 @@ from operator import is_
 from typing import Any, Generic, TypeVar
 
 from daemon.agent.network.encryption import encryption_of
+from daemon.agent.network.gaps import Gaps
 from daemon.agent.network.http_services import HttpServices
 from daemon.agent.network.region_calls import RegionCalls
 from daemon.node.host.safe_values import SafeValues
@@ -67,6 +68,7 @@ class NetworkView:
         self._made: dict[str, dict[str, tuple[HostItem, Any]]] = {}  # kind -> key -> (item, converted value)
         self._tuples: dict[str, tuple[Any, ...]] = {}
         self._versions: dict[str, int] = {}
+        self.gaps = Gaps()
         self._http = HttpServices()
         self._calls = RegionCalls(node_id, PLANNER)
         self._values = SafeValues(PLANNER)
@@ -90,7 +92,7 @@ class NetworkView:
         if self._values.boundary.faults or self._of_tasks.faults:
             self._reset_caches()
 
-    def desired(self, view: HostView, silent: Collection[str] = ()) -> model.DesiredNetwork | None:
+    def desired(self, view: HostView, silent: Collection[str] = (), now_s: float = 0.0) -> model.DesiredNetwork | None:
         """Returns the desired network, or None while the cluster or this host's own node is unknown. `silent` has
         the ids of the nodes to avoid."""
         clusters = self._all(view, "cluster", lambda item: _config(item.cluster, self._metadata_service))
@@ -103,12 +105,13 @@ class NetworkView:
             return None
         self._http.follow(view)
         self._calls.follow(view, self._http.services)
-        endpoints = self._endpoints.of(view)
+        endpoints, frontends = self._endpoints.of(view), self._frontends.of(view)
+        held = filter(None, map(frontends.get, self.gaps.held(view, endpoints, now_s)))
         return model.DesiredNetwork(
             config=clusters[0],
             local=local,
             hosts=hosts,
-            frontends=self._frontends.of(view),
+            frontends=frontends.updated(replace(each, held=True) for each in held),
             endpoints=endpoints.updated(replace(each, avoided=True) for each in avoided(endpoints, silent)),
             networks=self._networks.of(view),
             tasks=self._all(view, "task", self._task),
@@ -267,5 +270,7 @@ def _endpoint(endpoint: objects.Endpoint) -> model.Endpoint:
         primary=endpoint.primary,
         standby=endpoint.standby,
         runs_nginx=endpoint.runs_nginx,
+        starting=endpoint.starting,
+        stopping=endpoint.stopping,
         ipv6_only=endpoint.ipv6_only,
     )

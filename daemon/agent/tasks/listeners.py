@@ -38,6 +38,9 @@ class Listeners:
         # Those who share its network may start, and listen, only once it is ready.
         self._declared = frozenset(() if task.spec.container.network_shared else declared_tcp_ports(task.spec))
         self._waited = known.ready or task.spec.container.probes.HasField("ready") or not self._declared
+        # The members of a cluster must reach each other before any is healthy. Explicit probes decide alone.
+        self._is_starting = not (known.ready or task.status.up_unix_ms or task.spec.container.HasField("probes"))
+        self._listens = False
         self._sockets: TaskSockets | None = None
 
     @property
@@ -46,9 +49,9 @@ class Listeners:
 
     def report(self, now: Readiness) -> None:
         self._last = now
-        if now.ready:
-            self._poll()
-        self._report(replace(now, ports=self._ports))
+        self._poll()
+        self._is_starting = self._is_starting and not now.ready
+        self._report(replace(now, ports=self._ports, starting=self._is_starting and self._listens))
 
     async def wait(self, report: Report) -> None:
         """Waits for the ports that the task is expected to listen on. A ready probe decides without them."""
@@ -82,17 +85,18 @@ class Listeners:
                 await ticker.sleep(SETTLED_POLL_S if is_settled else backoff.delay)
                 backoff.increase()
                 if self._poll():
-                    self._report(replace(self._last, ports=self._ports))
+                    self.report(self._last)
 
     def _poll(self) -> bool:
         """Returns whether anything has changed. While nothing listens, the last families hold, or the predecessor's."""
-        before = self._ports
+        before = self._ports, self._listens
         with contextlib.suppress(NetworkError, OSError):
             if self._sockets and self._task.spec.networks and (families := self._sockets.takes_ipv4()):
                 self._ports = replace(self._ports, ipv6_only=not all(families.values()))
-            if self._sockets and self._waited and before.silent:
-                self._ports = replace(self._ports, silent=before.silent - self._answering(self._sockets))
-        return self._ports != before
+                self._listens = True
+            if self._sockets and self._waited and self._ports.silent:
+                self._ports = replace(self._ports, silent=self._ports.silent - self._answering(self._sockets))
+        return (self._ports, self._listens) != before
 
     def _answering(self, sockets: TaskSockets) -> set[int]:
         """On the host's network, the ports that are not declared may be any program's."""

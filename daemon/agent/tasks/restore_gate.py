@@ -86,6 +86,7 @@ class RestoreGate:
             nonlocal last
             last = now
             (self.held.add if closed and now.ready else self.held.discard)(task_id)
+            now = replace(now, starting=now.starting and not closed)
             report(replace(now, ready=False, message=WAITING) if closed and now.ready else now)
 
         async def open_later() -> None:

@@ -61,6 +61,7 @@ class Readiness:
     primary: bool = False  # it passes its primary probe
     spared: bool = False  # it is unhealthy, and runs on
     ports: Ports | None = None  # None: as before
+    starting: bool = False  # as in TaskStatus
 
 
 class TaskHost(RoleHost, Protocol):
@@ -215,6 +216,8 @@ class TaskRunner:
             await self.over.wait()
 
     async def _stop_with_host(self) -> None:
+        with contextlib.suppress(RuntimeFailure):
+            await self._scan()
         self.status.ready = False
         self._progress("its host shuts down")
         try:
@@ -435,7 +438,9 @@ class TaskRunner:
     def _readiness(self) -> Readiness:
         status = self.status
         ports = Ports(frozenset(status.silent_ports), frozenset(status.untried_ports), status.ipv6_only)
-        return Readiness(status.ready, status.health, status.message, status.primary, status.spared, ports)
+        return Readiness(
+            status.ready, status.health, status.message, status.primary, status.spared, ports, status.starting
+        )
 
     async def _watch_readiness(self, pid: int, scope: trio.CancelScope) -> None:
         await self._host.wait_ready(self.task, pid, self._readiness, self._report_ready)
@@ -455,7 +460,7 @@ class TaskRunner:
             assert now.ports is not None
             self.status.silent_ports[:] = sorted(now.ports.silent)
             self.status.untried_ports[:] = sorted(now.ports.untried)
-            self.status.spared = now.spared
+            self.status.spared, self.status.starting = now.spared, now.starting
             self.status.ipv6_only = now.ports.ipv6_only
             self.status.ready = now.ready
             self.status.health = now.health

@@ -30,6 +30,8 @@ class HostView:
         self._changed_keys: deque[str] = deque(maxlen=CHANGED_KEYS_MAX)  # changed keys, the latest last
         self._endpoints = Endpoints()
         self._items: dict[str, dict[str, HostItem]] = {"endpoint": self._endpoints.shown}  # kind -> key -> item
+        self._by_app: dict[tuple[str, str], list[Frontend]] = {}
+        self._by_app_version = -1
         self._versions: dict[str, int] = {}  # kind -> counts its changes
         self._withdrawn_at: dict[str, int] = {}  # task id -> revision without a ready endpoint of it
 
@@ -182,8 +184,11 @@ class HostView:
         return None if item is None else item.frontend
 
     def frontends_of(self, tenant: str, app: str) -> list[Frontend]:
-        frontends = (item.frontend for item in self._of("frontend"))
-        return [each for each in frontends if each.app == app and each.tenant == tenant]
+        if self._by_app_version != self.version("frontend"):
+            self._by_app_version, self._by_app = self.version("frontend"), {}
+            for item in self._of("frontend"):
+                self._by_app.setdefault((item.frontend.tenant, item.frontend.app), []).append(item.frontend)
+        return self._by_app.get((tenant, app), [])
 
     def alert_rules(self, service_id: str) -> Sequence[AlertRule]:
         item = self.item(f"alerts/{service_id}")

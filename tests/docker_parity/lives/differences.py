@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.docker_parity.lives.play import Facts
+from tests.docker_parity.lives.play import WHILE_DOWN, Facts, Life
 from tests.docker_parity.lives.story import Service, Step, steps_of
 
 RECORDED = Path(__file__).with_name("recorded")  # what Docker did, by seed
@@ -15,41 +16,57 @@ RECORDED = Path(__file__).with_name("recorded")  # what Docker did, by seed
 
 @dataclass(frozen=True)
 class Difference:
-    fact: str
+    facts: tuple[str, ...]
     applies: Callable[[Step, Service], bool]
     summary: str
     reason: str
 
 
+def _starts_first(step: Step, service: Service) -> bool:
+    return step.kind == "restart" and not service["volumes"] and "SAVES" not in service["environment"]
+
+
+def _starts_slowly(service: Service) -> bool:
+    is_slow = "healthcheck" in service and service["environment"]["FIRST_START_S"] != "0"
+    return is_slow and not service["volumes"] and "ports" not in service
+
+
 DIFFERENCES = (
     Difference(
-        "other files kept",
-        lambda step, _: step.kind in ("crash", "restart", "start", "reboot"),
-        "Files outside volumes do not outlast a crash, a restart, a stop or a reboot",
-        "Each task starts from its image. Compose drops those files only when it re-creates the container",
+        ("host name kept", "other files kept"),
+        _starts_first,
+        "`restart` gives a task without data a new host name, and its start writes its files again",
+        "The old task serves until the new one is ready, and the two cannot share a name or files",
     ),
     Difference(
-        "host name kept",
-        lambda step, service: step.kind == "restart" and not service["volumes"],
-        "`restart` gives a service without volumes new host names",
-        "The old task serves until the new one is ready, and the two cannot share a name",
+        ("exit status 0",),
+        lambda step, _: step.leaves_it_running and any(map(_starts_slowly, step.services.values())),
+        "A command fails if a new task without volumes and ports turns unhealthy. The task runs on",
+        "Fairway waits for health, like `docker compose up --wait`. Set `start_period`",
     ),
     Difference(
-        "reaches a server on 0.0.0.0",
-        lambda _step, _service: True,
-        "A client that tries only the first address of a name is refused by a server on `0.0.0.0`",
-        "Names have an IPv6 address too, which glibc puts first. Set `enable_ipv6: false` on the network",
+        (WHILE_DOWN,),
+        lambda step, _: step.kind != "scale",
+        "Other requests fail while a program is down, though no more in total",
+        "Most connections wait for the next task. Those that arrive just as the program ends are refused",
     ),
 )
 
 
-def unlisted(seed: int, on_compose: list[Facts], on_fairway: list[Facts]) -> Iterator[str]:
-    for number, (step, expected, found) in enumerate(zip(steps_of(seed), on_compose, on_fairway, strict=True)):
+def recorded(seed: int) -> list[Facts]:
+    return list(map(json.loads, (RECORDED / f"{seed}.jsonl").read_text().splitlines()))
+
+
+def unlisted(seed: int, on_compose: list[Facts], life: Life) -> Iterator[str]:
+    if life.error is not None:
+        yield f"life {seed}: {life.error}"
+    for number, (step, expected, found) in enumerate(zip(steps_of(seed), on_compose, life.facts, strict=False)):
         for name, service in step.services.items():
-            listed = {each.fact for each in DIFFERENCES if each.applies(step, service)}
-            for fact, count in expected[name].items():
-                if found[name][fact] < count and fact not in listed:
-                    yield f"step {number}, {step.kind} {step.target}: {name}: {fact}: {found[name][fact]}, not {count}"
+            listed = {fact for each in DIFFERENCES if each.applies(step, service) for fact in each.facts}
+            for fact, count in found[name].items():
+                usual = expected[name].get(fact, expected[name].get(WHILE_DOWN, 0))
+                if count < usual and not (fact in listed and fact in expected[name]):
+                    yield f"life {seed}, step {number}, {step.kind} {step.target}: {name}: {fact}: {count}, not {usual}"
 
 
 def table() -> str:

@@ -1,26 +1,39 @@
-"""Plays a life, and counts for each step and service what went well. More is better in every count."""
+"""Plays lives side by side, and counts for each step and service what went well. More is better in every count."""
 
 from __future__ import annotations
 
 import contextlib
 import json
 import os
+import time
 from collections import Counter
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
 from bench.programs import wait
+from daemon.agent.tasks.runner import START_MS_MIN
+from lab import images
 from lab.layout import LabError
-from tests.docker_parity.lives.engines import Compose, Fairway
-from tests.docker_parity.lives.story import IPV4_PORT, PORT, Step, steps_of
+from tests.docker_parity.engines import Engine
+from tests.docker_parity.lives.story import IMAGE, Step, steps_of
+from tests.docker_parity.sides import write_image
+from tests.system.cluster import Failed
 
-STEP_S_MAX, ANSWER_S_MAX, POLL_S = 120.0, 15.0, 0.2
+STEP_S_MAX, ANSWER_S_MAX, POLL_S, COMMAND_POLL_S = 180.0, 30.0, 0.2, 2.0
 PIPE_BYTES = 1 << 16
 KEPT = ("host name kept", "volume kept", "other files kept")  # in the order of a start's details
+WHILE_DOWN = "requests while it is replaced"  # minus the number that failed
 
 Facts = dict[str, dict[str, int]]  # by service
+
+
+def probe_image(folder: Path) -> Path:
+    root = images.base_root()
+    root.add_text("probe", Path(__file__).with_name("probe.sh").read_text(), 0o755)
+    write_image(path := folder / "image.tar", IMAGE, {"Entrypoint": ["/probe"], "Env": ["PATH=/usr/bin"]}, root.layer())
+    return path
 
 
 class Event(NamedTuple):
@@ -36,6 +49,7 @@ class Witness:
     def __init__(self, folder: Path) -> None:
         folder.mkdir(parents=True)
         os.mkfifo(folder / "events")
+        os.mkfifo(folder / "silence")
         self.folder = folder
         self.events: list[Event] = []  # of the present step
         self.running: dict[str, Event] = {}  # starts, by run
@@ -44,7 +58,15 @@ class Witness:
     def close(self) -> None:
         os.close(self._pipe)
 
-    def has_seen(self, step: Step) -> bool:
+    def order(self, *words: object) -> None:
+        (new := self.folder / "order.new").write_text(" ".join(map(str, words)) + "\n")
+        new.replace(self.folder / "order")
+
+    def all_have_checked(self) -> bool:
+        self._read()
+        return self.running.keys() <= {each.run for each in self.events if each.kind == "checked"}
+
+    def _read(self) -> None:
         with contextlib.suppress(BlockingIOError):
             for service, run, kind, *details in map(str.split, os.read(self._pipe, PIPE_BYTES).decode().splitlines()):
                 self.events.append(event := Event(service, run, kind, details))
@@ -52,6 +74,9 @@ class Witness:
                     self.running[run] = event
                 elif kind == "end":
                     self.running.pop(run, None)
+
+    def has_seen(self, step: Step) -> bool:
+        self._read()
         wanted = Counter({name: each["scale"] for name, each in step.services.items() if step.leaves_it_running})
         has_started = not step.target or any(
             (each.service, each.kind) == (step.target, "start") for each in self.events
@@ -59,37 +84,94 @@ class Witness:
         return has_started and Counter(each.service for each in self.running.values()) == wanted
 
 
-def play(engine: Compose | Fairway, seed: int) -> list[Facts]:
-    (project := engine.folder / f"life{seed}").mkdir()
-    found: list[Facts] = []
-    before: list[Event] = []
-    with contextlib.closing(Witness(engine.folder / "witness" / project.name)) as witness:
+class Life:
+    def __init__(self, engine: Engine, seed: int) -> None:
+        self.facts: list[Facts] = []
+        self.error: Exception | None = None
+        self._engine = engine
+        self._project = engine.folder / f"life{seed}"
+        self._project.mkdir()
+        self._witness = Witness(engine.folder / "witness" / self._project.name)
+        self._steps = self._play(seed)
+
+    def advance(self) -> bool:
+        """Plays until the end, or returns True when the hosts must reboot."""
         try:
+            return next(self._steps, False)
+        except (LabError, Failed) as error:
+            self.error = error
+            return False
+
+    def _play(self, seed: int) -> Iterator[bool]:
+        before: list[Event] = []
+        with contextlib.closing(self._witness) as witness:
             for step in steps_of(seed):
-                _take(engine, project, step, witness)
+                witness.events.clear()
+                witness.order("load" if step.target else "rest")
+                if step.kind == "reboot":
+                    witness.running.clear()
+                    yield True
+                is_accepted = self._take(step)
                 facts = {name: _of_stops(name, step, witness.events) for name in step.services}
                 if step.leaves_it_running:
+                    witness.order("check", len(self.facts))
+                    wait(witness.all_have_checked, f"the clients have checked after {step}", STEP_S_MAX, POLL_S)
                     after = list(witness.running.values())
                     for name in step.services:
-                        facts[name] |= _of_starts(name, step, before, after) | _of_clients(engine, project, name, step)
+                        facts[name] |= _of_starts(name, step, before, after) | self._of_clients(name, step)
                     before = after
-                found.append(facts)
-        except Exception:
-            engine.take(project, Step("down", "", {}))  # the next life needs its ports
-            raise
-    return found
+                    time.sleep(START_MS_MIN / 1000)  # the programs do their work
+                self.facts.append({name: each | {"exit status 0": int(is_accepted)} for name, each in facts.items()})
+
+    def _take(self, step: Step) -> bool:
+        """Returns whether the command reported success."""
+        engine, project, witness, is_accepted = self._engine, self._project, self._witness, True
+        mount = f"{witness.folder}:/witness:ro"
+        services = {name: each | {"volumes": [*each["volumes"], mount]} for name, each in step.services.items()}
+        volumes = {name: {} for name, each in services.items() if f"{name}:/data" in each["volumes"]}
+        (project / "compose.yaml").write_text(json.dumps({"services": services, "volumes": volumes}))
+        if step.kind == "crash":
+            witness.order("crash", next(run for run, each in witness.running.items() if each.service == step.target))
+        elif step.kind != "reboot":
+            words = {"change": ["up"], "scale": ["up"], "restart": ["restart", step.target]}.get(step.kind, [step.kind])
+            try:
+                engine.take(project, *words)
+            except Failed as error:
+                (project / f"step-{len(self.facts)}.log").write_text(str(error))
+                is_accepted = False
+        wait(lambda: witness.has_seen(step), f"{step} is done", STEP_S_MAX, POLL_S)
+        if step.kind in ("crash", "reboot") or not is_accepted:
+            wait(lambda: engine.has_settled(project), f"{step} has settled", STEP_S_MAX, COMMAND_POLL_S)
+        return is_accepted
+
+    def _of_clients(self, name: str, step: Step) -> dict[str, int]:
+        service, events = step.services[name], self._witness.events
+        checks = (each.details for each in events if (each.service, each.kind) == (name, "checked"))
+        facts = {"reaches its dependencies": int(["badly"] not in checks)}
+        failed_count = sum((each.kind, each.details) == ("failed", [name]) for each in events)
+        if step.target:
+            facts[WHILE_DOWN if _has_gap(name, events) else "requests"] = -failed_count
+        if "ports" in service:
+            address = f"127.0.0.1:{service['ports'][0].partition(':')[0]}/origin"
+            fetch = ["busybox", "timeout", "2", "busybox", "wget", "-Y", "off", "-qO", "/dev/null", address]
+            facts["published port answers"] = _soon(lambda: not self._engine.on_host(fetch).returncode)
+        return facts
 
 
-def _take(engine: Compose | Fairway, project: Path, step: Step, witness: Witness) -> None:
-    mount = f"{witness.folder}:/witness:ro"
-    services = {name: each | {"volumes": [*each["volumes"], mount]} for name, each in step.services.items()}
-    volumes = {name: {} for name, each in services.items() if f"{name}:/data" in each["volumes"]}
-    (project / "compose.yaml").write_text(json.dumps({"services": services, "volumes": volumes}))
-    witness.events.clear()
-    if step.kind == "reboot":
-        witness.running.clear()
-    engine.take(project, step)
-    wait(lambda: witness.has_seen(step) and engine.has_settled(project), f"{step} is done", STEP_S_MAX, POLL_S)
+def play(engine: Engine, seeds: Iterable[int]) -> dict[int, Life]:
+    """The lives share one reboot."""
+    lives = {seed: Life(engine, seed) for seed in seeds}
+    engine.allow_mount(engine.folder / "witness")
+    with ThreadPoolExecutor(len(lives)) as pool:
+        while sum(pool.map(Life.advance, lives.values())):
+            engine.reboot()
+    return lives
+
+
+def _has_gap(name: str, events: list[Event]) -> bool:
+    """Returns whether a program of the service ended before its successor had started."""
+    kinds = [each.kind for each in events if each.service == name and each.kind in ("start", "end")]
+    return kinds[:1] == ["end"]
 
 
 def _of_stops(name: str, step: Step, events: list[Event]) -> dict[str, int]:
@@ -114,20 +196,6 @@ def _of_starts(name: str, step: Step, before: list[Event], after: list[Event]) -
         facts[fact] = len(old & new)
     if not step.services[name]["volumes"]:
         del facts["volume kept"]
-    return facts
-
-
-def _of_clients(engine: Compose | Fairway, project: Path, name: str, step: Step) -> dict[str, int]:
-    service, facts = step.services[name], {}
-    if needs := service["depends_on"]:
-        script = " && ".join(
-            f"nslookup -type=a {each}. 127.0.0.11 && timeout 2 wget -qO- {each}:{PORT}/origin" for each in needs
-        )
-        facts["reaches its dependencies"] = _soon(partial(engine.succeeds_in, project, name, script))
-        script = f"timeout 2 wget -qO- {needs[0]}:{IPV4_PORT}/origin"  # it tries only the first address
-        facts["reaches a server on 0.0.0.0"] = int(engine.succeeds_in(project, name, script))
-    if "ports" in service:
-        facts["published port answers"] = _soon(partial(engine.answers, int(service["ports"][0].partition(":")[0])))
     return facts
 
 

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any
 
 IMAGE = "life:1"
-PORT, UNUSED_PORT, IPV4_PORT = 8000, 8001, 8002  # as in probe.sh
-FIRST_PUBLISHED_PORT = 18400
+PORT, UNUSED_PORT = 8000, 8001  # as in probe.sh
+FIRST_PUBLISHED_PORT, PORTS_PER_LIFE = 18400, 6
 EVENTS = ("crash", "restart", "stop start", "change", "scale", "reboot", "down up")
 EVENT_COUNT = 4
 
@@ -32,7 +32,7 @@ def steps_of(seed: int) -> Iterator[Step]:
     draw = random.Random(seed)
     services: dict[str, Service] = {}
     for name in ("db", "api", "web")[: draw.randint(2, 3)]:
-        services[name] = _service(draw, name, services)
+        services[name] = _service(draw, name, services, FIRST_PUBLISHED_PORT + seed % 1000 * PORTS_PER_LIFE)
     yield Step("up", "", deepcopy(services))
     for kind in " ".join(draw.sample(EVENTS, EVENT_COUNT)).split():
         names = [name for name in services if kind != "scale" or _can_scale(services[name])]
@@ -51,7 +51,7 @@ def _can_scale(service: Service) -> bool:
     return "ports" not in service and not any(":" in each for each in service["volumes"])
 
 
-def _service(draw: random.Random, name: str, earlier: dict[str, Service]) -> Service:
+def _service(draw: random.Random, name: str, earlier: dict[str, Service], first_port: int) -> Service:
     needs = [each for each in earlier if draw.random() < 0.7]
     service: Service = {
         "image": IMAGE,
@@ -61,11 +61,13 @@ def _service(draw: random.Random, name: str, earlier: dict[str, Service]) -> Ser
         "init": draw.random() < 0.5,
         "volumes": draw.choice([[], ["/data"], [f"{name}:/data"]]),
         "depends_on": needs,
-        "environment": {"SERVICE": name, "NEEDS": " ".join(needs), "FIRST_START_S": draw.choice(["0", "3"])},
+        "environment": {"SERVICE": name, "NEEDS": " ".join(needs), "FIRST_START_S": draw.choice(["0", "0", "5"])},
     }
     if draw.random() < 0.5:
-        first = FIRST_PUBLISHED_PORT + 2 * len(earlier)
+        service["environment"]["SAVES"] = "yes"
+    if draw.random() < 0.5:
+        first = first_port + 2 * len(earlier)
         service["ports"] = [f"{first}:{PORT}", f"{first + 1}:{UNUSED_PORT}"][: draw.randint(1, 2)]
     if draw.random() < 0.5:
-        service["healthcheck"] = {"test": f"wget -qO /dev/null 127.0.0.1:{PORT}/origin", "interval": "1s", "retries": 2}
+        service["healthcheck"] = {"test": f"wget -qO /dev/null 127.0.0.1:{PORT}/origin", "interval": "2s", "retries": 2}
     return service

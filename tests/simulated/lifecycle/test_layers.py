@@ -34,7 +34,7 @@ def cut_power(cluster):
         host.cut_power()
     cluster.sleep(100)
     for host in cluster.hosts:
-        host.boot()
+        host.power_on()
     cluster.wait_steady()
 
 
@@ -48,10 +48,11 @@ EVENTS = {
 }
 
 
-@pytest.mark.parametrize("size", ["one", "cluster"])
+@pytest.mark.parametrize("host_count", [1, 3])
 @pytest.mark.parametrize("event", EVENTS)
-def test_data_outlast(request, size, event):
-    deploy(cluster := request.getfixturevalue(size), web=service())
+def test_data_outlast(make_cluster, host_count, event):
+    (cluster := make_cluster(host_count)).load_image()
+    deploy(cluster, web=service())
     save(cluster)
     for _ in range(2):
         before = container(cluster, "web")
@@ -99,3 +100,14 @@ def test_files_that_keep_a_task_from_starting_are_dropped_unless_there_are_data(
     assert not one.serving("shop/web")
     old.remove("/tmp/lock")
     assert has(one)
+
+
+def test_a_host_that_stays_down_is_waited_for_only_a_while(cluster, image):
+    deploy(cluster, web=service())
+    save(cluster)
+    cluster.sleep(610)
+    (host := container(cluster, "web").host).cut_power()
+    cluster.sleep(100)
+    assert not cluster.serving("shop/web")
+    cluster.sleep(60)
+    assert container(cluster, "web").host is not host

@@ -86,7 +86,10 @@ def candidate_of(
     home, before = data_host(draft, task, image.manifest_digest, anonymous, nodes)
     if home and is_temporarily_cordoned(nodes[home]):
         return f"waits for {nodes[home].meta.name}, which has its data and is in maintenance"
-    if before is not None and not wanted(before):
+    if home and nodes[home].state == objects.NODE_STATE_DOWN:
+        if not volumes:  # else those decide
+            return f"waits for {nodes[home].meta.name}, which has its data and may be rebooting"
+    elif before is not None and not wanted(before):
         return waits_to_inherit(before, nodes)
     node_id = ""
     if is_global(spec_of(task)):

@@ -1,0 +1,34 @@
+"""Lets new connections wait for a moment when a service has lost its last task and another will follow. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+
+from daemon.node.host.view import HostView
+from net.keyed import ChangeTracker, KeyedCollection, count
+from net.model import ENDPOINT_KEY, Endpoint
+
+HOLD_S = 6.5  # Linux repeats a first packet after 1, 3 and 7 s, so no client waits longer than that for its refusal
+
+
+class Gaps:
+    def __init__(self) -> None:
+        self._endpoints = ChangeTracker[Endpoint](ENDPOINT_KEY)
+        self._serving: Counter[str] = Counter()  # by service id
+        self._until_s: dict[str, float] = {}
+
+    @property
+    def due_s(self) -> float:
+        return min(self._until_s.values(), default=math.inf)
+
+    def held(self, view: HostView, endpoints: KeyedCollection[Endpoint], now_s: float) -> list[str]:
+        """Returns the ids of those services. Clients of a primary are refused, since they try again sooner then."""
+        for pair in self._endpoints.advance(endpoints):
+            for each, step in zip(pair, (-1, 1), strict=True):
+                if each is not None and (each.ready or each.stopping):
+                    count(self._serving, (each.service_id,), step)
+                    self._until_s[each.service_id] = now_s + HOLD_S
+        self._until_s = {each: s for each, s in self._until_s.items() if s > now_s and each not in self._serving}
+        frontends = filter(None, map(view.frontend, self._until_s))
+        return [each.service_id for each in frontends if not (each.idle or each.follows_primary)]
