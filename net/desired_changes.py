@@ -74,6 +74,8 @@ class DesiredIndex:
         self.addresses: Counter[str] = Counter()  # of endpoints
         self.endpoint_hosts: Counter[str] = Counter()  # node ids
         self.ipv6_only: Counter[str] = Counter()  # ids of services with a port that takes no IPv4
+        self._ipv4_only: Counter[str] = Counter()
+        self.ipv4_only: set[str] = set()  # ids of services with a task that takes no IPv6, or whose last one took none
         self.host_addresses: Counter[str] = Counter()  # on underlay and overlay, of `hosts`
         self._members: Counter[str] = Counter()  # network id -> endpoints in it
         self._hosts = ChangeTracker[Host](model.HOST_KEY)
@@ -108,6 +110,11 @@ class DesiredIndex:
         endpoints = self._endpoints.advance(desired.endpoints)
         _take(self.endpoints, endpoints, model.ENDPOINT_KEY)
         self._take_endpoints(endpoints, change)
+        for service_id in change.services:
+            if service_id in self._ipv4_only:
+                self.ipv4_only.add(service_id)
+            elif service_id in self._by_service or service_id not in self.frontends:
+                self.ipv4_only.discard(service_id)
         if old is None or not _same(old.tasks, desired.tasks):
             known = self.tasks
             self._advance_tasks(desired.tasks)
@@ -145,6 +152,8 @@ class DesiredIndex:
         change.memberships.append((endpoint.networks, endpoint.address, step))
         count(self.addresses, (endpoint.address,), step)
         count(self.endpoint_hosts, (endpoint.node_id,), step)
+        if endpoint.ipv4_only:
+            count(self._ipv4_only, (endpoint.service_id,), step)
         if endpoint.ipv6_only:
             count(self.ipv6_only, (endpoint.service_id,), step)
         count(self._members, endpoint.networks, step)

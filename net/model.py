@@ -172,6 +172,7 @@ class Endpoint:
     runs_nginx: bool = False
     starting: bool = False  # while no task is ready, the VIP leads to it
     stopping: bool = False  # the same, and so do published ports
+    ipv4_only: bool = False  # none of its ports takes IPv6
     ipv6_only: bool = False  # one of its ports takes no IPv4
 
 

@@ -2568,6 +2568,7 @@ class TaskStatus(_message.Message):
     SPARED_FIELD_NUMBER: _builtins.int
     WRITTEN_FIELD_NUMBER: _builtins.int
     STARTING_FIELD_NUMBER: _builtins.int
+    IPV4_ONLY_FIELD_NUMBER: _builtins.int
     UP_UNIX_MS_FIELD_NUMBER: _builtins.int
     SCAN_ANSWERED_UNIX_MS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
@@ -2603,6 +2604,8 @@ class TaskStatus(_message.Message):
     """preset from the task whose layer it takes over"""
     starting: _builtins.bool
     """it listens, and only its other ports or its health check hold it back"""
+    ipv4_only: _builtins.bool
+    """none of its ports takes IPv6; preset from its predecessor"""
     up_unix_ms: _builtins.int
     """when its start was over; 0: it has not been ready"""
     scan_answered_unix_ms: _builtins.int
@@ -2658,12 +2661,13 @@ class TaskStatus(_message.Message):
         spared: _builtins.bool = ...,
         written: Global___TaskStatus.Written.ValueType = ...,
         starting: _builtins.bool = ...,
+        ipv4_only: _builtins.bool = ...,
         up_unix_ms: _builtins.int = ...,
         scan_answered_unix_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk_stop", b"disk_stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "scan_answered_unix_ms", b"scan_answered_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "starting", b"starting", "state", b"state", "untried_ports", b"untried_ports", "up_unix_ms", b"up_unix_ms", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv4_only", b"ipv4_only", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "scan_answered_unix_ms", b"scan_answered_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "starting", b"starting", "state", b"state", "untried_ports", b"untried_ports", "up_unix_ms", b"up_unix_ms", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2695,6 +2699,7 @@ class Endpoint(_message.Message):
     RUNS_NGINX_FIELD_NUMBER: _builtins.int
     STARTING_FIELD_NUMBER: _builtins.int
     STOPPING_FIELD_NUMBER: _builtins.int
+    IPV4_ONLY_FIELD_NUMBER: _builtins.int
     IPV6_ONLY_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     task_name: _builtins.str
@@ -2729,6 +2734,8 @@ class Endpoint(_message.Message):
     """as in TaskStatus; the VIP leads to it while no task is ready"""
     stopping: _builtins.bool
     """it was told to stop; the VIP and published ports lead to it while no task is ready"""
+    ipv4_only: _builtins.bool
+    """as in TaskStatus"""
     ipv6_only: _builtins.bool
     """as in TaskStatus"""
     @_builtins.property
@@ -2758,11 +2765,12 @@ class Endpoint(_message.Message):
         runs_nginx: _builtins.bool = ...,
         starting: _builtins.bool = ...,
         stopping: _builtins.bool = ...,
+        ipv4_only: _builtins.bool = ...,
         ipv6_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "ipv6_only", b"ipv6_only", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "primary", b"primary", "ready", b"ready", "runs_nginx", b"runs_nginx", "service_id", b"service_id", "standby", b"standby", "starting", b"starting", "stopping", b"stopping", "task_id", b"task_id", "task_name", b"task_name", "unreachable", b"unreachable", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "ipv4_only", b"ipv4_only", "ipv6_only", b"ipv6_only", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "primary", b"primary", "ready", b"ready", "runs_nginx", b"runs_nginx", "service_id", b"service_id", "standby", b"standby", "starting", b"starting", "stopping", b"stopping", "task_id", b"task_id", "task_name", b"task_name", "unreachable", b"unreachable", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

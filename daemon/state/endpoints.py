@@ -90,6 +90,7 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
         primary=task.status.primary and (task in claimants or not (absent or claimants)),
         standby=ready and not task.status.primary and has_primary_probe(spec),
         runs_nginx=task.runs_nginx,
+        ipv4_only=task.status.ipv4_only,
         ipv6_only=task.status.ipv6_only,
         starting=in_use and task.status.starting and alive(task),
         stopping=in_use and _serves_to_its_end(task),

@@ -32,7 +32,8 @@ def succeed(draft: Draft, task: Task, image: Image) -> None:
     if not any(_may_run(each) and default_hostname(each) == name for each in others):
         task.hostname = name
     task.runs_nginx = image.runs_nginx or names_nginx(spec_of(task).container)
-    task.status.ipv6_only = before is not None and before.status.ipv6_only
+    if before is not None:
+        task.status.ipv6_only, task.status.ipv4_only = before.status.ipv6_only, before.status.ipv4_only
     if declared := declared_tcp_ports(spec_of(task)):
         if before is None and task.slot > 1:
             before = _predecessor(draft.tasks_of(task.service_id, (1,)), task.generation)

@@ -436,7 +436,9 @@ class NameIndex:
         """
         if not self._ipv6_prefix:
             return ""
-        ipv4_will_do = asker.has_ipv4 and shares(networks, asker) and not self._may_need_ipv6(frontend)
+        # Proxies such as HAProxy ask for the IPv4 address only if there is no other.
+        needless = frontend.service_id in self._index.ipv4_only or (asker.has_ipv4 and shares(networks, asker))
+        ipv4_will_do = needless and not self._may_need_ipv6(frontend)
         for each in networks:
             network = self._index.networks.get(each)
             if network is None or network.ipv6_disabled or (ipv4_will_do and not network.ipv6_wanted):

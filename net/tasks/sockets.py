@@ -80,19 +80,19 @@ class TaskSockets:
         """Those of them that others reach: not those of a loopback address alone."""
         return {port for port, address, *_ in self._sockets(1 << LISTEN) if not _is_loopback(address)}
 
-    def takes_ipv4(self) -> dict[str, bool]:
-        """Returns, for each port that answers, such as "80/tcp", whether it does so over IPv4."""
+    def ip_versions(self) -> dict[str, set[int]]:
+        """Returns, for each port that answers, such as "80/tcp", over which versions of IP it does."""
         found = {"tcp": self._sockets(1 << LISTEN)}
         with contextlib.suppress(NetworkError):  # the kernel lacks udp_diag
             bound = self._sockets(1 << UNCONNECTED, socket.IPPROTO_UDP)
             found["udp"] = [each for each in bound if each[0] not in _CLIENT_PORTS]
-        ports: dict[str, bool] = {}
+        ports: dict[str, set[int]] = {}
         for protocol, sockets in found.items():
             for port, address, _, attributes in sockets:
                 if not _is_loopback(address):
                     ipv6_only = attribute_map(attributes).get(IPV6_ONLY) == b"\1"  # also if it is bound to one address
-                    name = f"{port}/{protocol}"
-                    ports[name] = ports.get(name, False) or not ipv6_only
+                    versions = {4} if len(address.removeprefix(_MAPPED)) == 4 else {6} if ipv6_only else {4, 6}
+                    ports.setdefault(f"{port}/{protocol}", set()).update(versions)
         return ports
 
     def accept_queues(self) -> dict[int, int]:

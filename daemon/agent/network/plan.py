@@ -272,5 +272,6 @@ def _endpoint(endpoint: objects.Endpoint) -> model.Endpoint:
         runs_nginx=endpoint.runs_nginx,
         starting=endpoint.starting,
         stopping=endpoint.stopping,
+        ipv4_only=endpoint.ipv4_only,
         ipv6_only=endpoint.ipv6_only,
     )

@@ -91,8 +91,9 @@ class Listeners:
         """Returns whether anything has changed. While nothing listens, the last families hold, or the predecessor's."""
         before = self._ports, self._listens
         with contextlib.suppress(NetworkError, OSError):
-            if self._sockets and self._task.spec.networks and (families := self._sockets.takes_ipv4()):
-                self._ports = replace(self._ports, ipv6_only=not all(families.values()))
+            if self._sockets and self._task.spec.networks and (versions := self._sockets.ip_versions().values()):
+                ipv4_only = all(each == {4} for each in versions)
+                self._ports = replace(self._ports, ipv6_only={6} in versions, ipv4_only=ipv4_only)
                 self._listens = True
             if self._sockets and self._waited and self._ports.silent:
                 self._ports = replace(self._ports, silent=self._ports.silent - self._answering(self._sockets))

@@ -27,6 +27,7 @@ class Ports:
     silent: frozenset[int] = frozenset()
     untried: frozenset[int] = frozenset()
     ipv6_only: bool = False  # one of its ports, declared or not, takes no IPv4
+    ipv4_only: bool = False  # none takes IPv6
 
 
 @dataclass(frozen=True)

@@ -437,7 +437,9 @@ class TaskRunner:
     @property
     def _readiness(self) -> Readiness:
         status = self.status
-        ports = Ports(frozenset(status.silent_ports), frozenset(status.untried_ports), status.ipv6_only)
+        ports = Ports(
+            frozenset(status.silent_ports), frozenset(status.untried_ports), status.ipv6_only, status.ipv4_only
+        )
         return Readiness(
             status.ready, status.health, status.message, status.primary, status.spared, ports, status.starting
         )
@@ -461,7 +463,7 @@ class TaskRunner:
             self.status.silent_ports[:] = sorted(now.ports.silent)
             self.status.untried_ports[:] = sorted(now.ports.untried)
             self.status.spared, self.status.starting = now.spared, now.starting
-            self.status.ipv6_only = now.ports.ipv6_only
+            self.status.ipv6_only, self.status.ipv4_only = now.ports.ipv6_only, now.ports.ipv4_only
             self.status.ready = now.ready
             self.status.health = now.health
             self.status.message = now.message

@@ -68,7 +68,7 @@ def test_who_listens_on_loopback_alone_does_not_answer(address: str, answers: bo
         trio.run(main)
 
 
-def test_ports_that_take_no_ipv4_are_found() -> None:
+def test_the_ip_versions_of_ports_are_found() -> None:
     def listen(port: int, address: str, both: bool) -> socket.socket:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         return within_namespace(
@@ -79,18 +79,19 @@ def test_ports_that_take_no_ipv4_are_found() -> None:
     with HeldNamespaces() as namespaces, ExitStack() as stack:
         namespace = namespaces.new()
         shell(namespace, "ip link set lo up && ip address add 2001:db8::1/128 dev lo nodad")
-        for each in (*listeners, (4, "2001:db8::1", True), (5, "::1", False)):
+        for each in (*listeners, (4, "2001:db8::1", True), (5, "::1", False), (6, "0.0.0.0", False)):
             stack.enter_context(listen(*each))
         for port in (1, 0):  # a server and a client
             udp = within_namespace(namespace, lambda: socket.socket(socket.AF_INET6, socket.SOCK_DGRAM))
             stack.enter_context(udp).bind(("2001:db8::1", port))
         with TaskSockets.within(int(namespace.parts[2])) as sockets:
-            assert sockets.takes_ipv4() == {
-                "1/tcp": True,
-                "2/tcp": True,
-                "3/tcp": False,
-                "4/tcp": False,
-                "1/udp": False,
+            assert sockets.ip_versions() == {
+                "1/tcp": {4, 6},
+                "2/tcp": {4, 6},
+                "3/tcp": {6},
+                "4/tcp": {6},
+                "6/tcp": {4},
+                "1/udp": {6},
             }
 
 

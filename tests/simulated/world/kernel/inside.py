@@ -62,8 +62,8 @@ class Sockets:
     def answering(self) -> set[int]:
         return set() if self.container.loopback_only else self.listening()
 
-    def takes_ipv4(self) -> dict[str, bool]:
-        return {f"{port}/tcp": not self.container.ipv6_only for port in self.answering()}
+    def ip_versions(self) -> dict[str, set[int]]:
+        return {f"{port}/tcp": {6} if self.container.ipv6_only else {4, 6} for port in self.answering()}
 
     def accept_queues(self) -> dict[int, int]:
         return dict.fromkeys(self.container.listening, self.container.unaccepted)
