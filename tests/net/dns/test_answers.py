@@ -100,6 +100,15 @@ def test_nginx_gets_one_address_where_that_will_do(name: str, asker: str, change
     assert sum(len(each.addresses) for each in found) == count
 
 
+def test_a_server_without_ipv6_has_no_such_address_until_another_task_differs() -> None:
+    answers, index = Answers(seed=1), DesiredIndex()
+    ipv4_only = tuple(replace(each, ipv4_only=True) for each in DESIRED.endpoints)
+    only_the_client = tuple(each for each in ipv4_only if each.address == WEB)
+    for endpoints, count in ((ipv4_only, 0), (only_the_client, 0), (DESIRED.endpoints, 1)):
+        answers.advance(index, replace(DESIRED, endpoints=endpoints))
+        assert len(ask(answers, "one", AAAA).addresses) == count
+
+
 def test_a_client_beside_nginx_that_asks_only_for_ipv6_gets_it() -> None:
     answers = with_nginx()
     answers.answer(message.write_query(7, "one", A), WEB, port=40000)
