@@ -64,6 +64,8 @@ def deploy_progress(
     services = sorted(reply.services, key=lambda service: service.meta.name)
     lines = []
     for each in services:
+        if each.spec.job.once and not each.removing and len(services) > 1:
+            continue  # a task of `fairway run` belongs to no release
         tasks = by_service.get(each.meta.id, [])
         if each.stopped and not each.removing:
             lines.append(_stop_line(each, tasks))
@@ -168,6 +170,9 @@ def job_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task], number
     if mark == "going" and run is not None:
         its = [task for task in tasks if task.run == run.number and task.desired == objects_pb2.DESIRED_STATE_RUNNING]
         why = _reasons(task for task in its if task.status.state != objects_pb2.TASK_STATE_RUNNING)
+    older = (task for task in tasks if task.generation != service.generation and task.node_id and not ended(task))
+    if mark == "going" and not (why or number) and (at_work := next(older, None)) is not None:
+        why = (f"waits for the run at work; `fairway task stop {service.app}/{at_work.meta.name}` ends it",)
     return Line(service.meta.name, mark, text, why)
 
 

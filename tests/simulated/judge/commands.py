@@ -145,7 +145,7 @@ class Commands:
             runs = [run for run in service.runs if run.generation == service.generation]
             own = [life for life in lives.values() if life.task.service_id == service.meta.id]
             done = runs and runs[-1].wanted <= sum(each.succeeded and each.task.run == runs[-1].number for each in own)
-            return "" if done or service.spec.HasField("schedule") else "has not completed"
+            return "" if done or service.spec.HasField("schedule") or service.spec.job.once else "has not completed"
         away = {task.slot for task in tasks if kept(task)}
         if away and all(task.slot in away for task in tasks if wanted(task)):
             return ""  # its rollout begins when a host is back

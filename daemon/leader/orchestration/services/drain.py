@@ -15,6 +15,7 @@ from daemon.state.allocator import host_ports
 from daemon.state.budget import may_disrupt
 from daemon.state.cordons import cordons_of, is_temporarily_cordoned
 from daemon.state.draft import Draft
+from daemon.state.migrations import is_migrating
 from daemon.state.pending_reasons import DEVICES_HELD, PER_NODE_MAX, PORT_TAKEN, Obstacles, hindered_by
 from daemon.state.services import is_global
 from daemon.state.stop_order import waits_in_drain
@@ -55,7 +56,10 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
 
 
 def _can_move(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
-    return not (waits_for_data(task, node) or task.shares_with or _has_no_place(draft, task, node))
+    """A migration counts as such a task too: it leaves by itself, and needs its database until then."""
+    return is_migrating(draft, task) or not (
+        waits_for_data(task, node) or task.shares_with or _has_no_place(draft, task, node)
+    )
 
 
 def _stop_tied_task(

@@ -17,6 +17,7 @@ from daemon.leader.orchestration.services.clean_slots import partition_job
 from daemon.state import tasks as restart_plan
 from daemon.state.disk_use import is_disk_stopped
 from daemon.state.draft import Draft
+from daemon.state.migrations import earlier_migration, is_migrating
 from daemon.state.rehearsal import is_rehearsal
 from daemon.state.services import has_own_volumes, is_global, slots_of
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX, create_task, mark_lost_tasks, stop_task
@@ -61,7 +62,7 @@ def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.
         job_runs.begin_scheduled(service, draft.now_unix_ms, held)
         if service.next_run_unix_ms:
             draft.wake_at(service.next_run_unix_ms)
-    elif job_runs.due(service):
+    elif job_runs.due(service) and not earlier_migration(draft, service, draft.tasks_of(service.meta.id)):
         job_runs.begin_run(service, draft.now_unix_ms)
     slots = partition_job(draft, service)
     planned = slots.others if slots is not None else None
@@ -172,7 +173,7 @@ def _plan_slot(
     tasks, newest = run.of_slot(slot), run.newest(slot)
     if newest is not None and not ended(newest):
         node = nodes.get(newest.node_id)
-        if node is not None and node.availability == objects.AVAILABILITY_DRAINING:
+        if node is not None and node.availability == objects.AVAILABILITY_DRAINING and not is_migrating(draft, newest):
             stop_task(draft, newest, f"drain of {node.meta.name}")  # the next one follows when it has ended
             return -1
         return 0

@@ -7,7 +7,8 @@ Invariants, for each slot from 1 to replicas (for a global service: for each hos
   them must not use the volume at once;
 - an update replaces as many ready tasks at a time as the service sets (default one); a new task that fails halts it,
   or triggers the service's failure action; while it is halted, failed old tasks are replaced by the old version;
-- nothing is replaced until the new version's dependencies have succeeded in their current version;
+- nothing is replaced until the new version's dependencies have succeeded in their current version, and a migration
+  at work is neither replaced nor moved;
 - in a blue/green change both versions keep all their slots until a while after traffic has switched;
 - tasks with a `primary` probe are updated one at a time while all others are ready, and the primary last, after it
   has handed its role over (daemon/state/primaries.py);
@@ -45,6 +46,7 @@ from daemon.leader.orchestration.services.rollout import (
     rollout_unfinished,
     set_waiting_message,
     waits_for_dependencies,
+    waits_for_migration,
 )
 from daemon.leader.orchestration.services.stopping import older_task_at_stop, restores_older_tasks
 from daemon.state import tasks as restart_plan
@@ -58,6 +60,7 @@ from daemon.state.draft import CHANGES_MAX, Draft
 from daemon.state.images import is_fetching_images
 from daemon.state.layers import created_generation, give_up_layers, waits_for_scan
 from daemon.state.migration import abandon_failed_move, is_move
+from daemon.state.migrations import is_migrating
 from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, hindered_by
 from daemon.state.primaries import claims_role, expire_hand_overs, hand_over_first
 from daemon.state.services import (
@@ -174,7 +177,7 @@ def plan_service(
     held = False
     if rollout_unfinished(service):
         service = draft.edit(service)
-        held = waits_for_dependencies(draft, service)
+        held = waits_for_migration(draft, service) or waits_for_dependencies(draft, service)
     if rest is not None:
         rest.mark_dirty(changed_slots(draft, service.meta.id))
     slots = _observe(draft, service, planned, rest or SlotPartition())
@@ -217,6 +220,8 @@ def plan_service(
         _update(draft, slots, len(filled), closed_slots(service, hosts))
     _drain(draft, slots, nodes)
     give_up_layers(draft, draft.tasks_of(service.meta.id, planned))
+    if service.skipped:  # its logs may tell why the release was rolled back
+        remembered = {task.slot for task in slots.tasks}
     prune_tasks(draft, draft.tasks_of(service.meta.id, planned), remembered)
 
 
@@ -550,7 +555,7 @@ def _drain(draft: Draft, slots: Slots, nodes: Mapping[str, objects.Node]) -> Non
         newest = tasks[-1]
         if not alive(newest) or not _leaves(slots, newest, nodes) or waits_for_data(newest, nodes[newest.node_id]):
             continue
-        if stops_first(spec_of(newest)) and not may_disrupt(draft, newest, nodes):
+        if is_migrating(draft, newest) or (stops_first(spec_of(newest)) and not may_disrupt(draft, newest, nodes)):
             continue
         moving += 1
         may_stay = is_temporarily_cordoned(nodes[newest.node_id]) and may_stay_for_layer(spec_of(newest))

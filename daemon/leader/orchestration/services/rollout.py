@@ -15,6 +15,7 @@ from daemon.node.errors import Refused
 from daemon.state import tasks as restart_plan
 from daemon.state.dependencies import dependency_wait, started_generations
 from daemon.state.draft import Draft
+from daemon.state.migrations import earlier_migration, is_migration
 from daemon.state.services import gets_traffic, has_own_volumes, kept_until_unix_ms
 from daemon.state.task_spec import spec_of
 from daemon.state.task_steps import stop_task
@@ -73,6 +74,17 @@ def _comparer(service: objects.Service) -> Callable[[objects.Task], bool]:
         return known[key]
 
     return is_right
+
+
+def waits_for_migration(draft: Draft, service: objects.Service) -> bool:
+    """Returns whether an earlier version's migration is at work, and says so in the rollout's message."""
+    if not is_migration(draft, service):
+        return False
+    task = earlier_migration(draft, service, draft.tasks_of(service.meta.id))
+    if task is not None:
+        name = f"{task.app}/{task.meta.name}"
+        set_waiting_message(draft, service, f"waits for the migration at work; `fairway task stop {name}` ends it")
+    return task is not None
 
 
 def waits_for_dependencies(draft: Draft, service: objects.Service) -> bool:
