@@ -93,6 +93,29 @@ class Release(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class Author(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KIND_FIELD_NUMBER: _builtins.int
+        NAME_FIELD_NUMBER: _builtins.int
+        ON_BEHALF_FIELD_NUMBER: _builtins.int
+        kind: _builtins.str
+        name: _builtins.str
+        on_behalf: _builtins.str
+        def __init__(
+            self,
+            *,
+            kind: _builtins.str = ...,
+            name: _builtins.str = ...,
+            on_behalf: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "on_behalf", b"on_behalf"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     META_FIELD_NUMBER: _builtins.int
     APP_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
@@ -100,6 +123,7 @@ class Release(_message.Message):
     NETWORKS_FIELD_NUMBER: _builtins.int
     TOO_LARGE_FIELD_NUMBER: _builtins.int
     ACTOR_FIELD_NUMBER: _builtins.int
+    AUTHOR_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
     ROLL_BACK_ON_FAILURE_FIELD_NUMBER: _builtins.int
     BACK_TO_FIELD_NUMBER: _builtins.int
@@ -135,6 +159,10 @@ class Release(_message.Message):
         """that its services use"""
 
     @_builtins.property
+    def author(self) -> Global___Release.Author:
+        """whose rights an automatic rollback has; absent for root on a voter"""
+
+    @_builtins.property
     def commit(self) -> Global___GitCommit:
         """absent: its files were in no repository"""
 
@@ -158,6 +186,7 @@ class Release(_message.Message):
         networks: _abc.Mapping[_builtins.str, _containers_pb2.NetworkSpec] | None = ...,
         too_large: _builtins.bool = ...,
         actor: _builtins.str = ...,
+        author: Global___Release.Author | None = ...,
         commit: Global___GitCommit | None = ...,
         roll_back_on_failure: _builtins.bool = ...,
         back_to: _builtins.int = ...,
@@ -168,9 +197,9 @@ class Release(_message.Message):
         rolled_back: _builtins.bool = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "images_from", b"images_from", "meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "commit", b"commit", "images_from", b"images_from", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "back_to", b"back_to", "changed", b"changed", "commit", b"commit", "images_from", b"images_from", "message", b"message", "meta", b"meta", "networks", b"networks", "number", b"number", "roll_back_on_failure", b"roll_back_on_failure", "rolled_back", b"rolled_back", "services", b"services", "state", b"state", "too_large", b"too_large", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "author", b"author", "back_to", b"back_to", "changed", b"changed", "commit", b"commit", "images_from", b"images_from", "message", b"message", "meta", b"meta", "networks", b"networks", "number", b"number", "roll_back_on_failure", b"roll_back_on_failure", "rolled_back", b"rolled_back", "services", b"services", "state", b"state", "too_large", b"too_large", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -136,7 +136,7 @@ class Call(VoterContext):
     def run_plan(self, plan: Plan[R], draft: Draft) -> tuple[TransactionBuilder, R]:
         """Runs a plan for the writer, with the rights that the caller has at this moment."""
         builder, value = self._checked(plan, draft)
-        set_actor(builder, draft.store, self.actor)
+        set_actor(builder, draft.store, self.actor, self.caller.peer)
         return (builder if self.auditor is None else self.auditor.with_record(self, builder, draft.store)), value
 
     def _checked(self, plan: Plan[R], whole: Draft) -> tuple[TransactionBuilder, R]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
+from itertools import pairwise
+from statistics import median_low
 
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.data_backups_pb2 import BackupSnapshot, BackupStatus
@@ -57,7 +59,7 @@ def expired(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy, now_unix_
     return [each for each in scheduled if each.id not in kept and each.unix_ms < now_unix_ms - RECENT_MS]
 
 
-def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None) -> bool:
+def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None, known: Iterable[BackupSnapshot]) -> bool:
     """Returns whether the policy change can remove backups that would have stayed."""
     if after is None or after == before or not after.keep.ListFields():
         return False
@@ -65,7 +67,12 @@ def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None) -> bool:
         return True
     if any(getattr(after.keep, rule.name) < count for rule, count in before.keep.ListFields()):
         return True
-    return bool(before.keep.last and before.cron and after.cron) and _reach_ms(after) < 0.9 * _reach_ms(before)
+    if not (before.keep.last and after.cron) or after.cron == before.cron:
+        return False
+    # The backups show the schedule that made them, which several steps may have changed or removed since.
+    moments = sorted(each.unix_ms for each in known if not each.manual)[-before.keep.last :]
+    made_ms = before.keep.last * median_low([late - early for early, late in pairwise(moments)] or [0])
+    return _reach_ms(after) < 0.9 * max(made_ms, _reach_ms(before) if before.cron else 0)
 
 
 def _reach_ms(policy: BackupPolicy) -> float:

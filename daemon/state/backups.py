@@ -76,7 +76,8 @@ def check_backup_quota(store: Store, quota: Quota) -> None:
 
 
 def loses_backups(before: Volume, after: Volume) -> bool:
-    return before.backup_status.HasField("good") and keeps_less(policy_of(before), policy_of(after))
+    status = before.backup_status
+    return status.HasField("good") and keeps_less(policy_of(before), policy_of(after), status.known)
 
 
 def is_guarded(volume: Volume) -> bool:

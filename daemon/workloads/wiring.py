@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
+from daemon.access.on_behalf import admit_rollback
 from daemon.agent import project_file_access
 from daemon.leader.loops import Loop, changes_to
 from daemon.server.api.control.apps import ControlApps
@@ -43,7 +44,7 @@ def apps(parts: Parts) -> Iterator[Feature]:
 def releases(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is not None:
         yield Feature(
-            leader_loops=lambda leading: [release_loop(voter), expiry_loop(leading.writer)],
+            leader_loops=lambda leading: [release_loop(voter, admit_rollback), expiry_loop(leading.writer)],
             control_handlers=[ControlReleases()],
         )
 

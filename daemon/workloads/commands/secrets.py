@@ -8,6 +8,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 
 from daemon.leader.orchestration.services.revisions import start_rollout
+from daemon.leader.orchestration.services.rollout import rollout_unfinished
 from daemon.leader.orchestration.services.secrets import files_of, newest_of, versions_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.file_sealing import FINGERPRINT_BYTES, same_content
@@ -228,6 +229,8 @@ def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str
             after.generation += 1
         elif new_tasks:
             start_rollout(service, after, [reason], draft.now_unix_ms, together=len(users))
+            if file.kind == objects.FILE_KIND_SECRET and not rollout_unfinished(service):  # else it would promote code
+                after.rollout.step = len(after.spec.rollout.steps)
         if new_tasks:
             moved.append(f"{service.app}/{service.meta.name}")
     return sorted(moved)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from daemon.node.errors import Refused
 from daemon.node.identity.variable_sealing import VariableCipher
 from daemon.state.draft import Draft
@@ -12,6 +14,8 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from raft.store import Store
+
+AdmitRollback = Callable[[Draft, Release], None]  # see daemon/access/on_behalf.py
 
 
 def is_undecided(release: Release) -> bool:
@@ -28,7 +32,7 @@ def undecided_releases(store: Store) -> list[tuple[objects.App, Release]]:
     return [(app, each) for app, each in found if app is not None and app.release == each.number]
 
 
-def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher) -> None:
+def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: AdmitRollback) -> None:
     """Judges one release. A rollback is tried once, when the release fails."""
     release = draft.store.get(Release, release_id) or Release()
     app = draft.store.table(objects.App).unique("name", (release.meta.tenant, release.app))
@@ -39,11 +43,13 @@ def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher) -> None:
     if fails and release.roll_back_on_failure:
         asked = Rollback()
         try:
-            plan_failure(draft.scratch(), app, outcome.message, asked, cipher)
+            plan_failure(trial := draft.scratch(), app, outcome.message, asked, cipher)
+            admit(trial, release)
         except Refused as refused:
             outcome = Outcome(outcome.state, f"{outcome.message}; it was not rolled back: {refused.message}")
         else:
             plan_failure(draft, app, outcome.message, asked, cipher)
+            admit(draft, release)
             return
     record_outcome(draft, app, release, outcome)
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
+from copy import deepcopy
+
+from daemon.leader.orchestration.services.revisions import find_revision, plan_revert, same_tasks
 from daemon.node.errors import Kind, Refused
 from daemon.state.allocator import LeasePool
 from daemon.state.draft import Draft
@@ -13,6 +15,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
+from spec.http.files import all_files
 
 Rollout = objects.Rollout
 Request = control.SteerRolloutRequest
@@ -35,6 +38,8 @@ def plan_steer(
         revision = find_revision(service, request.to_revision)
         _check_origins(draft.store, service, revision)
         if request.action == Request.ROLL_BACK:
+            is_abort = _under_way(service) and not request.to_revision
+            revision = revision if is_abort else _with_present_secrets(draft.store, service, revision)
             earlier = {service.meta.name: revision.spec}
             app = control.AppSpec(name=service.app, tenant=service.meta.tenant, services=earlier)
             check_earlier_versions(draft.store, app, {service.meta.name: service})
@@ -58,6 +63,25 @@ def promotion_warnings(store: Store, service: objects.Service, request: control.
     return [
         f"tasks of the new version have failed: see `fairway ps -a {name}`; `fairway service rollback {name}` goes back"
     ]
+
+
+def _with_present_secrets(store: Store, service: objects.Service, revision: objects.Revision) -> objects.Revision:
+    """Returns the revision without undoing rotations, since an old password has leaked or no longer works. Raises
+    Refused if it differs in nothing else."""
+    present = {each.name: each for each in all_files(service.spec) if each.kind == objects.FILE_KIND_SECRET}
+    settled, rotated = deepcopy(revision), ""
+    for mount in all_files(settled.spec):
+        now = present.get(mount.name, mount) if mount.kind == objects.FILE_KIND_SECRET else mount
+        file = store.get(objects.TaskFile, now.file_id)
+        if now.file_id != mount.file_id and file is not None and (file.generated or file.app != service.app):
+            mount.file_id, mount.version, rotated = now.file_id, now.version, mount.name
+    if rotated and same_tasks(settled, service):
+        raise Refused(
+            f"revision {revision.generation} differs only by an earlier value of secret {rotated}; set a value with "
+            f"`fairway secret rotate {rotated} FILE`, or choose another revision with --to",
+            Kind.NOT_POSSIBLE,
+        )
+    return settled
 
 
 def _check_origins(store: Store, service: objects.Service, revision: objects.Revision) -> None:

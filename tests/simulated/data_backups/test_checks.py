@@ -277,3 +277,13 @@ def test_a_recovery_names_the_state_before_a_damaged_one_and_ends_its_drills(one
     one.fairway("node", "rm", "--force", old.name)
     one.poll(lambda: [*stored_volumes(one)] == ["db/data"] and len(one.store.table(Service)) == 1, "the drill is gone")
     assert not stored_volumes(one)["db/data"].backup_status.HasField("drill")
+
+
+def test_a_drill_runs_without_the_privileges_of_its_service(one: Cluster) -> None:
+    add_target(one)
+    data, specs = database(one, service={"cap_add": ["NET_ADMIN", "CHOWN"], "security_opt": ["seccomp=unconfined"]}), []
+    write(one, rows="first")
+    one.fairway(*BACK_UP)
+    data.home.containerd.observers.append(lambda event, each: event == "created" and specs.append(each.request.spec))
+    one.fairway(*DRILL)
+    assert {(*each.cap_add, each.seccomp_profile) for each in specs} == {("CHOWN", "")}

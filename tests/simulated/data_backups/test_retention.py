@@ -97,3 +97,17 @@ def test_a_backup_by_hand_that_joins_a_scheduled_one_is_spared(one: Cluster, not
     joined = status(data).good.snapshot.id
     one.wait_stored(lambda: status(data).removed, "retention removes one", 200)
     assert joined in stored.snapshots
+
+
+def test_a_denser_schedule_needs_manage_also_in_two_steps(one: Cluster) -> None:
+    policy = {"to": "offsite", "keep": {"last": 5}}
+    stored, _ = add_target(one), deployed(one, policy | {"cron": "*/2 * * * *"})
+    one.poll(lambda: len(stored.snapshots) == 3, "it has scheduled backups", 500)
+    deployer = add_account(one, "ci", grant("deployer", "default"))
+
+    def deploy(ok: bool = True, **schedule: str) -> str:
+        return deployer.deploy(compose("db", {"data": {"x-fairway": {"backup": policy | schedule}}}), ok=ok).stderr
+
+    deploy()
+    assert "manage" in deploy(ok=False, cron="* * * * *")
+    deploy(cron="*/2 * * * *")

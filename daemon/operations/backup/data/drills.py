@@ -11,6 +11,7 @@ from daemon.state.backups import find_target
 from daemon.state.claims import MESSAGE_CHARACTERS_MAX
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
+from daemon.state.permissions import required_access
 from daemon.state.quota import Quotas, own_volume_refusal
 from daemon.state.services import is_job
 from daemon.state.tenants import tenant_of
@@ -18,7 +19,7 @@ from daemon.state.volume_group import spec_for, users_of
 from daemon.state.volumes import bind
 from daemon.workloads.commands.jobs import one_off_service, one_off_spec
 from proto.data_backups_pb2 import BackupResult, BackupRun
-from proto.objects_pb2 import Meta, Mount, Node, Service, ServiceSpec, Task, Tenant, Volume
+from proto.objects_pb2 import ContainerSpec, Meta, Mount, Node, Service, ServiceSpec, Task, Tenant, Volume
 from proto.rules.cron import parse
 from proto.rules.levels import RECOVERY_LEVEL, TRASH_LEVEL
 from proto.rules.primary import has_primary_probe
@@ -34,7 +35,7 @@ MEMORY_FACTOR = 32  # of a dump's size: keys are larger in memory, and the host 
 _NAME_CHARACTERS = 8  # of the run's id, in the name of the scratch volume
 _HOST_ACCESS_FIELDS = (
     *("host_network", "network_of", "sharing", "host_processes", "host_ipc", "host_cgroups", "privileged"),
-    *("devices", "device_rules", "logging"),
+    *("devices", "device_rules", "logging", "seccomp_profile", "apparmor_profile"),
 )
 
 
@@ -184,6 +185,8 @@ def _isolated_spec(store: Store, service: Service, volume: Volume, scratch: str)
     spec.container.CopyFrom(own.container)
     for name in (*_HOST_ACCESS_FIELDS, "network_shared", "post_start", "pre_stop"):
         spec.container.ClearField(name)  # type: ignore[arg-type]
+    usual = (each for each in own.container.cap_add if not required_access(ContainerSpec(cap_add=[each])))
+    spec.container.cap_add[:] = usual
     for mount in spec.container.mounts:
         if mount.target in targets:
             mount.source = scratch
