@@ -35,6 +35,7 @@ class Excuse:
 
     reason: str
     is_starting: bool = False  # it does not count as unhealthy yet
+    is_last_resort: bool = False  # it follows another only after the retries
 
 
 FindExcuse = Callable[[bool], Excuse | None]  # is told after each probe whether that has passed
@@ -74,8 +75,9 @@ async def run_healthcheck(
             passed, message = False, str(error)
         state = health_plan.after_probe(check, state, passed, _now_ms())
         found = find_excuse(passed) if find_excuse is not None else None
-        unexcused_count = 0 if passed or found else unexcused_count + 1
-        if passed or found or unexcused_count >= check.retries:
+        applies_now = passed or (found is not None and not (found.is_last_resort and excuse))
+        unexcused_count = 0 if applies_now else unexcused_count + 1
+        if applies_now or unexcused_count >= check.retries:
             excuse = found
         verdict = state.health, excuse if state.health == Health.HEALTH_UNHEALTHY else None
         if verdict != told:

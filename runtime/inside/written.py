@@ -62,10 +62,15 @@ def entries_of(layer: Path) -> Iterator[LayerEntry]:
 
 
 def remove_stale_files(layer: Path) -> None:
-    """Removes the sockets and PID files of ended processes, over which many servers refuse to start. Nothing may run
-    on the layer. Blocks."""
-    for entry in islice(entries_of(layer), ENTRIES_MAX):
-        is_pid_file = stat.S_ISREG(entry.mode) and entry.path.endswith(".pid")
+    """Removes what says that an ended process runs or is ready. Nothing may run on the layer. Blocks."""
+    for entry in filter(_is_stale, islice(entries_of(layer), ENTRIES_MAX)):
         with suppress(OSError):
-            if stat.S_ISSOCK(entry.mode) or (is_pid_file and 0 < entry.size_bytes <= PID_FILE_BYTES_MAX):
-                Path(f"{layer}{entry.path}").unlink()
+            Path(f"{layer}{entry.path}").unlink()
+
+
+def _is_stale(entry: LayerEntry) -> bool:
+    if not stat.S_ISREG(entry.mode):
+        return stat.S_ISSOCK(entry.mode)
+    if entry.path.endswith(".pid"):  # an image may come with an empty one that only its user can write to
+        return 0 < entry.size_bytes <= PID_FILE_BYTES_MAX
+    return not entry.size_bytes and entry.path.rpartition("/")[0] in ("/tmp", "/run")

@@ -14,8 +14,8 @@ HEAD = 'name: shop\nx-base: &base {image: "static-web:1", init: true}\nservices:
 CHAIN = f"""{HEAD}
   db:
     <<: *base
-    command: [sh, -c, "echo hello; sleep 3; touch /up; exec httpd -f -p 8000"]
-    healthcheck: {{test: [CMD, cat, /up], interval: 1s, retries: 9}}
+    command: [sh, -c, "echo hello; sleep 3; touch /tmp/up; exec httpd -f -p 8000"]
+    healthcheck: {{test: [CMD, cat, /tmp/up], interval: 1s, retries: 9}}
     volumes: [/data]
   api:
     <<: *base

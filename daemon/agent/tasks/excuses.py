@@ -56,7 +56,7 @@ def excuse_at_start(around: Circumstances, age_s: float) -> Excuse | None:
         return None
     if around.all_ports_silent:
         return Excuse("it does not listen yet", is_early)
-    return None if around.is_restoring else Excuse("it may still be starting")
+    return None if around.is_restoring else Excuse("it may still be starting", is_last_resort=True)
 
 
 class Excuses:

@@ -40,6 +40,7 @@ def agent_with(task: objects.Task, runner: Runner, nursery: trio.Nursery) -> Age
     view = HostView()
     view.apply(host.HostState(complete=True, revision=1, put=[host.HostItem(key="task/a", task=task)]))
     idle: Any = SimpleNamespace(changed=lambda: None, note=lambda _: None, groups=None)
+    idle.layers = SimpleNamespace(release_all=trio.lowlevel.checkpoint)
     agent = Agent(idle, idle, idle, idle, idle, idle, view, Reports(), idle, idle, str, int, 1_000)
     agent._runners["a"] = runner  # type: ignore[assignment]
     agent._containers_known, agent._nursery = True, nursery

@@ -28,13 +28,16 @@ def test_classify(path, size_bytes, changed_unix_ms, expected):
     assert classify([LayerEntry(path, stat.S_IFREG, size_bytes, changed_unix_ms)], 1) == expected
 
 
-def test_only_sockets_and_pid_files_within_the_layer_are_removed(tmp_path):
+def test_only_stale_files_within_the_layer_are_removed(tmp_path):
     (folder := tmp_path / "layer/app").mkdir(parents=True)
     for each in (folder / "server.pid", folder / "count", tmp_path / "outside.pid"):
         each.write_text("1\n")
     (folder / "drawing.pid").write_text("pipes and instruments")
     (folder / "link").symlink_to(tmp_path)
     os.mknod(folder / "server.sock", stat.S_IFSOCK)
+    (marker := tmp_path / "layer/tmp/ready").parent.mkdir()
+    marker.touch()
     remove_stale_files(folder.parent)
+    assert not marker.exists()
     assert {each.path for each in entries_of(folder)} == {"/count", "/drawing.pid", "/link"}
     assert (tmp_path / "outside.pid").exists()

@@ -314,7 +314,7 @@ def test_listening_ports_and_clients_are_seen(task: FakeTask | RealTask, address
         assert sockets.listening() == set() and not task.run(connects, task.inside, task.pid, "127.0.0.1")
         task.listen(address)
         assert (sockets.listening(), sockets.answering()) == ({PORT}, set() if address else {PORT})
-        assert sockets.ip_versions() == ({} if address else {f"{PORT}/tcp": {4, 6}})
+        assert sockets.ip_versions() == ({} if address else {f"{PORT}/tcp": {4}})
         assert (sockets.connected(), sockets.client_count(), task.inside.socket_count(task.pid)) == (set(), 0, 1)
         assert sockets.accept_queues() == {PORT: 0}
         task.accept_client()

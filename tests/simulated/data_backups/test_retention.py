@@ -101,7 +101,7 @@ def test_a_backup_by_hand_that_joins_a_scheduled_one_is_spared(one: Cluster, not
 
 def test_a_denser_schedule_needs_manage_also_in_two_steps(one: Cluster) -> None:
     policy = {"to": "offsite", "keep": {"last": 5}}
-    stored, _ = add_target(one), deployed(one, policy | {"cron": "*/2 * * * *"})
+    stored, _ = add_target(one), deployed(one, policy | {"schedule": "*/2 * * * *"})
     one.poll(lambda: len(stored.snapshots) == 3, "it has scheduled backups", 500)
     deployer = add_account(one, "ci", grant("deployer", "default"))
 
@@ -109,5 +109,5 @@ def test_a_denser_schedule_needs_manage_also_in_two_steps(one: Cluster) -> None:
         return deployer.deploy(compose("db", {"data": {"x-fairway": {"backup": policy | schedule}}}), ok=ok).stderr
 
     deploy()
-    assert "manage" in deploy(ok=False, cron="* * * * *")
-    deploy(cron="*/2 * * * *")
+    assert "manage" in deploy(ok=False, schedule="* * * * *")
+    deploy(schedule="*/2 * * * *")

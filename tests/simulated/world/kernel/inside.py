@@ -63,7 +63,7 @@ class Sockets:
         return set() if self.container.loopback_only else self.listening()
 
     def ip_versions(self) -> dict[str, set[int]]:
-        return {f"{port}/tcp": {6} if self.container.ipv6_only else {4, 6} for port in self.answering()}
+        return {f"{port}/tcp": {6} if self.container.ipv6_only else {4} for port in self.answering()}
 
     def accept_queues(self) -> dict[int, int]:
         return dict.fromkeys(self.container.listening, self.container.unaccepted)
