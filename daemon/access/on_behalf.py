@@ -16,7 +16,8 @@ from daemon.state.draft import Draft
 from daemon.state.tenants import isolated_tenant
 from proto.accounts_pb2 import ROLE_DEPLOYER, Grant
 from proto.releases_pb2 import Release
-from proto.rules.callers import Scope, Verb
+from proto.rules.callers import Scope
+from proto.rules.roles import Verb
 from raft.store import Store
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from proto.objects_pb2 import TaskStatus
 
@@ -21,7 +21,7 @@ _TEMPORARY = re.compile(
 )
 _MOUNT_POINT = re.compile(r"^/etc/(hosts|hostname|resolv\.conf)$|/docker-init$")
 
-Written = TaskStatus.Written.ValueType
+Written: TypeAlias = TaskStatus.Written.ValueType
 
 
 class LayerEntry(NamedTuple):
@@ -73,4 +73,4 @@ def _is_stale(entry: LayerEntry) -> bool:
         return stat.S_ISSOCK(entry.mode)
     if entry.path.endswith(".pid"):  # an image may come with an empty one that only its user can write to
         return 0 < entry.size_bytes <= PID_FILE_BYTES_MAX
-    return not entry.size_bytes and entry.path.rpartition("/")[0] in ("/tmp", "/run")
+    return not entry.size_bytes and entry.path.rpartition("/")[0] in ("/tmp", "/run")  # noqa: S108 - in the container
