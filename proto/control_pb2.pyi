@@ -1258,17 +1258,23 @@ class RemoveAppRequest(_message.Message):
 
     APP_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
+    KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     volumes: _builtins.bool
+    @_builtins.property
+    def kept_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """names of exceptions to `volumes`; needs feature level 15"""
+
     def __init__(
         self,
         *,
         app: _builtins.str = ...,
         volumes: _builtins.bool = ...,
+        kept_volumes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "kept_volumes", b"kept_volumes", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1194,6 +1194,7 @@ class Anonymous(_message.Message):
     TASK_ID_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
     BLANK_FIELD_NUMBER: _builtins.int
+    FILES_DIGEST_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     slot: _builtins.int
     key: _builtins.str
@@ -1206,6 +1207,8 @@ class Anonymous(_message.Message):
     """of that task"""
     blank: _builtins.bool
     """that task has ended, and nothing was ever written to it"""
+    files_digest: _builtins.str
+    """of the project file that it is a changed copy of; needs feature level 15"""
     def __init__(
         self,
         *,
@@ -1216,10 +1219,11 @@ class Anonymous(_message.Message):
         task_id: _builtins.str = ...,
         generation: _builtins.int = ...,
         blank: _builtins.bool = ...,
+        files_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blank", b"blank", "generation", b"generation", "key", b"key", "service", b"service", "slot", b"slot", "target", b"target", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blank", b"blank", "files_digest", b"files_digest", "generation", b"generation", "key", b"key", "service", b"service", "slot", b"slot", "target", b"target", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

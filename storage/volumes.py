@@ -168,7 +168,8 @@ class LocalVolumes:
             elif isinstance(need, ShippedNeed):
                 path = (await trio.to_thread.run_sync(checked_folder, (files or {})[need.digest])).path
                 if not need.read_only:
-                    path = await self._own_copy(task_id, app, need, path)
+                    copy_id = (anonymous_ids or {}).get(need.target) or mount_plan.anonymous_id(task_id, need.target)
+                    path = await self._own_copy(LocalVolume(copy_id, app, "", task_id), need, path)
                 prepared.append(await trio.to_thread.run_sync(_project_mount, path, need))
             else:
                 volume = self._volume(task_id, app, need, volume_ids, (anonymous_ids or {}).get(need.target, ""))
@@ -208,8 +209,8 @@ class LocalVolumes:
             propagation=need.propagation,
         )
 
-    async def _own_copy(self, task_id: str, app: str, need: ShippedNeed, files: Path) -> Path:
-        path = await self._ensure(LocalVolume(mount_plan.anonymous_id(task_id, need.target), app, "", task_id))
+    async def _own_copy(self, volume: LocalVolume, need: ShippedNeed, files: Path) -> Path:
+        path = await self._ensure(volume)
         if await trio.to_thread.run_sync(population.populate, path, files.parent, files.name):
             await trio.to_thread.run_sync(initial_files.note, path, need.digest)
         return path

@@ -26,7 +26,7 @@ from cli.catalogue.command import (
 
 # As in `docker exec` and `docker run`.
 PROCESS = (
-    flag("-i", "--interactive", help="pass standard input to the command"),
+    flag("-i", "--interactive", help="pass standard input to the command (default if it is redirected)"),
     flag("-t", "--tty", help="give the command a terminal"),
     repeated("-e", "--env", metavar="NAME=VALUE", help="set an environment variable; may be repeated"),
     option("-u", "--user", default="", help="user name or UID[:GID] (default: the container's user)"),
@@ -107,6 +107,7 @@ APPS: tuple[Command, ...] = (
             regions("deploy:deploy", "deploy to these regions in turn, each with its compose.REGION.yaml"),
             flag("--rollback", help="with --regions: after a failure, roll back the regions that were changed"),
             accepted("--prune", "--remove-orphans"),
+            accepted("--wait"),
             OUTPUT,
         ),
         method="DeployApp",
@@ -257,7 +258,8 @@ APPS: tuple[Command, ...] = (
                 "--timeout", metavar="DURATION", default="", help="stop the task after this long (default: no limit)"
             ),
             DETACH,
-            accepted("--rm", "-T", "--no-TTY"),
+            accepted("--rm", "--no-deps"),
+            accepted("-T", "--no-TTY"),
             option("target", metavar="SERVICE|IMAGE"),
             option(
                 "command",

@@ -52,6 +52,7 @@ def deploy(options: argparse.Namespace) -> int:
     if getattr(options, "rollback", False):
         message = "it needs --regions; in one cluster, set `x-fairway: {on_failure: rollback}` in the file"
         raise CommandFailed("--rollback", message, EXIT_USAGE)
+    options.detach = options.detach and not getattr(options, "wait", False)  # Compose has `up -d --wait`
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     settle_ms = option_duration_ms("--settle", options.settle, 0) if options.settle else None
     project, request = read_request(options)

@@ -12,6 +12,7 @@ import time
 from cli.commands.tasks import attached_run
 from cli.commands.tasks.attached_run import EXIT_NOT_STARTED
 from cli.commands.tasks.exec import given_environment
+from cli.commands.tasks.standard_input import is_given
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import (
@@ -82,6 +83,7 @@ def trigger(options: argparse.Namespace) -> int:
 def run(options: argparse.Namespace) -> int:
     """Ends with the task's own exit status."""
     attached_run.check(options)
+    options.interactive = options.interactive or (not options.detach and is_given(options.no_TTY))
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     cluster, operation = connect(options), f"run {options.target}"
     options.target = resolve(cluster, operation, options.target)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 import time
+from collections.abc import Collection
 
 from cli.commands.inspect import fetch
 from cli.commands.stored import list_nodes
@@ -26,8 +27,10 @@ from cli.origin import origin_of
 from cli.printing import output, words
 from cli.printing.hints import with_tenant
 from cli.progress.tasks import WaitedTooLong, watch_tasks
-from cli.targets import full_name, list_services, resolve_all
+from cli.shipping.names import may_be_of_path
+from cli.targets import full_name, list_apps, list_services, resolve_all
 from proto import control_pb2, objects_pb2
+from proto.rules.levels import LAYER_LEVEL
 from spec.formatting import names_text
 from spec.volumes.trash import in_trash, is_meant
 
@@ -57,8 +60,8 @@ def rm(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _confirm_volumes(options: argparse.Namespace, cluster: Cluster, app: str) -> None:
-    volumes = (each for each in fetch(cluster, "volume", "").volumes if each.app == app)
+def _confirm_volumes(options: argparse.Namespace, cluster: Cluster, app: str, kept: Collection[str] = ()) -> None:
+    volumes = (each for each in fetch(cluster, "volume", "").volumes if each.app == app and each.meta.name not in kept)
     announce_removal(
         options, cluster, f"remove {app}", [each for each in volumes if not (each.removing or in_trash(each))]
     )
@@ -84,8 +87,8 @@ def _remove_service(cluster: Cluster, target: str) -> tuple[list[str], str]:
     return [target], cluster.ask(f"remove {target}").RemoveService(request).trash_id
 
 
-def _remove_app(cluster: Cluster, name: str, volumes: bool) -> tuple[list[str], str]:
-    request = control_pb2.RemoveAppRequest(app=name, volumes=volumes)
+def _remove_app(cluster: Cluster, name: str, volumes: bool, kept: Collection[str] = ()) -> tuple[list[str], str]:
+    request = control_pb2.RemoveAppRequest(app=name, volumes=volumes, kept_volumes=kept)
     try:
         reply = cluster.ask(f"remove {name}").RemoveApp(request)
     except CommandFailed as failure:
@@ -138,10 +141,11 @@ def down(options: argparse.Namespace) -> int:
     if there and (not set(there) & set(spec.services) or _is_another_project(cluster, operation, project)):
         message = f"this app, with {', '.join(there)}, is another project's; `fairway rm {spec.name}` removes it"
         raise CommandFailed(operation, message, EXIT_OTHER_PROJECT)
-    left = _volumes_left(cluster, operation, spec) if options.volumes and not there else []
+    kept = _volumes_of_paths(cluster, operation, project) if options.volumes else []
+    left = _volumes_left(cluster, operation, spec, kept) if options.volumes and not there else []
     if options.volumes and (there or left):
-        _confirm_volumes(options, cluster, spec.name)
-    removed, trash_id = _remove_app(cluster, spec.name, options.volumes) if there or left else ([], "")
+        _confirm_volumes(options, cluster, spec.name, kept)
+    removed, trash_id = _remove_app(cluster, spec.name, options.volumes, kept) if there or left else ([], "")
     as_json = options.output == "json"
     if as_json:
         output.print_json({"services": removed})
@@ -177,6 +181,23 @@ def down(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
+def _volumes_of_paths(cluster: Cluster, operation: str, project: Project) -> list[str]:
+    """Returns the volumes that stand for bind mounts, which Compose never removes, and says that they stay. A preview
+    keeps none, and an older cluster cannot."""
+    app = project.spec.name
+    named = {mount.source for spec in project.spec.services.values() for mount in spec.container.mounts}
+    volumes = (each for each in fetch(cluster, "volume", "").volumes if each.app == app and not in_trash(each))
+    names = sorted(name for each in volumes if may_be_of_path(name := each.meta.name) and name not in named)
+    if not names or any(each.app.meta.name == app and each.app.lifetime_ms for each in list_apps(cluster)):
+        return []
+    if cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()).cluster.feature_level < LAYER_LEVEL:
+        return []
+    output.warn(
+        f"the data of bind mounts stay in {names_text(names, 'volumes')}; `fairway rm {app} --volumes` removes them"
+    )
+    return names
+
+
 def _trashed(cluster: Cluster, app: str, trash_id: str) -> list[str]:
     """Returns what a removal has put into the trash, once hosts have dropped the volumes that nothing wrote to."""
     deadline_s = time.monotonic() + MEASURED_S_MAX
@@ -187,10 +208,11 @@ def _trashed(cluster: Cluster, app: str, trash_id: str) -> list[str]:
         time.sleep(VOLUMES_LOOK_S)
 
 
-def _volumes_left(cluster: Cluster, operation: str, spec: control_pb2.AppSpec) -> list[str]:
+def _volumes_left(cluster: Cluster, operation: str, spec: control_pb2.AppSpec, kept: Collection[str]) -> list[str]:
     """Names of the volumes of an app that is down. Raises CommandFailed if the file declares none of them."""
     volumes = fetch(cluster, "volume", "").volumes
     left = [each for each in volumes if each.app == spec.name and not each.kept_until_unix_ms]
+    left = [each for each in left if each.meta.name not in kept]
     names = sorted(each.meta.name for each in left)
     if left and not any(
         each.seeded or each.meta.name in spec.volumes or each.anonymous.service in spec.services for each in left

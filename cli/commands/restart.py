@@ -9,6 +9,7 @@ import time
 from collections.abc import Sequence
 
 from cli.commands.stopping import by_app, start_services, stop_app
+from cli.commands.stopping import stop as stop_services
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
@@ -17,6 +18,8 @@ from cli.printing.jobs import is_job
 from cli.progress.live import Live
 from cli.progress.rollouts import Following
 from cli.progress.tasks import WaitedTooLong, watch_tasks
+from cli.questions import agrees, has_terminal
+from cli.shipping.edited import edited_files
 from cli.targets import deployed_app_here, full_name, list_services, resolve_all
 from proto import control_pb2, objects_pb2
 
@@ -37,6 +40,10 @@ def restart(options: argparse.Namespace) -> int:
         request = control_pb2.RestartRequest(target=target, request_id=secrets.token_hex(16))
         reply = cluster.ask(operation, repeatable=True).RestartTasks(request)
         restarted.append(reply.service)
+        for path in edited_files(reply.service):
+            output.warn(
+                f"a restart keeps the deployed {path}; to apply your edits: fairway up {reply.service.meta.name}"
+            )
         if not as_json:
             print(reply.message)
         elif len(targets) == 1:
@@ -108,7 +115,22 @@ def stop(options: argparse.Namespace) -> int:
         )
     if options.time and not options.tasks:
         raise CommandFailed("stop", "--time is for single tasks; services get their stop_grace_period", EXIT_USAGE)
-    return _stop_tasks(options) if options.tasks else stop_app(options)
+    if not options.tasks:
+        return stop_app(options)
+    if hasattr(options, "name") and not options.time and _means_services(options):
+        options.targets = options.tasks
+        return stop_services(options)
+    return _stop_tasks(options)
+
+
+def _means_services(options: argparse.Namespace) -> bool:
+    """Asks a person who names services, since Compose keeps them stopped. Scripts rely on a restart."""
+    if options.output == "json" or not has_terminal():
+        return False
+    views = list_services(connect(options), "stop")
+    names = {name for view in views for name in (view.service.meta.name, full_name(view))}
+    question = f"Keep {', '.join(options.tasks)} stopped until `fairway start`, rather than replace the task?"
+    return names.issuperset(options.tasks) and agrees(question)
 
 
 def _stop_tasks(options: argparse.Namespace) -> int:

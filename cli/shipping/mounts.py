@@ -29,6 +29,7 @@ from spec.formatting import names_text
 
 MOUNTS_SHOWN = 3
 SERVICES_SHOWN = 4
+_DATABASE_SUFFIXES = (".db", ".sqlite", ".sqlite3", ".duckdb", ".rdb")
 
 
 class Choice(enum.Enum):
@@ -180,7 +181,7 @@ class _Settling:
             return Choice.DATA if writable or seeded or self._above(mount) else Choice.SHIP
         if there is _There.FOLDER and (writable or self._above(mount)):
             return Choice.SEED
-        return Choice.SHIP
+        return Choice.SEED if writable and mount.path.suffix in _DATABASE_SUFFIXES else Choice.SHIP
 
     def _above(self, mount: LocalMount) -> LocalMount | None:
         """A writable mount of a folder that this one's lies in: what is written there is to be seen here."""

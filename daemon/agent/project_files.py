@@ -63,10 +63,12 @@ class ProjectFilesAgent:
             file.seek(0)
             await trio.to_thread.run_sync(self._files.unpack, digest, owner, file, unix_ms)
 
-    async def changed(self, task: objects.Task) -> str:
+    async def changed(self, task: objects.Task, keeps_files: bool) -> str:
         """Returns a message about the task's changes to project files, which are discarded, or "" if it made none."""
         parts = []
         for mounted, copy in self._volumes.own_copies(task.meta.id, task.spec.container.mounts):
+            if mounted.file and keeps_files:
+                continue
             try:
                 files = self._files.path(mounted.digest, await self._owner(task))
                 names = await trio.to_thread.run_sync(changed_names, files, copy)

@@ -26,7 +26,7 @@ from proto.objects_pb2 import (
     Volume,
 )
 from proto.storage_pb2 import Anonymous, Trashed
-from spec.volumes.anonymous import anonymous_name, anonymous_targets, normal_target, target_key
+from spec.volumes.anonymous import anonymous_name, anonymous_targets, normal_target, target_key, writable_files
 from spec.volumes.storage import full_name
 from spec.volumes.trash import entry_id, in_trash
 
@@ -78,6 +78,11 @@ def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
 def is_mounted(owner: Anonymous, spec: ServiceSpec, image: Image) -> bool:
     """Returns whether such tasks have an anonymous volume at its mount point, or may have."""
     mounts = spec.container.mounts
+    if owner.files_digest:
+        return any(
+            (target, each.shipped.digest) == (owner.target, owner.files_digest)
+            for target, each in writable_files(mounts).items()
+        )
     if owner.key in map(target_key, anonymous_targets(mounts, image.volumes)):
         return True
     return not image.volumes_known and all(target_key(normal_target(each.target)) != owner.key for each in mounts)

@@ -92,7 +92,7 @@ def data_host(
 def _may_reboot(draft: Draft, task: objects.Task, node: objects.Node, owner: objects.Task | None) -> bool:
     """Returns whether a service's only task waits for its host, which was shut down or has data in a layer."""
     has_layer = owner is not None and owner.status.written == objects.TaskStatus.WRITTEN_DATA
-    if node.state != objects.NODE_STATE_DOWN or not (has_layer or node.life.stop == objects.DaemonLife.STOP_HOST):
+    if node.state != objects.NODE_STATE_DOWN or not (has_layer or node.was_shut_down):
         return False
     until_unix_ms = node.state_since_unix_ms + REBOOT_WAIT_MS_MAX
     is_active = node.availability == objects.AVAILABILITY_ACTIVE

@@ -38,7 +38,7 @@ def is_worth_keeping(status: TaskStatus, attempt: int) -> bool:
 
 def waits_for_scan(draft: Draft, task: Task) -> bool:
     """Asks the host whether a task that is about to be replaced has data, and returns whether that is still open."""
-    if ended(task) or not task.status.up_unix_ms or task.status.written == TaskStatus.WRITTEN_DATA:
+    if ended(task) or not task.status.up_unix_ms:
         return False
     is_recent = 0 <= draft.now_unix_ms - task.scan_asked_unix_ms < SCAN_AGE_MS_MAX
     if not is_recent and feature_level_of(draft.store) >= LAYER_LEVEL:

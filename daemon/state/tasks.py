@@ -198,6 +198,8 @@ def _schedule_restart(task: objects.Task, attempt: int, now_unix_ms: int) -> Res
     delay_ms = backoff_ms(policy.delay_ms or DELAY_MS_DEFAULT, attempt)
     count = f" after {attempt} {'short runs' if succeeded(task) else 'failures'} in a row" if attempt > 1 else ""
     waits = f"waits {duration_text(delay_ms)} to restart{count}: {end_reason(task)}"
+    if succeeded(task) and attempt > 1:
+        waits += '; if it should run only once, set `restart: "no"`'
     return Restart(now_unix_ms + delay_ms, attempt, waits)
 
 

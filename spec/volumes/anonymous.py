@@ -30,6 +30,13 @@ def anonymous_targets(mounts: Iterable[Mount], image_volumes: Iterable[str]) -> 
     return sorted(target for target in is_anonymous if is_anonymous[target])
 
 
+def writable_files(mounts: Iterable[Mount]) -> dict[str, Mount]:
+    """Returns the single project files of which a task has its own copy, by mount point. A copy that the task changes
+    after its start becomes an anonymous volume."""
+    copied = (each for each in mounts if each.kind == Mount.KIND_SHIPPED and each.shipped.file and not each.read_only)
+    return {normal_target(each.target): each for each in copied}
+
+
 def anonymous_name(owner: Anonymous) -> str:
     """Returns a name such as `db.1@var-lib-db`, which no Compose file can give a volume."""
     place = re.sub(r"[^A-Za-z0-9_]+", "-", owner.target)[-_TARGET_CHARACTERS_MAX:].strip("-")

@@ -225,3 +225,22 @@ def test_a_failed_up_of_one_service_does_not_roll_the_app_back(cluster: Cluster)
     ended = cluster.deploy(compose % ', command: ["false"]', "web", ok=False)
     cluster.simulation.sleep(10)
     assert ended.returncode == 7 and "does not apply" in ended.stderr and cluster.service("shop/web").generation == 2
+
+
+def test_a_service_that_keeps_completing_is_told_how_to_run_once(cluster: Cluster) -> None:
+    assert 'restart: "no"' in cluster.deploy(HEAD + '\n  seed: {<<: *base, command: ["true"]}', ok=False).stderr
+
+
+def test_up_waits_if_it_is_told_to_as_in_compose(cluster: Cluster) -> None:
+    cluster.deploy(CHAIN, "-d", "--wait")
+    assert_started_in_order(cluster)
+
+
+def test_a_person_can_keep_a_service_stopped(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster.deploy(CHAIN)
+    monkeypatch.setattr("cli.commands.restart.has_terminal", lambda: True)
+    monkeypatch.setattr("cli.commands.restart.agrees", lambda _: True)
+    cluster.fairway("stop", "db.1")
+    assert not cluster.service("shop/db").stopped
+    cluster.fairway("stop", "db")
+    assert cluster.service("shop/db").stopped

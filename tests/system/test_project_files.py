@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -143,11 +144,13 @@ def test_a_writable_folder_follows_the_project_where_the_app_has_not_changed_it(
     assert project.editor("cat /notes/kept") == "x\n"
 
 
-def test_what_a_task_changes_in_a_shipped_file_is_told_when_it_ends(project: Project) -> None:
-    cluster, web = project.cluster, f"{project.app}/web"
+def test_a_changed_file_stays_until_the_project_has_another(project: Project) -> None:
+    tasks = project.cluster.json("ps", web := f"{project.app}/web")
+    up_unix_ms = max(int(task["status"]["up_unix_ms"]) for task in tasks)
+    project.cluster.wait(lambda: time.time() * 1000 > up_unix_ms, "their start is over")
     project.run("web.1", "sh", "-c", "echo changed > /etc/motd")
+    project.cluster.fairway("restart", web)
+    assert project.run("web.1", "cat", "/etc/motd") == "changed\n"
     project.write(motd="good day")
     project.deploy()
-    ended = [task["status"]["message"] for task in cluster.json("ps", web, "-a") if task["status"]["finished_unix_ms"]]
-    assert sum("its changes to ./motd are not kept" in message for message in ended) == 1, ended
     assert project.run("web.1", "cat", "/etc/motd") == "good day"

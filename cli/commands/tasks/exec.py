@@ -13,6 +13,7 @@ import threading
 from collections.abc import Collection, Iterator, Sequence
 
 from cli import system, terminal
+from cli.commands.tasks.standard_input import is_given
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
@@ -47,7 +48,7 @@ def run(options: argparse.Namespace) -> int:
         task_id=task.meta.id,
         command=command,
         tty=options.tty,
-        stdin=options.interactive,
+        stdin=options.interactive or is_given(options.no_TTY),
         environment=given_environment("exec", options.env, options.tty),
         user=options.user,
         working_dir=options.workdir,

@@ -259,10 +259,11 @@ class ContainerHost:
         devices = {name for name, each in opened.items() if each.is_device}
         needs = [need for need in needs if not (isinstance(need, mount_plan.VolumeNeed) and need.name in devices)]
         paths = {name: each.path for name, each in opened.items()}
-        if targets := anonymous_targets(task.spec.container.mounts, config.volumes):
-            self._keep_data.add(task.meta.id)
+        targets = anonymous_targets(task.spec.container.mounts, config.volumes)
         allowed = self._guard.mounts(task)
         subpaths = self._mounted_subpaths() if shipped else {}
+        if anonymous_ids := await self._anonymous.open(task, targets):
+            self._keep_data.add(task.meta.id)
         try:
             prepared = await self._volumes.prepare(
                 task.meta.id,
@@ -271,7 +272,7 @@ class ContainerHost:
                 volume_ids(task, self._view),
                 allowed,
                 shipped,
-                await self._anonymous.open(task, targets),
+                anonymous_ids,
                 paths,
                 subpaths,
             )
@@ -428,10 +429,12 @@ class ContainerHost:
 
     async def losses(self, task: objects.Task) -> str:
         """See TaskHost."""
-        return await self._project_files.changed(task)
+        return await self._project_files.changed(task, keeps_files=self.keeps_data(task))
 
     async def written(self, task: objects.Task, up_unix_ms: int) -> Written:
         """See TaskHost. The layers of an isolated tenant's stopped tasks would escape its quota."""
+        if await self._anonymous.keep_changed_files(task, up_unix_ms):
+            self._keep_data.add(task.meta.id)
         if not (is_job(task.spec) or self._guard.is_isolated(task)):
             with contextlib.suppress(NotFound):
                 return await self._runtime.written(layer_of(task), up_unix_ms)

@@ -44,7 +44,7 @@ LINGER_S_MAX = 3.0  # for clients that are connected still
 MESSAGE_CHARACTERS_MAX = 500
 START_MS_MIN = 2_000  # a task without ports or checks is ready before its program has started
 START_MS_ASSUMED = 60_000  # of a task that became ready under an earlier version
-SCAN_INTERVAL_S = 600.0  # of the writable layer, until it has data
+SCAN_INTERVAL_S = 600.0  # of the writable layer
 KILLED = 137  # exit code after SIGKILL
 STOPPED_BY_OPERATOR = "stopped by an operator"
 # A restarted daemon finds tasks in these states not ready, but perhaps not withdrawn yet.
@@ -95,7 +95,7 @@ class TaskHost(RoleHost, Protocol):
         """Returns why the fence killed a task, if it did."""
 
     async def written(self, task: objects.Task, up_unix_ms: int) -> Written:
-        """Scans the task's writable layer. Raises RuntimeFailure."""
+        """Scans the task's writable layer, and its project files for `keeps_data`. Raises RuntimeFailure."""
 
     async def clean_up(self, task: objects.Task, keeps_layer: bool) -> None:
         """Removes the container, network and files, if they exist."""
@@ -254,25 +254,30 @@ class TaskRunner:
     def _owes_scan(self) -> bool:
         return self.task.scan_asked_unix_ms != self.status.scan_answered_unix_ms
 
+    @property
+    def _places_of_data(self) -> tuple[bool, bool]:
+        return self.status.written == objects.TaskStatus.WRITTEN_DATA, self.status.keeps_data
+
     async def _scan_regularly(self) -> None:
         """Reports what the running task has written when the leader asks, and when it first has data."""
         while True:
             if not self._owes_scan:
                 with trio.move_on_after(SCAN_INTERVAL_S):
                     await self._scan_asked.next.wait()
-            asked_unix_ms, before = self.task.scan_asked_unix_ms, self.status.written
+            asked_unix_ms, before = self.task.scan_asked_unix_ms, self._places_of_data
             with contextlib.suppress(RuntimeFailure):
                 await self._scan()
-            if self._owes_scan or before != self.status.written == objects.TaskStatus.WRITTEN_DATA:
+            if self._owes_scan or before != self._places_of_data:
                 self.status.scan_answered_unix_ms = asked_unix_ms
                 self._reported(self)
 
     async def _scan(self) -> None:
         status = self.status
-        if status.up_unix_ms and status.written != status.WRITTEN_DATA:
+        if status.up_unix_ms:
             written = await self._host.written(self.task, status.up_unix_ms)
             if status.state not in ENDED:
                 status.written = max(status.written, written)
+                status.keeps_data = status.keeps_data or self._host.keeps_data(self.task)
 
     async def _take_steps(self) -> None:
         backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)

@@ -1,6 +1,7 @@
 """Chooses the folders of a task's anonymous volumes, and reports them so that the leader stores them as volumes.
 
 Those of a job, and a task's own copies of project files, are reported only when the task has ended and written to them.
+The exception is a single file that the task has changed after its start.
 """
 
 from __future__ import annotations
@@ -15,10 +16,11 @@ from daemon.agent.volumes.role import VolumeHost
 from daemon.node.host.view import HostView
 from daemon.state.services import is_job
 from daemon.state.volumes import uses
-from proto.objects_pb2 import Task, Volume
+from proto.objects_pb2 import Cluster, Task, Volume
+from proto.rules.levels import LAYER_LEVEL
 from proto.storage_pb2 import FoundVolume, TrashReport
 from runtime.errors import RuntimeFailure
-from spec.volumes.anonymous import anonymous_targets, target_key
+from spec.volumes.anonymous import anonymous_targets, target_key, writable_files
 from spec.volumes.trash import in_trash
 from storage import erase, initial_files
 from storage.mount_plan import anonymous_id
@@ -54,6 +56,7 @@ class AnonymousVolumes:
         self._host = host
         self._volumes = volumes
         self._image_volumes = image_volumes
+        self._changed_files: dict[str, str] = {}  # mount points by id, of those that the leader may not know yet
         self._written: set[tuple[str, str]] = set()  # ids of a volume and of the task after which it was checked
 
     async def open(self, task: Task, targets: Iterable[str]) -> dict[str, str]:
@@ -63,7 +66,35 @@ class AnonymousVolumes:
             await trio.to_thread.run_sync(_drop_outdated, self._volumes.path(volume_id), task.image_digest)
             if not is_job(task.spec):
                 self._report(FoundVolume(id=volume_id, app=task.app, task_id=task.meta.id, target=target))
+        return ids | await self._taken_files(task)
+
+    async def _taken_files(self, task: Task) -> dict[str, str]:
+        """Returns the ids of the changed copies that earlier tasks have left of the same project files."""
+        ids, view = {}, self._host.view
+        for target, mount in writable_files(task.spec.container.mounts).items():
+            volume_id = folder_id(view, self._volumes, task, target)
+            digest = (view.volume(volume_id) or Volume()).anonymous.files_digest
+            if not digest and volume_id in self._changed_files:
+                digest = (await trio.to_thread.run_sync(initial_files.read, self._volumes.path(volume_id))).source
+            if digest == mount.shipped.digest:
+                ids[target] = volume_id
+                self._report(FoundVolume(id=volume_id, app=task.app, task_id=task.meta.id, target=target))
         return ids
+
+    async def keep_changed_files(self, task: Task, up_unix_ms: int) -> bool:
+        """Reports the task's copies of single files that have changed since then, and returns whether it has any."""
+        view, has_any = self._host.view, False
+        if is_job(task.spec) or (view.cluster or Cluster()).feature_level < LAYER_LEVEL:
+            return False
+        self._changed_files = {each: to for each, to in self._changed_files.items() if view.volume(each) is None}
+        for target, mount in writable_files(task.spec.container.mounts).items():
+            volume_id = anonymous_id(task.meta.id, target)
+            if await trio.to_thread.run_sync(
+                _has_changed, self._volumes.path(volume_id) / mount.shipped.file, up_unix_ms
+            ):
+                self._changed_files[volume_id], has_any = target, True
+                self._report(FoundVolume(id=volume_id, app=task.app, task_id=task.meta.id, target=target))
+        return has_any
 
     async def close(self, task: Task) -> None:
         """Reports the folders of a task that has ended, while the leader still has its record."""
@@ -115,7 +146,9 @@ class AnonymousVolumes:
         return [each for each in folders if each.id not in known]
 
     async def _target(self, task: Task, volume_id: str) -> str:
-        """Returns the mount point, or "" for a copy of project files."""
+        """Returns the mount point, or "" for a copy of project files that ends with its task."""
+        if volume_id in self._changed_files:
+            return self._changed_files[volume_id]
         declared: Sequence[str] = ()
         with contextlib.suppress(RuntimeFailure):
             declared = await self._image_volumes(task.image_digest)
@@ -136,6 +169,13 @@ class AnonymousVolumes:
 
 def _may_be_blank(volume: Volume) -> bool:
     return bool(volume.anonymous.task_id) and not volume.anonymous.blank
+
+
+def _has_changed(file: Path, since_unix_ms: int) -> bool:
+    try:
+        return file.lstat().st_mtime_ns > since_unix_ms * 1_000_000 and not initial_files.is_unwritten(file.parent)
+    except OSError:
+        return False
 
 
 def _is_blank(data: Path) -> bool:

@@ -171,6 +171,7 @@ def plan_liveness(
         after.state_message, after.awaited_until_unix_ms, after.held = why, until_unix_ms, held
         if state != node.state:
             after.state, after.state_since_unix_ms = state, draft.now_unix_ms
+            after.was_shut_down = state == objects.NODE_STATE_DOWN and node.life.stop == objects.DaemonLife.STOP_HOST
         if state == objects.NODE_STATE_DOWN:
             after.missed = node.missed or bool(node.awaited_until_unix_ms and not until_unix_ms)
             _mark_tasks_lost(draft, after, answers)

@@ -163,7 +163,9 @@ def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
     owner.target = (found.target or mount.target)[:PATH_CHARACTERS_MAX]
     set_holder(volume, task)
     volume.meta.name = anonymous_name(owner)
-    if is_job(spec) or mount.kind == Mount.KIND_SHIPPED:
+    if found.target:
+        owner.files_digest = mount.shipped.digest
+    if is_job(spec) or (mount.kind == Mount.KIND_SHIPPED and not found.target):
         put_in_trash(draft, volume, new_record(draft, volume, Trashed.CAUSE_TASK_ENDED))
         volume.removing = spec.job.once and spec.HasField("backup")  # a drill has only data from a backup
     elif task.service_id not in draft.store.table(Service):

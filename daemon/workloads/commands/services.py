@@ -95,7 +95,7 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest, cause: Caus
     if request.volumes:
         unowned = (each for each in anonymous_volumes.of_app(draft, *key) if each.anonymous.service not in names)
         for volume in (*store.table(objects.Volume).by("app", key), *unowned):
-            if not volume.removing and not in_trash(volume):
+            if not (volume.removing or in_trash(volume) or volume.meta.name in request.kept_volumes):
                 mark_removed(draft, draft.edit(volume), cause, entry_id(removal_of(app), volume.meta.id))
     return names
 

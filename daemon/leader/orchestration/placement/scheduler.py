@@ -344,7 +344,12 @@ class Scheduler:
                 f"{names_text(names, 'volumes')} on {self._node_name(node_id)}"
                 for node_id, names in sorted(by_node.items())
             )
-            return Placement(None, f"its volumes are on different hosts: {where}")
+            *_, other, most = sorted(by_node, key=lambda each: (len(by_node[each]), each))
+            volume = next(each for each in candidate.volumes if each.node_id == other)
+            move = f"fairway volume move {volume.app}/{volume.meta.name} {self._node_name(most)}"
+            return Placement(
+                None, f"its volumes are on different hosts: {where}; bring them together, as with `{move}`"
+            )
         ((node_id, names),) = by_node.items()
         host = self.hosts.index.get(node_id)
         if host is None:

@@ -94,6 +94,7 @@ from daemon.state.tasks import (
 from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
 from proto.rules.primary import has_primary_probe
+from spec.volumes.anonymous import writable_files
 
 DRAINS_AT_ONCE_MAX = 4  # slots of a service that are being moved
 IMAGE_WAIT_MS_MAX = 120_000  # from a rollout's start, for a host that fetches the new image
@@ -483,10 +484,11 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
 
 
 def _waits_for_scans(draft: Draft, slots: Slots, due: Iterable[int]) -> bool:
-    """Returns whether it is still open if the tasks that are restarted next have data, and so must stop first."""
+    """Returns whether it is still open if the tasks that are replaced next have data, and so must stop first."""
     waits = False
     for old in (slots.wanted[slot][-1] for slot in due):
-        if _is_restarted(slots, old) and not (slots.stop_first or _stops_first(slots, old)):
+        may_hand_over = _is_restarted(slots, old) or writable_files(spec_of(old).container.mounts)
+        if may_hand_over and not (slots.stop_first or _stops_first(slots, old)):
             waits |= draft.full or waits_for_scan(draft, old)
     return waits
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -137,6 +138,8 @@ class Container:
         else:
             mounted.parent.mkdir(parents=True, exist_ok=True)
             mounted.write_bytes(data)
+            if any(each.target == path for each in self.request.mounts):  # hosts compare this with its start
+                os.utime(mounted, ns=(self.host.clock.unix_ns(),) * 2)
 
     def remove(self, path: str) -> bool:
         """False where there is no such file."""

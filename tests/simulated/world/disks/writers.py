@@ -51,7 +51,7 @@ class Writers:
         """By volume id, of the named volumes that it may write to."""
         found = {}
         for mount in container.request.mounts:
-            if isinstance(mount, BindMount) and not mount.read_only:
+            if isinstance(mount, BindMount) and not mount.read_only and not mount.source.is_file():
                 for top in (*self._disks.pools.values(), self._disks.mounts_folder):
                     if mount.source.is_relative_to(top) and is_named(name := mount.source.relative_to(top).parts[0]):
                         found[name] = mount.source

@@ -139,7 +139,8 @@ def test_volumes_tie_a_task_to_their_host() -> None:
 
     nodes = [node("a"), node("b")]
     assert where(nodes, volume) == "b"
-    assert where(nodes, volume, other) == "its volumes are on different hosts: logs on a; data on b"
+    assert where(nodes, volume, other).startswith("its volumes are on different hosts: logs on a; data on b; ")
+    assert where(nodes, volume, other).endswith(f"`fairway volume move {other.app}/logs b`")
     assert "not in the cluster any more" in where(nodes, lost)
     nodes[1].state = objects.NODE_STATE_DOWN
     assert where(nodes, volume) == "bound to b by volume data; b is down"

@@ -1,0 +1,26 @@
+"""Finds the project files in the current folder that differ from those of a deployed service."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing, suppress
+
+from cli.compose import model, project
+from cli.compose.problems import ComposeRefused
+from cli.shipping.packing import CannotPack, pack
+from proto.objects_pb2 import Mount, Service
+
+
+def edited_files(service: Service) -> Iterator[str]:
+    """Yields their paths as the Compose file has them; none if this folder has no readable project of that app."""
+    copied = (each for each in service.spec.container.mounts if each.kind == Mount.KIND_SHIPPED or each.no_copy)
+    if not (deployed := {each.shipped.source: each.shipped.digest for each in copied if each.shipped.size_bytes}):
+        return
+    with suppress(model.NoComposeFile, ComposeRefused, CannotPack, OSError):
+        here = project.load([], os.environ, model.Choices())
+        for mount in here.mounts if here.spec.name == service.app else ():
+            if mount.service == service.meta.name and mount.written in deployed:
+                with closing(pack(mount.path, mount.written)) as packed:
+                    if packed.digest != deployed[mount.written]:
+                        yield mount.written

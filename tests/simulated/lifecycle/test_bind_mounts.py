@@ -1,0 +1,56 @@
+"""What a program writes to a bind mount of its project stays."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.simulated.lifecycle.app import SERVE, container, service
+from tests.simulated.lifecycle.test_layers import EVENTS, has, save
+
+
+def up(cluster, mount, script=SERVE, **keys):
+    file = {"name": "shop", "services": {"web": service(script, volumes=[mount], **keys)}}
+    return cluster.deploy(json.dumps(file), "--settle", "0s")
+
+
+@pytest.mark.parametrize("event", [*EVENTS, "change"])
+def test_a_changed_file_lasts_until_the_project_has_another(cluster, image, event):
+    mount, file = "./settings.yaml:/settings.yaml", cluster.folder / "settings.yaml"
+    file.write_text("first")
+    up(cluster, mount)
+    save(cluster, "/settings.yaml")
+    for number in "12":
+        EVENTS[event](cluster) if event in EVENTS else up(cluster, mount, environment={"V": number})
+        assert has(cluster, "/settings.yaml")
+    file.write_text("second")
+    assert "no longer mounts" in up(cluster, mount).stderr
+    assert container(cluster, "web").read("/settings.yaml") == b"second"
+
+
+def test_what_a_start_writes_to_the_file_is_not_passed_on(one):
+    (one.folder / "template").write_text("first\n")
+    up(one, "./template:/template", f"echo filled >>/template; {SERVE}")
+    one.fairway("restart", "shop/web")
+    assert container(one, "web").read("/template") == b"first\nfilled\n"
+
+
+@pytest.mark.parametrize(("mount", "path"), [("./app.db:/app.db", "/app.db"), ("./data:/data", "/data/rows")])
+def test_down_with_volumes_leaves_them(one, mount, path):
+    (one.folder / "app.db").write_text("first")
+    up(one, mount)
+    save(one, path)
+    for _ in range(2):
+        assert "fairway rm shop --volumes" in one.fairway("down", "-v", "-f", str(one.folder / "compose.yaml")).stderr
+    up(one, mount)
+    assert has(one, path)
+
+
+def test_a_restart_names_the_edits_that_it_does_not_apply(one, monkeypatch):
+    monkeypatch.chdir(one.folder)
+    (file := one.folder / "proxy.conf").write_text("first")
+    up(one, "./proxy.conf:/proxy.conf:ro")
+    assert not one.fairway("restart", "web").stderr
+    file.write_text("second")
+    assert "./proxy.conf; to apply your edits: fairway up web" in one.fairway("restart", "web").stderr
