@@ -13,7 +13,6 @@ from spec.problems import KeyPath
 from spec.table import Field
 
 PLACEHOLDER = re.compile(r"\{([A-Za-z0-9][\w.-]*)\}")  # the name of a secret within a longer value
-_IN_URL = re.compile(r"://\S*\Z")
 
 
 def variable_from(mount: objects.FileMount, content: bytes) -> str:
@@ -25,7 +24,8 @@ def variable_from(mount: objects.FileMount, content: bytes) -> str:
         raise ValueError("it is not text in UTF-8") from None
     if not text:
         raise ValueError("it is empty")
-    text = mount.prefix + (quote(text, safe="") if _IN_URL.search(mount.prefix) else text) + mount.suffix
+    is_in_url = "://" in re.split(r"\s", mount.prefix)[-1]
+    text = mount.prefix + (quote(text, safe="") if is_in_url else text) + mount.suffix
     if problem := variable_value_problem(text):
         raise ValueError(f"it {problem}")
     return text
