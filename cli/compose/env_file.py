@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from cli.compose.expansion import Size
 from cli.compose.variables import VariableError, replaced
 from spec import encodings
 
@@ -53,6 +54,10 @@ def read(
     return _raw(text, above) if raw else _Parser(text, above, below, unset).entries()
 
 
+def size_of(entries: Mapping[str, Entry]) -> Size:
+    return Size(len(entries), sum(len(name) + len(each.value) for name, each in entries.items()))
+
+
 def _raw(text: str, above: Mapping[str, str]) -> dict[str, Entry]:
     found = {}
     for number, line in enumerate(text.split("\n"), 1):
@@ -79,6 +84,7 @@ class _Parser:
         self._known = {**below, **above}  # what variables stand for: the lines read so far are added
         self._found: dict[str, Entry] = {}
         self._line, self._counted = 1, 0
+        self._size = Size()
 
     def entries(self) -> dict[str, Entry]:
         text, position = self._text, 0
@@ -148,6 +154,9 @@ class _Parser:
         return position
 
     def _add(self, name: str, value: str, line: int) -> None:
+        self._size += Size(1, len(value))
+        if excess := self._size.excess:
+            raise EnvFileError(line, f"the file grows to {excess}, with all that its variables repeat")
         self._found[name] = Entry(value, line)
         if name not in self._above:
             self._known[name] = value

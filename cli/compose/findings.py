@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cli.boundary import Boundary, Forbidden
+from cli.compose.expansion import Size
 from cli.compose.problems import ComposeRefused, Problem, render
 from cli.compose.tree import Path, Place, spelled
 
@@ -17,6 +18,7 @@ class Findings:
         self._problems: dict[tuple[Place, str], Path] = {}
         self._warnings: dict[tuple[Place, str], Path] = {}
         self.refused: set[Path] = set()  # the parts, like ("services", "web"), in which something is wrong
+        self._size = Size()
 
     def refuse(self, place: Place, path: Path, message: str) -> None:
         self._problems.setdefault((place, message), path)
@@ -24,6 +26,13 @@ class Findings:
 
     def warn(self, place: Place, path: Path, message: str) -> None:
         self._warnings.setdefault((place, message), path)
+
+    def count(self, size: Size, place: Place) -> None:
+        """Adds to the size of the project. Raises ComposeRefused at once if that is too large."""
+        self._size += size
+        if excess := self._size.excess:
+            self.refuse(place, (), f"the project grows to {excess}, with all that it repeats")
+            self.raise_any()
 
     def may_read(self, file: str, place: Place, path: Path) -> bool:
         """Whether a file that the project names may be read; if not, that is refused."""

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path as FilePath
 
 from cli.compose import env_file, yaml_tree
+from cli.compose.expansion import size_of
 from cli.compose.findings import Findings
 from cli.compose.keys import PROJECT, SERVICE
 from cli.compose.paths import absolute, folder_of
@@ -52,6 +53,7 @@ class Loader:
     keeps_variables: bool = False
     # What `environment` of a config or secret stands for, where the file that defines it is read.
     values: dict[Path, str] = field(default_factory=dict)
+    _includes: int = 0
     _files: dict[str, File | None] = field(default_factory=dict)
     # By file and variables; the variables are kept with them, so that their id stays theirs.
     _bases: dict[tuple[str, int], tuple[Node | None, Mapping[str, str]]] = field(default_factory=dict)
@@ -115,6 +117,7 @@ class Loader:
         if "version" in root.value:
             self.findings.warn(root.value["version"].place, ("version",), "is obsolete and has no effect; leave it out")
             root = root.without("version")
+        self.findings.count(size_of(root), root.place)
         return PROJECT.read(reading, root, ())
 
     def _with_surroundings(self, root: Node, level: Level) -> Node:
@@ -176,6 +179,7 @@ class Loader:
         own = service.without("extends")
         base = self._base(name, extends, services, file, level, (*trail, (file.path, name)), done)
         if base is not None:
+            self.findings.count(size_of(base), extends.place)
             for document in file.documents:
                 marks = [path[2:] for path in document.replaced if path[:2] == ("services", name)]
                 base = _without(base, [path for path in marks if path])
@@ -251,6 +255,10 @@ class Loader:
         if len(level.trail) > INCLUDES_MAX:
             self.findings.refuse(entry.place, path, f"is the end of more than {INCLUDES_MAX} files in one another")
             return None
+        self._includes += 1
+        if self._includes > FILES_MAX:
+            self.findings.refuse(entry.place, path, f"the project includes files more than {FILES_MAX} times")
+            self.findings.raise_any()
         files = []
         for each in paths.value:
             found = absolute(each.value, level.folder, self.home)
@@ -335,6 +343,7 @@ def read_variables(
             raise
         findings.refuse(said[0].place, said[1], f"names the file {path}, which {_reason(error)}")
         return {}
+    findings.count(env_file.size_of(found), Place(name, 0))
     return {key: each.value for key, each in found.items()}
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import cached_property
 
+from cli.compose.expansion import Size
 from cli.compose.findings import Findings
 from cli.compose.paths import absolute
 from cli.compose.tree import Node, Path, Place
@@ -46,6 +47,7 @@ class Reading:
         except VariableError as error:
             self.refuse(node, path, str(error))
             return None
+        self.findings.count(Size(0, len(text)), place)
         return Node(text, place, text)
 
     def is_open(self, node: Node) -> bool:

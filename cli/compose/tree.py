@@ -84,6 +84,15 @@ def plain(node: Node) -> Any:
     return value
 
 
+def all_nodes(root: Node) -> Iterator[Node]:
+    """Yields the node and all that are within it."""
+    left = [root]
+    while left:
+        yield (node := left.pop())
+        if not node.is_scalar:
+            left += node.value.values() if node.is_mapping else node.value
+
+
 def paths_written(node: Node, path: Path = ()) -> Iterator[tuple[Path, str]]:
     """Each path of a file or folder that was resolved, and what the file says in its place."""
     if node.path_text is not None:

@@ -19,10 +19,10 @@ from ruamel.yaml.events import (
 )
 
 from cli.compose import yaml_scalars
+from cli.compose.expansion import Size
 from cli.compose.tree import Node, Path, Place
 from spec import encodings
 
-NODES_MAX = 500_000  # after aliases are expanded: a few lines of YAML can name a billion
 DEPTH_MAX = 60
 DOCUMENTS_MAX = 200
 _MERGE = "<<"
@@ -78,10 +78,9 @@ def _is_tab_indented(text: str, number: int) -> bool:
 
 @dataclass(slots=True)
 class _Built:
-    """A node with what it adds to the tree: `nodes` counts itself, `height` is 1 for a scalar."""
+    """A node with what it adds to the tree: `height` is 1 for a scalar."""
 
     node: Node
-    nodes: int
     height: int
     tag: str = ""
     marks: list[Path] = field(default_factory=list)  # of !reset and !override in it
@@ -91,8 +90,8 @@ class _Builder:
     def __init__(self, text: str, file: str) -> None:
         self._events: Iterator[Any] = iter(YAML(typ="safe", pure=True).parse(text))
         self._file = file
-        self._nodes = 0
-        self._anchors: dict[str, _Built | None] = {}  # None: still open
+        self._size = Size()
+        self._anchors: dict[str, tuple[_Built, Size] | None] = {}  # None: still open
 
     def documents(self) -> Iterator[Document]:
         count = 0
@@ -116,12 +115,13 @@ class _Builder:
             return self._alias(event, depth, place)
         if depth > DEPTH_MAX:
             raise YamlRefused(place, f"nested deeper than {DEPTH_MAX} levels")
-        self._count(1, place)
+        before = self._size
+        self._count(Size(1, len(event.value) if isinstance(event, ScalarEvent) else 0), place)
         if event.anchor:
             self._anchors[event.anchor] = None
         tag = str(event.tag or "")
         if isinstance(event, ScalarEvent):
-            built = _Built(self._scalar(event, tag, place), 1, 1, tag)
+            built = _Built(self._scalar(event, tag, place), 1, tag)
         elif isinstance(event, MappingStartEvent):
             built = self._mapping(depth, place, tag)
         else:
@@ -129,23 +129,23 @@ class _Builder:
         if tag in (RESET, OVERRIDE):
             built.marks = [()]
         if event.anchor:
-            self._anchors[event.anchor] = built
+            self._anchors[event.anchor] = built, self._size - before
         return built
 
-    def _count(self, nodes: int, place: Place) -> None:
-        self._nodes += nodes
-        if self._nodes > NODES_MAX:
-            raise YamlRefused(place, f"the file has more than {NODES_MAX} values, with those that aliases repeat")
+    def _count(self, size: Size, place: Place) -> None:
+        self._size += size
+        if excess := self._size.excess:
+            raise YamlRefused(place, f"the file has {excess}, with all that aliases repeat")
 
     def _alias(self, event: Any, depth: int, place: Place) -> _Built:
         if event.anchor not in self._anchors:
             raise YamlRefused(place, f"the alias *{event.anchor} has no anchor &{event.anchor} above it")
-        built = self._anchors[event.anchor]
-        if built is None:
+        if (anchored := self._anchors[event.anchor]) is None:
             raise YamlRefused(place, f"the alias *{event.anchor} refers to something that contains it")
+        built, size = anchored
         if depth + built.height > DEPTH_MAX + 1:
             raise YamlRefused(place, f"nested deeper than {DEPTH_MAX} levels")
-        self._count(built.nodes, place)
+        self._count(size, place)
         return built
 
     def _scalar(self, event: Any, tag: str, place: Place) -> Node:
@@ -163,11 +163,10 @@ class _Builder:
 
     def _sequence(self, depth: int, place: Place, tag: str) -> _Built:
         items: list[Node] = []
-        built = _Built(Node(items, place), 1, 1, tag)
+        built = _Built(Node(items, place), 1, tag)
         while not isinstance(event := next(self._events), SequenceEndEvent):
             item = self._build(event, depth + 1)
             built.marks += [(len(items), *path) for path in item.marks]
-            built.nodes += item.nodes
             built.height = max(built.height, item.height + 1)
             if item.tag != RESET:
                 items.append(item.node)
@@ -197,7 +196,6 @@ class _Builder:
                 found[key] = Node(node.value, keys[key], node.text) if key in keys else node
         return _Built(
             Node(found, place),
-            1 + sum(each.nodes for each in entries.values()),
             1 + max((each.height for each in entries.values()), default=0),
             tag,
             [(key, *path) for key, each in entries.items() for path in each.marks],
@@ -210,6 +208,7 @@ class _Builder:
                 return node.text
         if not isinstance(event, ScalarEvent):
             raise YamlRefused(place, "a key must be plain text")
+        self._count(Size(0, len(event.value)), place)
         try:
             return encodings.whole(str(event.value))
         except ValueError as error:
@@ -223,4 +222,4 @@ class _Builder:
             for key, node in source.value.items():
                 if key not in merged:
                     marks = [path[1:] for path in value.marks if path[:1] == (key,)]
-                    merged[key] = _Built(node, 1, value.height, "", marks)
+                    merged[key] = _Built(node, value.height, "", marks)

@@ -1,0 +1,51 @@
+"""Small Compose files that stand for huge ones are refused before they cost much."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from cli.compose import project
+from cli.compose.problems import ComposeRefused
+from tests.cost import capped
+
+LONG = "a" * 500_000
+WEB = "services:\n  web:\n    image: web\n"
+
+
+def lines(form: str, count: int = 1500) -> str:
+    return "".join(form.replace("#", str(number)) + "\n" for number in range(count))
+
+
+PROJECTS = {
+    "aliases": {"compose.yaml": f"x-a: &a {LONG[:100_000]}\n{WEB}    command: [{'*a,' * 20_000}]"},
+    "merged aliases": {
+        "compose.yaml": "x-0: &a0 {k: v}\n"
+        + "".join(f"x-{n + 1}: &a{n + 1} {{<<: {{k: [{f'*a{n},' * 20}]}}}}\n" for n in range(8))
+        + WEB
+    },
+    "variables": {".env": f"A={LONG}", "compose.yaml": f"{WEB}    command:\n" + lines("    - x#$A")},
+    "variables of variables": {".env": f"A={LONG}\n" + lines("B#=x$A"), "compose.yaml": WEB},
+    "extends": {
+        ".env": f"A={LONG}",
+        "compose.yaml": f"{WEB}    command: [$A, $A, $A, $A]\n" + lines("  s#: {extends: web}", 400),
+    },
+    "env files": {
+        "a.env": f"A={LONG}\n" + lines("B#=x$A", 10),
+        "compose.yaml": WEB + lines("  s#: {image: web, env_file: a.env}", 400),
+    },
+    "includes": {
+        "compose.yaml": "include: [0.yaml]",
+        **{f"{n}.yaml": f"include: [{f'{n + 1}.yaml,' * 10}]" for n in range(9)},
+        "9.yaml": WEB,
+    },
+}
+
+
+@pytest.mark.parametrize("name", PROJECTS)
+def test_a_project_that_multiplies_itself_is_refused(tmp_path: Path, name: str) -> None:
+    for file, text in PROJECTS[name].items():
+        (tmp_path / file).write_text(text)
+    with capped(name), pytest.raises(ComposeRefused, match="more than"):
+        project.load([tmp_path / "compose.yaml"], {})
