@@ -15,6 +15,7 @@ from typing import Any, TextIO
 import grpc
 
 from cli import image_archives
+from cli.boundary import without_tokens
 from cli.building.builders import Builder
 from cli.connection import Cluster
 from cli.failure import CommandFailed
@@ -67,7 +68,7 @@ def _shown(command: Sequence[str], order: Order, stream: TextIO) -> int:
             input=order.dockerfile.encode(),
             stdout=subprocess.PIPE if target is None else target,
             stderr=subprocess.STDOUT,
-            env={**os.environ, **(order.variables or {})},
+            env={**without_tokens(os.environ), **(order.variables or {})},
             check=False,
         )
     except OSError as error:

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from cli.boundary import without_tokens
 from cli.compose.findings import Findings
 from cli.compose.loading import read_variables
 from cli.compose.paths import folder_of, joined, working_folder
@@ -39,7 +40,7 @@ def find(
     here = working_folder(environment)
     if not env_files and environment.get("COMPOSE_ENV_FILES"):
         env_files = environment["COMPOSE_ENV_FILES"].split(",")
-    variables: dict[str, str] = {**environment}
+    variables = without_tokens(environment)
 
     def read(folder: str) -> None:
         """Adds what the env files say below what is known."""

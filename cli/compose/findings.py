@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.boundary import Boundary, Forbidden
+from cli.boundary import TOKEN_VARIABLES, Boundary, Forbidden
 from cli.compose.expansion import Size
 from cli.compose.problems import ComposeRefused, Problem, render
 from cli.compose.tree import Path, Place, spelled
@@ -26,6 +26,10 @@ class Findings:
 
     def warn(self, place: Place, path: Path, message: str) -> None:
         self._warnings.setdefault((place, message), path)
+
+    def warn_of_unset(self, variable: str, place: Place) -> None:
+        why = "is for the credentials of this command" if variable in TOKEN_VARIABLES else "is not set"
+        self.warn(Place(place.file, place.line), (), f"the variable {variable} {why}; using an empty string")
 
     def count(self, size: Size, place: Place) -> None:
         """Adds to the size of the project. Raises ComposeRefused at once if that is too large."""

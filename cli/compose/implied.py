@@ -149,7 +149,7 @@ def _file(
     name = str(said.path_text if said.path_text is not None else said.value)
 
     def unset(variable: str, line: int) -> None:
-        findings.warn(Place(name, line), (), f"the variable {variable} is not set; using an empty string")
+        findings.warn_of_unset(variable, Place(name, line))
 
     is_raw = form is not None and form.value == "raw"
     if form is not None and form.value not in ("", "raw"):

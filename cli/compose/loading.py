@@ -328,8 +328,7 @@ def read_variables(
     """What an env file says; whatever is wrong is reported. Without `said`, which names it, OSError is raised."""
 
     def unset(variable: str, line: int) -> None:
-        message = f"the variable {variable} is not set; using an empty string"
-        findings.warn(Place(name, line), (), message)
+        findings.warn_of_unset(variable, Place(name, line))
 
     if said is not None and not findings.may_read(path, said[0].place, said[1]):
         return {}

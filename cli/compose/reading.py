@@ -8,7 +8,7 @@ from functools import cached_property
 from cli.compose.expansion import Size
 from cli.compose.findings import Findings
 from cli.compose.paths import absolute
-from cli.compose.tree import Node, Path, Place
+from cli.compose.tree import Node, Path
 from cli.compose.variables import VariableError, replaced
 
 
@@ -37,13 +37,8 @@ class Reading:
         if self._variables is None or not isinstance(node.value, str) or "$" not in node.value:
             return node
         place = node.place
-
-        def unset(name: str) -> None:
-            message = f"the variable {name} is not set; using an empty string"
-            self.findings.warn(Place(place.file, place.line), (), message)
-
         try:
-            text = replaced(node.value, self._variables, unset)
+            text = replaced(node.value, self._variables, lambda name: self.findings.warn_of_unset(name, place))
         except VariableError as error:
             self.refuse(node, path, str(error))
             return None

@@ -140,3 +140,23 @@ def test_the_env_file_cannot_move_the_project(project: Project) -> None:
     (project.folder / ".env").unlink()
     (project.folder / ".env").symlink_to(project.folder / "context/key.pem")
     assert "credentials" in project.run("secret", "./own").err
+
+
+@pytest.mark.parametrize("name", ["FAIRWAY_TOKEN", "FAIRWAY_ID_TOKEN", "ACTIONS_ID_TOKEN_REQUEST_TOKEN"])
+def test_neither_a_file_nor_its_build_gets_the_token_of_the_command(
+    project: Project, server: ControlServer, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setenv(name, "hunter2")
+    socket = ("--socket", str(server.socket))
+    ended = project.run_file(f"services: {{web: {{image: a, environment: [T=${name}, {name}]}}}}", *socket)
+    assert server.asked("PlanApp")[0].app.services["web"].container.environment == {"T": ""}
+    assert f"{name} is for the credentials" in ended.err
+    (project.base / "docker").write_text(f'#!/bin/sh\necho "[${name}]" > {project.base}/seen\n')
+    project.run("context", "./own", *socket)
+    assert (project.base / "seen").read_text() == "[]\n"
+
+
+@pytest.mark.parametrize("file", ["own/key.pem", "/proc/self/environ"])
+def test_a_file_with_the_token_is_never_read(project: Project, file: str) -> None:
+    with pytest.raises(boundary.Forbidden):
+        boundary.Boundary({"FAIRWAY_ID_TOKEN_FILE": "own/key.pem"}).check(file, "secrets.s")
