@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import grpc
 
 
@@ -87,6 +89,8 @@ _BY_STATUS: dict[grpc.StatusCode, type[RuntimeFailure]] = {
 }
 _NO_SPACE = ("no space left on device", "disk quota exceeded")
 _NOT_EXECUTABLE = ("permission denied", "exec format error", "is a directory")
+# How runc and crun quote the name of a program, up to a sign that shows it to be a whole command line.
+_COMMAND_IN_ONE_WORD = re.compile(r"""(?:exec: "|executable file `)([^\s"`\\=]*)[\s\\=]""")
 _RUNC_PREFIXES = (
     "failed to create shim task: ",
     "failed to create task: ",
@@ -105,9 +109,18 @@ def from_status(method: str, status: grpc.StatusCode | None, details: str) -> Ru
     if any(words in lower for words in _NO_SPACE):
         return NoSpace(f"the disk is full: {details}")
     if "OCI runtime" in details or "failed to create shim" in details:
-        return CannotStart(readable_runc_message(details))
+        return CannotStart(_without_arguments(readable_runc_message(details)))
     kind = _BY_STATUS.get(status, RuntimeFailure) if status is not None else RuntimeFailure
     return kind(f"containerd refused {method.rpartition('/')[2]}: {details or status}")
+
+
+def _without_arguments(message: str) -> str:
+    """Cuts a command that was written as one word down to its program. Viewers read the message, and the arguments may
+    hold a password."""
+    if (found := _COMMAND_IN_ONE_WORD.search(message)) is None:
+        return message
+    reason = next((each for each in _NOT_EXECUTABLE if each in message), "executable file not found")
+    return f'exec: "{found[1]} ...": {reason}; in a list, the program and each argument need an item of their own'
 
 
 def readable_runc_message(details: str) -> str:

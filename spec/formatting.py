@@ -85,7 +85,7 @@ def advice_in(tenant: str, text: str) -> str:
 
 def program_text(command: Sequence[str]) -> str:
     """For messages that viewers read: without the arguments, which may hold passwords."""
-    return "".join(command[:1]).partition(" ")[0][:80]
+    return re.split(r"[\s=]", "".join(command[:1])[:80])[0]
 
 
 def several_apps_text(name: str, apps: Iterable[str]) -> str:

@@ -12,6 +12,7 @@ from pathlib import Path
 import trio
 
 from proto import objects_pb2 as objects
+from proto.rules.copy_rules import printable
 from runtime.errors import RuntimeFailure
 from runtime.runtime import Runtime
 from spec.formatting import program_text
@@ -86,11 +87,11 @@ class TaskHooks:
                     output = (output + data)[-OUTPUT_BYTES_MAX:]
                 code = await session.wait()
         except RuntimeFailure as error:
-            return str(error)
+            return printable(str(error))
         if code == 0:
             return ""
         last = output.decode(errors="replace").strip().rpartition("\n")[2].strip()
-        return f"exit code {code}" + (f": {last[:MESSAGE_CHARACTERS_MAX]}" if last else "")
+        return f"exit code {code}" + (f": {printable(last)[:MESSAGE_CHARACTERS_MAX]}" if last else "")
 
 
 def _named(number: int, hook: objects.Hook, count: int) -> str:
