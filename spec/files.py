@@ -129,15 +129,16 @@ def _content(found: _Definition, values: Mapping[Path, str]) -> bytes:
         try:
             content = at.findings.read_file(text, FILE_BYTES_MAX + 1)
         except OSError as error:
-            at.refuse(f"{text} cannot be read: {error.strerror or error}")
+            at.refuse_as_missing(f"{text} cannot be read: {error.strerror or error}")
             return b""
     elif found.source == "environment":
         if found.at.path not in values:
-            at.refuse(f"names the variable {text}, which is not set")
+            at.refuse_as_missing(f"names the variable {text}, which is not set")
             return b""
         content = values[found.at.path].encode()
     else:
         content = text.encode()
     if problem := content_problem(content):
-        at.refuse(problem)
+        is_withheld = not content and found.source != "content"  # as a pipeline's secrets are from a pull request
+        (at.refuse_as_missing if is_withheld else at.refuse)(problem)
     return content

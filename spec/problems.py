@@ -41,6 +41,7 @@ class Diagnostics:
     problems: list[Problem] = field(default_factory=list)
     warnings: list[Problem] = field(default_factory=list)
     unknown_keys: set[Path] = field(default_factory=set)  # those problems that are mistakes wherever the file is used
+    missing_here: set[Path] = field(default_factory=set)  # those of a file or variable that a deployer may have
     read_file: Callable[[str, int], bytes] = no_file  # (absolute path, most bytes) -> content; raises OSError
     variables: Mapping[str, str] = field(default_factory=dict)  # of whoever deploys
     binds: list[tuple[Path, Any]] = field(default_factory=list)  # mounts of paths, which may lie beside the file
@@ -81,6 +82,11 @@ class KeyPath:
 
     def refuse(self, message: str) -> None:
         self.findings.problems.append(Problem(self.path, message))
+
+    def refuse_as_missing(self, message: str) -> None:
+        """Refuses a key whose file or variable this machine lacks."""
+        self.findings.missing_here.add(self.path)
+        self.refuse(message)
 
     def warn(self, message: str) -> None:
         self.findings.warnings.append(Problem(self.path, message))

@@ -22,6 +22,7 @@ FORMATS = ("yaml", "json")
 
 def config(options: argparse.Namespace) -> int:
     files = [each for each in options.file if is_file_name(each)]
+    names = [each for each in options.file if each not in files]
     choices = Choices(
         options.name,
         options.profile,
@@ -29,10 +30,13 @@ def config(options: argparse.Namespace) -> int:
         options.project_directory,
         keeps_variables=options.no_interpolate,
         checks=not options.no_consistency and not options.variables,
-        services=[each for each in options.file if each not in files],
+        services=() if options.quiet else names,
+        enabled=names if options.quiet else (),  # a deploy of some services checks the whole file too
     )
     model = read_model([*files, *options.files], choices)
     if options.quiet:
+        if unknown := [each for each in names if each not in model.data["services"]]:
+            raise CommandFailed("", f"there is no service {unknown[0]}")
         if choices.checks and not choices.keeps_variables:
             _validate(model)
         return EXIT_OK
@@ -64,9 +68,9 @@ def config(options: argparse.Namespace) -> int:
 
 
 def _validate(model: Model) -> None:
-    """Fails for unknown keys, as Compose does. The rest may be right elsewhere: a pipeline often lacks the secrets."""
-    lines, unknown_key = project.validate(model)
-    if unknown_key:
+    """Fails for what a deploy refuses, unless that may be right elsewhere: a pipeline often lacks the secrets."""
+    lines, is_certain = project.validate(model)
+    if is_certain:
         raise CommandFailed("", "\n".join(lines))
     for line in lines:
         print(f"warning: {line}", file=sys.stderr)

@@ -51,6 +51,8 @@ def read(
     except encodings.NotText as error:
         raise EnvFileError(error.line, str(error)) from error
     text = text.replace("\r\n", "\n")
+    if raw or "\n" not in text:
+        text = text.replace("\r", "\n")
     return _raw(text, above) if raw else _Parser(text, above, below, unset).entries()
 
 
@@ -78,7 +80,8 @@ class _Parser:
     def __init__(
         self, text: str, above: Mapping[str, str], below: Mapping[str, str], unset: Callable[[str, int], None]
     ) -> None:
-        self._text = text
+        self._written = text  # within quotes, a CR is part of the value
+        self._text = text.replace("\r", "\n")
         self._above = above
         self._unset = unset
         self._known = {**below, **above}  # what variables stand for: the lines read so far are added
@@ -136,7 +139,7 @@ class _Parser:
         return end
 
     def _quoted(self, name: str, position: int, line: int) -> int:
-        text, quote, parts = self._text, self._text[position], []
+        text, quote, parts = self._written, self._text[position], []
         start = position = position + 1
         while match := _SPECIAL[quote].search(text, position):
             parts.append(text[position : match.start()])

@@ -18,6 +18,8 @@ class Findings:
         self._problems: dict[tuple[Place, str], Path] = {}
         self._warnings: dict[tuple[Place, str], Path] = {}
         self.refused: set[Path] = set()  # the parts, like ("services", "web"), in which something is wrong
+        self.env_files: list[str] = []  # that were read, as messages name them
+        self.with_unset: set[Place] = set()  # of the values that use a variable which is not set
         self._size = Size()
 
     def refuse(self, place: Place, path: Path, message: str) -> None:
@@ -28,6 +30,7 @@ class Findings:
         self._warnings.setdefault((place, message), path)
 
     def warn_of_unset(self, variable: str, place: Place) -> None:
+        self.with_unset.add(place)
         why = "is for the credentials of this command" if variable in TOKEN_VARIABLES else "is not set"
         self.warn(Place(place.file, place.line), (), f"the variable {variable} {why}; using an empty string")
 

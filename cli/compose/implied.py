@@ -168,5 +168,6 @@ def _file(
     except env_file.EnvFileError as error:
         findings.refuse(Place(name, error.line), (), str(error))
         return {}
+    findings.env_files.append(name)
     findings.count(env_file.size_of(found), said.place)
     return {key: text_node(each.value, Place(name, each.line)) for key, each in found.items()}

@@ -342,6 +342,7 @@ def read_variables(
             raise
         findings.refuse(said[0].place, said[1], f"names the file {path}, which {_reason(error)}")
         return {}
+    findings.env_files.append(name)
     findings.count(env_file.size_of(found), Place(name, 0))
     return {key: each.value for key, each in found.items()}
 

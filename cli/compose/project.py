@@ -15,7 +15,7 @@ from cli.compose.local_mounts import collect, settle_schedules
 from cli.compose.model import Choices, Model
 from cli.compose.problems import ComposeRefused
 from cli.compose.routes.importing import with_routes
-from cli.compose.tree import spelled
+from cli.compose.tree import all_nodes, nearest, spelled
 from cli.shipping.mounts import LocalMount
 from proto import control_pb2
 from spec.app import check_app, read_app
@@ -57,13 +57,22 @@ def parse(text: str, file: str, folder: Path, variables: Mapping[str, str], choi
 
 
 def validate(read: Model) -> tuple[list[str], bool]:
-    """The lines with which a deploy would refuse the project, and whether an unknown key is among the reasons."""
+    """The lines with which a deploy would refuse the project, and whether it would do so on any machine."""
     findings = _findings(read)
     try:
         _project(read, findings)
     except ComposeRefused as refused:
-        return str(refused).splitlines(), bool(findings.unknown_keys)
+        local = [_may_be_local(read, findings, each) for each in findings.problems]
+        return str(refused).splitlines(), not (local and all(local))
     return [], False
+
+
+def _may_be_local(read: Model, findings: Diagnostics, problem: Problem) -> bool:
+    """Returns whether the problem may come from a file or variable that only this machine lacks."""
+    if problem.path in findings.unknown_keys:
+        return False
+    nodes = all_nodes(nearest(read.tree, problem.path))
+    return problem.path in findings.missing_here or any(each.place in read.findings.with_unset for each in nodes)
 
 
 def _findings(read: Model) -> Diagnostics:

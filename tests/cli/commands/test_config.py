@@ -108,13 +108,36 @@ def test_with_a_verb_it_is_about_the_configs_of_a_cluster(folder: Path, capsys: 
         ("x-fairwey: {}", 1, "did you mean x-fairway?"),
         ("x-fairway: {statefull: true}", 1, "did you mean stateful?"),
         ("deploy: {x-fairway: {stateful: true}}", 1, "x-fairway has no effect here"),
-        ("use_api_socket: true", 0, "warning: compose.yaml:1: services.x-ray.use_api_socket"),
+        ("use_api_socket: true", 1, "compose.yaml:1: services.x-ray.use_api_socket"),
+        ("ports: ['80:80']}, b: {image: a, ports: ['80:80']", 1, "publishes 80/tcp"),
+        ("deploy: {mode: replicated-job}, x-fairway: {schedule: {cron: 0 25 * * *}}", 1, "cron"),
+        ("secrets: [file, variable]", 0, "warning: compose.yaml:2: secrets.file.file"),
+        ("secrets: [file], user: $UNSET, hostname: a b", 1, "is not a host name"),
+        ("hostname: a.$UNSET", 0, "is not a host name"),
+        ("init: true}, b: {image: 'a:$UNSET'", 0, "services.b.image"),
+        ("x-fairway: {http: {port: 80, routes: [{hosts: [a.$UNSET.test]}]}}", 0, "hosts"),
         ("x-notes: b", 0, ""),
     ],
 )
-def test_validation_fails_for_unknown_keys_and_warns_of_what_else_a_deploy_refuses(
+def test_validation_fails_unless_a_problem_comes_from_what_this_machine_lacks(
     folder: Path, capsys: pytest.CaptureFixture[str], written: str, code: int, said: str
 ) -> None:
-    (folder / "compose.yaml").write_text(f"services: {{x-ray: {{image: a, {written}}}}}")
+    secrets = "secrets: {file: {file: missing}, variable: {environment: UNSET}}"
+    (folder / "compose.yaml").write_text(f"services: {{x-ray: {{image: a, {written}}}}}\n{secrets}")
     assert main(["config", "-q"]) == code
     assert said in capsys.readouterr().err
+
+
+def test_a_service_is_validated_with_the_others_that_it_names(folder: Path) -> None:
+    web = "{image: a, x-fairway: {http: {port: 80, routes: [{backends: [{service: b, port: 80}]}]}}}"
+    (folder / "compose.yaml").write_text(f"services: {{web: {web}, b: {{image: a}}}}")
+    assert [main(["render", "-q", name]) for name in ("web", "wep")] == [0, 1]
+
+
+@pytest.mark.parametrize("form", ["", "raw"])
+@pytest.mark.parametrize("text", ["# note\rA=1\rB=2\r", "A=1\rB=2\n", "A=1\r\r\nB=2"])
+def test_cr_ends_a_line_of_an_env_file(folder: Path, capsys: pytest.CaptureFixture[str], text: str, form: str) -> None:
+    (folder / "a.env").write_bytes(text.encode())
+    web = {"image": "a", "env_file": [{"path": "a.env", "format": form}]}
+    (folder / "compose.yaml").write_text(json.dumps({"services": {"web": web}}))
+    assert json.loads(run(capsys, "render", "-o", "json"))["services"]["web"]["environment"] == {"A": "1", "B": "2"}
