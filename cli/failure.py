@@ -15,6 +15,7 @@ EXIT_PAUSED = 9
 EXIT_OTHER_PROJECT = 10
 EXIT_REMOVED = 11
 EXIT_OVERTAKEN = 12
+EXIT_WOULD_LOSE = 13
 EXIT_INTERRUPTED = 130
 
 EXIT_STATUSES = {
@@ -32,6 +33,8 @@ EXIT_STATUSES = {
     EXIT_OTHER_PROJECT: "The app was deployed from another project, so `deploy` or `down` changed nothing.",
     EXIT_REMOVED: "The app or a service was removed during the deploy.",
     EXIT_OVERTAKEN: "Another deploy changed the app at the same time.",
+    EXIT_WOULD_LOSE: "`deploy` would have taken something away and changed nothing, because of `--stop-on-loss` or "
+    "your answer.",
     EXIT_INTERRUPTED: "The command was interrupted with Ctrl-C.",
 }
 OWN_EXIT_STATUS = "`exec` and `run` return the exit status of their command. `run` returns 125 if it could not start."

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -16,12 +17,20 @@ def commit_of(folder: Path) -> GitCommit | None:
     resolved = folder.resolve()
     if not any(os.path.lexists(each / ".git") for each in (resolved, *resolved.parents)):
         return None
-    head = _git(resolved, "log", "-1", "--no-show-signature", "--encoding=UTF-8", "--format=%H %s")
+    head = _git(resolved, "log", "-1", "--no-show-signature", "--encoding=UTF-8", "--format=%H %ct %s")
     status = _git(resolved, "status", "--porcelain", "--untracked-files=no") if head else None
     if not head or status is None:
         return None
-    identifier, _, subject = head.strip().partition(" ")
-    return GitCommit(id=identifier, subject=subject, modified=bool(status))
+    identifier, unix_s, subject = head.split(" ", 2)
+    unix_ms = int(unix_s) * 1000 if re.fullmatch(r"[0-9]{1,12}", unix_s) else 0
+    return GitCommit(id=identifier, subject=subject.strip(), modified=bool(status), committed_unix_ms=unix_ms)
+
+
+def common_ancestor(folder: Path, one: str, other: str) -> str | None:
+    """Returns the newest commit that both contain, or None if this clone cannot tell."""
+    if not all(re.fullmatch(r"[0-9a-f]{40,64}", each) for each in (one, other)):  # another deployer has chosen one
+        return None
+    return (_git(folder, "merge-base", one, other) or "").strip() or None
 
 
 def _git(folder: Path, *arguments: str) -> str | None:

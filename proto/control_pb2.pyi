@@ -1038,6 +1038,7 @@ class ServiceChange(_message.Message):
     TASKS_REPLACED_FIELD_NUMBER: _builtins.int
     REASONS_FIELD_NUMBER: _builtins.int
     ONLY_STARTS_FIELD_NUMBER: _builtins.int
+    OUTLINE_FIELD_NUMBER: _builtins.int
     action: Global___ServiceChange.Action.ValueType
     service: _builtins.str
     replicas_before: _builtins.int
@@ -1049,6 +1050,10 @@ class ServiceChange(_message.Message):
     def reasons(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """"image redis:7 -> redis:8", "environment LOG: info -> debug" """
 
+    @_builtins.property
+    def outline(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the reasons without values, for logs: "image changed", "environment LOG added" """
+
     def __init__(
         self,
         *,
@@ -1059,10 +1064,11 @@ class ServiceChange(_message.Message):
         tasks_replaced: _builtins.int = ...,
         reasons: _abc.Iterable[_builtins.str] | None = ...,
         only_starts: _builtins.bool = ...,
+        outline: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "only_starts", b"only_starts", "reasons", b"reasons", "replicas_after", b"replicas_after", "replicas_before", b"replicas_before", "service", b"service", "tasks_replaced", b"tasks_replaced"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "only_starts", b"only_starts", "outline", b"outline", "reasons", b"reasons", "replicas_after", b"replicas_after", "replicas_before", b"replicas_before", "service", b"service", "tasks_replaced", b"tasks_replaced"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1082,6 +1088,9 @@ class PlanAppReply(_message.Message):
     WARNINGS_FIELD_NUMBER: _builtins.int
     OTHER_PROJECT_FIELD_NUMBER: _builtins.int
     SERVICES_SKIPPED_FIELD_NUMBER: _builtins.int
+    LOSSES_FIELD_NUMBER: _builtins.int
+    COMMIT_BEFORE_FIELD_NUMBER: _builtins.int
+    COMMIT_AFTER_FIELD_NUMBER: _builtins.int
     other_project: _builtins.bool
     """the app comes from elsewhere, and the deploy changes nothing without take_over"""
     @_builtins.property
@@ -1108,6 +1117,16 @@ class PlanAppReply(_message.Message):
     def services_skipped(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """of a rollback: jobs and migrations that do not run again"""
 
+    @_builtins.property
+    def losses(self) -> _containers.RepeatedCompositeFieldContainer[_releases_pb2.Loss]:
+        """of a deploy; a leader below feature level 15 may report none"""
+
+    @_builtins.property
+    def commit_before(self) -> _releases_pb2.GitCommit:
+        """these two are set if the deploy replaces one commit with another"""
+
+    @_builtins.property
+    def commit_after(self) -> _releases_pb2.GitCommit: ...
     def __init__(
         self,
         *,
@@ -1121,10 +1140,13 @@ class PlanAppReply(_message.Message):
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         other_project: _builtins.bool = ...,
         services_skipped: _abc.Iterable[_builtins.str] | None = ...,
+        losses: _abc.Iterable[_releases_pb2.Loss] | None = ...,
+        commit_before: _releases_pb2.GitCommit | None = ...,
+        commit_after: _releases_pb2.GitCommit | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commit_after", b"commit_after", "commit_before", b"commit_before"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "images_to_build", b"images_to_build", "images_to_pull", b"images_to_pull", "networks_created", b"networks_created", "networks_removed", b"networks_removed", "other_project", b"other_project", "services_skipped", b"services_skipped", "volumes_changed", b"volumes_changed", "volumes_created", b"volumes_created", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "commit_after", b"commit_after", "commit_before", b"commit_before", "images_to_build", b"images_to_build", "images_to_pull", b"images_to_pull", "losses", b"losses", "networks_created", b"networks_created", "networks_removed", b"networks_removed", "other_project", b"other_project", "services_skipped", b"services_skipped", "volumes_changed", b"volumes_changed", "volumes_created", b"volumes_created", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -242,12 +242,15 @@ class GitCommit(_message.Message):
     SUBJECT_FIELD_NUMBER: _builtins.int
     MODIFIED_FIELD_NUMBER: _builtins.int
     NOT_BUILT_FIELD_NUMBER: _builtins.int
+    COMMITTED_UNIX_MS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     subject: _builtins.str
     modified: _builtins.bool
     """tracked files differed from it"""
     not_built: _builtins.bool
     """the deploy kept an image from other sources"""
+    committed_unix_ms: _builtins.int
+    """0: not known; stored from feature level 15"""
     def __init__(
         self,
         *,
@@ -255,14 +258,67 @@ class GitCommit(_message.Message):
         subject: _builtins.str = ...,
         modified: _builtins.bool = ...,
         not_built: _builtins.bool = ...,
+        committed_unix_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "modified", b"modified", "not_built", b"not_built", "subject", b"subject"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed_unix_ms", b"committed_unix_ms", "id", b"id", "modified", b"modified", "not_built", b"not_built", "subject", b"subject"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GitCommit: _TypeAlias = GitCommit  # noqa: Y015
+
+@_typing.final
+class Loss(_message.Message):
+    """something that a deploy takes away from an app"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Kind:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Loss._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        KIND_UNSPECIFIED: Loss._Kind.ValueType  # 0
+        KIND_DATA: Loss._Kind.ValueType  # 1
+        KIND_DOMAIN: Loss._Kind.ValueType  # 2
+        KIND_VARIABLE: Loss._Kind.ValueType  # 3
+        KIND_COMMIT: Loss._Kind.ValueType  # 4
+
+    class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
+    KIND_UNSPECIFIED: Loss.Kind.ValueType  # 0
+    KIND_DATA: Loss.Kind.ValueType  # 1
+    KIND_DOMAIN: Loss.Kind.ValueType  # 2
+    KIND_VARIABLE: Loss.Kind.ValueType  # 3
+    KIND_COMMIT: Loss.Kind.ValueType  # 4
+
+    KIND_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    kind: Global___Loss.Kind.ValueType
+    service: _builtins.str
+    """empty for a commit"""
+    name: _builtins.str
+    """mount point, host name, variable or commit; empty for the volumes of surplus tasks"""
+    message: _builtins.str
+    """a warning of the plan may have the same text"""
+    def __init__(
+        self,
+        *,
+        kind: Global___Loss.Kind.ValueType = ...,
+        service: _builtins.str = ...,
+        name: _builtins.str = ...,
+        message: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "message", b"message", "name", b"name", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Loss: _TypeAlias = Loss  # noqa: Y015
 
 @_typing.final
 class ReleaseName(_message.Message):

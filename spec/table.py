@@ -134,8 +134,13 @@ class Table:
         """Both answers of `changes`, by `restarts`."""
         reasons: dict[bool, list[str]] = {True: [], False: []}
         if before != after:
-            _add_changes(self._targets, before, after, reasons)
+            for field, old, new in _differences(self._targets, before, after):
+                reasons[field.restarts] += field.kind.changes(field.name, old, new)
         return reasons
+
+    def changed_keys(self, before: Any, after: Any) -> list[str]:
+        """Returns the keys of the file whose fields differ."""
+        return list(dict.fromkeys(field.key for field, _, _ in _differences(self._targets, before, after)))
 
     def without_restarts(self) -> Iterator[str]:
         """The targets of the fields whose changes leave tasks alone."""
@@ -254,7 +259,7 @@ def _place(tree: dict[str, Any], path: Sequence[str], field: Field) -> bool:
     return tree.setdefault(last, field) is field
 
 
-def _add_changes(known: Mapping[str, Any], left: Any, right: Any, reasons: dict[bool, list[str]]) -> None:
+def _differences(known: Mapping[str, Any], left: Any, right: Any) -> Iterator[tuple[Field, Any, Any]]:
     """In the order of the table. Looks only at what is set: most of a table is not."""
     old = {descriptor.name: value for descriptor, value in left.ListFields()}
     new = {descriptor.name: value for descriptor, value in right.ListFields()}
@@ -263,9 +268,9 @@ def _add_changes(known: Mapping[str, Any], left: Any, right: Any, reasons: dict[
             continue
         found = known[name]
         if isinstance(found, dict):
-            _add_changes(found, getattr(left, name), getattr(right, name), reasons)
+            yield from _differences(found, getattr(left, name), getattr(right, name))
         else:
-            reasons[found.restarts] += found.kind.changes(found.name, old.get(name), new.get(name))
+            yield found, old.get(name), new.get(name)
 
 
 def _below(value: Any, path: Sequence[str]) -> Any:

@@ -96,6 +96,11 @@ APPS: tuple[Command, ...] = (
             ),
             flag("--force-recreate", help="replace unchanged tasks too, and drop their files outside volumes"),
             flag("--take-over", help="replace an app of the same name that was deployed from another project"),
+            flag("-y", "--yes", help="do not ask on a terminal before the deploy takes something away"),
+            flag(
+                "--stop-on-loss",
+                help="change nothing if the app would lose data, a domain, a variable's value or a newer commit",
+            ),
             DETACH,
             TIMEOUT,
             option(

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from copy import deepcopy
 from dataclasses import replace
+from functools import partial
 from typing import TextIO
 
 from cli.building.deploying import When, built_images, plan_images, provide_images, warn_of_other_options
@@ -18,6 +19,7 @@ from cli.connection import Cluster, connect, require_levels
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.git import commit_of
+from cli.losses import Warnings, confirm_losses, may_stop, settle_commit_order
 from cli.origin import origin_of
 from cli.outside_files import report_crossings
 from cli.ownership import confirm_take_over, from_elsewhere, removed
@@ -58,11 +60,14 @@ def deploy(options: argparse.Namespace) -> int:
     name = request.app.name
     cluster = connect(options)
     require_supported(cluster, f"deploy {name}", request)
+    require_known_losses(options, cluster)
+    name_files(project)
     as_json = options.output == "json"
     stream = sys.stderr if as_json else sys.stdout
     ship_files(cluster, f"deploy {name}", project, request.app, stream, plan_only=False)
     prepare_images(options, cluster, project, request, stream, leave_missing=options.detach)
     request.take_over = options.take_over
+    _announce(options, cluster, project, request, warnings := Warnings())
     reply = send(cluster, project, request)
     if reply.plan.other_project and not request.take_over:
         confirm_take_over(name, reply.plan)
@@ -73,14 +78,53 @@ def deploy(options: argparse.Namespace) -> int:
     else:
         lines = [*removed(reply.plan), *_release_lines(request.app, reply)]
         print("\n".join([f"Deploying {name}: {counts(reply.plan)}", *lines]))
-    for warning in reply.plan.warnings:
-        output.warn(warning)
+    warnings.show(reply.plan)
     if options.detach:
         return EXIT_OK
     following = following_of(request, reply, settle_ms)
     rolls_back = request.app.roll_back_on_failure and not request.only_services
     part = f"{', '.join(request.only_services)} of " if request.only_services else ""
     return follow_deploy(cluster, following, reply, timeout_ms, stream, f"Deployed {part}{name}", rolls_back)
+
+
+def require_known_losses(options: argparse.Namespace, cluster: Cluster) -> None:
+    """Refuses --stop-on-loss where the leader may be too old to report any."""
+    if options.stop_on_loss:
+        require_levels(cluster, "deploy", [(LAYER_LEVEL, "deploys with --stop-on-loss")])
+
+
+def name_files(project: Project) -> None:
+    names = dict.fromkeys([*(file.name for file in project.model.files), *project.model.findings.env_files])
+    print(f"Read {', '.join(names)}", file=sys.stderr)
+
+
+def show_outline(planned: control_pb2.PlanAppReply) -> None:
+    """Prints the changes without values, since the output of a deploy often ends up in a pipeline's log."""
+    for line in _change_lines(planned, output.colours(sys.stderr), with_values=False):
+        print(line, file=sys.stderr)
+
+
+def _announce(
+    options: argparse.Namespace,
+    cluster: Cluster,
+    project: Project,
+    request: control_pb2.DeployAppRequest,
+    warnings: Warnings,
+) -> None:
+    """Says what the deploy will do, and returns if it may go on. Raises CommandFailed."""
+    name = request.app.name
+    ask = partial(ask_for_plan, cluster, f"deploy {name}", project, request)
+    try:
+        planned = ask()
+    except CommandFailed:
+        if may_stop(options):
+            raise
+        return  # the deploy's own answer decides a script's exit status
+    if planned.other_project and not request.take_over:
+        confirm_take_over(name, planned)
+        request.take_over = True
+    show_outline(planned)
+    confirm_losses(options, name, planned, warnings, ask)
 
 
 def _release_lines(spec: control_pb2.AppSpec, reply: control_pb2.DeployAppReply) -> list[str]:
@@ -108,8 +152,7 @@ def prepare_images(
     if request.lifetime_ms:  # a preview that is refused would leave its images behind
         planned = deepcopy(request)
         planned.images_to_build.extend(built_images(project.model, request.app).values())
-        with with_line(project):
-            cluster.read(f"deploy {name}").PlanApp(_with_whole_file(project, planned))
+        ask_for_plan(cluster, f"deploy {name}", project, planned)
     built = provide_images(
         project.model, request, cluster, stream, When(options.build), options.builder, options.pull == "always"
     )
@@ -127,8 +170,15 @@ def plan_request(
         warn_of_other_options(project.model, request, cluster)
     else:
         plan_images(project.model, request, cluster)
+    return ask_for_plan(cluster, operation, project, request)
+
+
+def ask_for_plan(
+    cluster: Cluster, operation: str, project: Project, request: control_pb2.DeployAppRequest
+) -> control_pb2.PlanAppReply:
     with with_line(project):
         reply: control_pb2.PlanAppReply = cluster.read(operation).PlanApp(_with_whole_file(project, request))
+    settle_commit_order(reply, project.folder)
     return reply
 
 
@@ -153,7 +203,9 @@ def following_of(
 def send(cluster: Cluster, project: Project, request: control_pb2.DeployAppRequest) -> control_pb2.DeployAppReply:
     # The request id makes the retry on another address harmless.
     with with_line(project):
-        return cluster.ask(f"deploy {request.app.name}", repeatable=True).DeployApp(_with_whole_file(project, request))
+        reply = cluster.ask(f"deploy {request.app.name}", repeatable=True).DeployApp(_with_whole_file(project, request))
+    settle_commit_order(reply.plan, project.folder)
+    return reply
 
 
 def _with_whole_file(project: Project, request: control_pb2.DeployAppRequest) -> control_pb2.DeployAppRequest:
@@ -189,8 +241,7 @@ def plan(options: argparse.Namespace) -> int:
     print("\n".join(render_plan(request.app.name, reply, output.colours(sys.stdout))))
     if reply.other_project:
         output.warn(f"{from_elsewhere(request.app.name, reply)}; `fairway deploy` asks first, or needs --take-over")
-    for warning in reply.warnings:
-        output.warn(warning)
+    Warnings().show(reply)
     return EXIT_OK
 
 
@@ -265,13 +316,22 @@ def ship_files(
 
 def render_plan(name: str, reply: control_pb2.PlanAppReply, colour: bool) -> list[str]:
     """+ create, ~ update with its reasons, - remove, and the counts."""
+    lines = _change_lines(reply, colour, with_values=True)
+    lines.extend(f"builds {image}" for image in reply.images_to_build)
+    lines.extend(f"pulls {image}" for image in reply.images_to_pull)
+    if (reply.images_to_build or reply.images_to_pull) and any(each.action not in _MARKS for each in reply.changes):
+        lines.append("an unchanged service is updated too if that gives it a new image")
+    return [*lines, f"{name}: {counts(reply)}"]
+
+
+def _change_lines(reply: control_pb2.PlanAppReply, colour: bool, *, with_values: bool) -> list[str]:
     lines = []
     for change in reply.changes:
         if change.action not in _MARKS:
             continue
         mark, paint_with = _MARKS[change.action]
         lines.append(output.paint(f"{mark} service {change.service}", paint_with, colour) + _extent(change))
-        lines.extend(f"      {reason}" for reason in change.reasons)
+        lines.extend(f"      {reason}" for reason in (change.reasons if with_values else change.outline))
     for sign, paint_with, kind, names in (
         ("+", "green", "network", reply.networks_created),
         ("-", "red", "network", reply.networks_removed),
@@ -279,11 +339,7 @@ def render_plan(name: str, reply: control_pb2.PlanAppReply, colour: bool) -> lis
         ("~", "yellow", "volume", reply.volumes_changed),
     ):
         lines.extend(output.paint(f"{sign} {kind} {each}", paint_with, colour) for each in names)
-    lines.extend(f"builds {image}" for image in reply.images_to_build)
-    lines.extend(f"pulls {image}" for image in reply.images_to_pull)
-    if (reply.images_to_build or reply.images_to_pull) and any(each.action not in _MARKS for each in reply.changes):
-        lines.append("an unchanged service is updated too if that gives it a new image")
-    return [*lines, f"{name}: {counts(reply)}"]
+    return lines
 
 
 def _extent(change: control_pb2.ServiceChange) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from copy import deepcopy
 
 from daemon.state.anonymous_volumes import is_mounted, of_service
+from daemon.state.data_changes import data_loss
 from daemon.state.draft import Draft
 from daemon.state.images import image_of_digest, scopes_for
 from daemon.state.services import has_own_volumes, is_job
@@ -14,6 +15,7 @@ from daemon.state.task_spec import named_mounts
 from daemon.state.tasks import alive, wanted
 from daemon.state.trash import entries_of_app, has_trash, removal_of
 from proto.objects_pb2 import App, Image, Mount, Service, Volume
+from proto.releases_pb2 import Loss
 from proto.storage_pb2 import Trashed
 from spec.formatting import names_text
 from spec.volumes.anonymous import anonymous_name, anonymous_targets, normal_target
@@ -21,6 +23,7 @@ from spec.volumes.storage import full_name
 from spec.volumes.trash import entry_id, undo_command
 
 ADVISED_MAX = 5  # commands for the volumes of one service
+_REMOVED = "it is removed, and what it wrote to anonymous volumes goes to the trash; see `fairway trash ls`"
 
 
 def anonymous_warnings(draft: Draft) -> Iterator[str]:
@@ -29,6 +32,19 @@ def anonymous_warnings(draft: Draft) -> Iterator[str]:
         before = draft.store.get(Service, after.meta.id)
         yield from (f"service {after.meta.name}: {words}" for words in _of_service(draft, before, after))
     yield from _waiting_in_trash(draft, changed)
+
+
+def anonymous_losses(draft: Draft) -> Iterator[Loss]:
+    """Yields the data in anonymous volumes that services lose. A renewal is no loss, since somebody asked for it."""
+    for after in sorted(filter(None, draft.changed(Service).values()), key=lambda each: each.meta.name):
+        name, before = after.meta.name, draft.store.get(Service, after.meta.id)
+        if before is None or before.removing:
+            continue
+        if after.removing:
+            targets = {each.anonymous.target for each in of_service(draft, after) if not each.anonymous.blank}
+            yield from (data_loss(name, target, _REMOVED) for target in sorted(targets))
+        elif before.generation != after.generation:
+            yield from (data_loss(name, target, words) for target, words in _unmounted(draft, before, after))
 
 
 def without_service(draft: Draft, volume: Volume) -> Iterator[str]:
@@ -61,7 +77,7 @@ def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterato
         yield from _before_upgrade(draft, before, after)
     if after.removing:
         if volumes := of_service(draft, after):
-            yield "it is removed, and what it wrote to anonymous volumes goes to the trash; see `fairway trash ls`"
+            yield _REMOVED
             yield from itertools.islice(_if_renamed(draft, after, volumes), ADVISED_MAX)
         return
     if before is not None and before.generation == after.generation:
@@ -71,7 +87,7 @@ def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterato
     if before is not None:
         if after.renewed_generation == after.generation and of_service(draft, after):
             yield f"its anonymous volumes go to the trash; `fairway why {after.app}/{after.meta.name}` has the undo"
-        yield from _unmounted(draft, before, after)
+        yield from (words for _, words in _unmounted(draft, before, after))
         yield from _hidden_files(draft, before, after)
 
 
@@ -108,7 +124,8 @@ def _hidden_parts(draft: Draft, service: Service) -> Iterator[str]:
             )
 
 
-def _unmounted(draft: Draft, before: Service, after: Service) -> Iterator[str]:
+def _unmounted(draft: Draft, before: Service, after: Service) -> Iterator[tuple[str, str]]:
+    """Yields the mount points whose data the service no longer has, each with a warning."""
     left: dict[str, list[Volume]] = {}
     for volume in of_service(draft, after):
         was, stays = (is_mounted(volume.anonymous, each.spec, image_of(draft, each)) for each in (before, after))
@@ -122,7 +139,7 @@ def _unmounted(draft: Draft, before: Service, after: Service) -> Iterator[str]:
                 name = f"{after.app}/{mount.source}{'.1' * has_own_volumes(after.spec)}"
                 name = full_name(external) if (external := _external(draft, after, mount)) else name
                 words += f". To move them into {name}: `fairway volume rename {names[0]} {name} --replace`"
-        yield words
+        yield target, words
 
 
 def _external(draft: Draft, service: Service, mount: Mount) -> Volume | None:

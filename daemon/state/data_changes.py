@@ -17,6 +17,7 @@ from daemon.state.services import external_name, has_own_volumes, is_global, is_
 from daemon.state.tasks import data_mounts, named_volumes
 from proto import control_pb2 as control
 from proto.objects_pb2 import App, Mount, Node, Origin, Service, ServiceSpec, Volume
+from proto.releases_pb2 import Loss
 from raft.store import Store
 from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
@@ -46,6 +47,15 @@ _NOTHING = _Data((), "no volume")
 def data_warnings(store: Store, tenant: str, app: str, specs: Specs, *, whole_app: bool = True) -> list[str]:
     """Returns the warnings for a deploy of these services. `whole_app`: it removes all others."""
     return [*_Change(store, tenant, app, specs, whole_app=whole_app).warnings()]
+
+
+def data_losses(store: Store, tenant: str, app: str, specs: Specs, *, whole_app: bool) -> Iterator[Loss]:
+    """Yields the data that services no longer find where they had them, after such a deploy."""
+    return _Change(store, tenant, app, specs, whole_app=whole_app).losses()
+
+
+def data_loss(service: str, target: str, words: str) -> Loss:
+    return Loss(kind=Loss.KIND_DATA, service=service, name=target, message=f"service {service}: {words}")
 
 
 def service_data_warnings(store: Store, after: Service) -> list[str]:
@@ -114,21 +124,36 @@ class _Change:
 
     def warnings(self) -> Iterator[str]:
         added: list[tuple[str, str, _Data]] = []
-        for name, spec in sorted(self._specs.items()):
-            before = self._before.get(name)
-            if before is not None and before.spec == spec:
-                continue
-            new = self._mounts(name, spec)
-            old = self._mounts(name, before.spec) if before is not None else self._removed_mounts(new)
-            yield from (f"service {name}: {words}" for words in self._replaced(name, old, new))
-            if (former := before or self._renamed_from(spec)) is not None:
-                yield from (f"service {name}: {words}" for words in self._fewer_tasks(former, spec))
+        for name, old, new in self._changed_mounts():
+            yield from (each.message for each in self._lost_by(name, old, new))
             known = {each.key for each in old.values()}
             fresh = {target: data for target, data in new.items() if target not in old and data.key not in known}
             added += [(name, target, data) for target, data in fresh.items()]
         if self._whole_app and added:
             yield from self._unmounted_data_warnings(added)
         yield from self._beside_unused_data()
+
+    def losses(self) -> Iterator[Loss]:
+        for name, old, new in self._changed_mounts():
+            yield from self._lost_by(name, old, new)
+        for name in self._removed:
+            for target, data in self._mounts(name, self._before[name].spec).items():
+                if data.filled and data.key not in self._kept and self._named.isdisjoint(data.volumes):
+                    words = f"it is removed, and the app no longer mounts {data.words}; the data are kept"
+                    yield data_loss(name, target, words)
+
+    def _changed_mounts(self) -> Iterator[tuple[str, dict[str, _Data], dict[str, _Data]]]:
+        """Yields each new or changed service with its old and its new mounts."""
+        for name, spec in sorted(self._specs.items()):
+            before = self._before.get(name)
+            if before is None or before.spec != spec:
+                new = self._mounts(name, spec)
+                yield name, self._mounts(name, before.spec) if before is not None else self._removed_mounts(new), new
+
+    def _lost_by(self, name: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[Loss]:
+        yield from self._replaced(name, old, new)
+        if (former := self._before.get(name) or self._renamed_from(self._specs[name])) is not None:
+            yield from (data_loss(name, "", words) for words in self._fewer_tasks(former, self._specs[name]))
 
     def _beside_unused_data(self) -> Iterator[str]:
         if next(unused_data.all_unused(self._store), None) is None:
@@ -154,7 +179,7 @@ class _Change:
     def _kept(self) -> set[tuple[object, ...]]:
         return {data.key for name, spec in self._specs.items() for data in self._mounts(name, spec).values()}
 
-    def _replaced(self, service: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[str]:
+    def _replaced(self, service: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[Loss]:
         for target, before in sorted(old.items()):
             after = new.get(target, _NOTHING)
             if not before.filled or before.key == after.key:
@@ -164,9 +189,10 @@ class _Change:
             change = f"{target} changes from {before.words} to {after.words}{empty}"
             if elsewhere := [other for other, data in new.items() if data.key == before.key]:
                 if not self._hides_part(service, target):  # anonymous_changes.py says where the data are
-                    yield f"{change}; the old data are now at {min(elsewhere)}"
+                    yield data_loss(service, target, f"{change}; the old data are now at {min(elsewhere)}")
             else:
-                yield f"{change}; the old data stay where they are{_how_to_copy(before, after)}"
+                words = f"{change}; the old data stay where they are{_how_to_copy(before, after)}"
+                yield data_loss(service, target, words)
 
     def _fewer_tasks(self, before: Service, spec: ServiceSpec) -> Iterator[str]:
         if is_job(spec) or not (spec.replicas < before.spec.replicas or any(map(is_global, (spec, before.spec)))):

@@ -85,7 +85,7 @@ def test_another_projects_app_is_replaced_only_when_that_is_said(
     assert ended.code == 10
     assert "remove db and change web" in ended.err
     assert "--take-over" in ended.err
-    assert not server.asked("DeployApp")[0].origin.named
+    assert not server.asked("PlanApp")[0].origin.named and not server.asked("DeployApp")
     ended = fairway("deploy", "-d", "--take-over", compose)
     assert ended.code == 0
     assert "- service db: 1 task stopped" in ended.out
@@ -96,6 +96,7 @@ def test_another_projects_app_is_replaced_only_when_that_is_said(
 @pytest.mark.parametrize(("answer", "code"), [(b"y\n", 0), (b"\n", 10)])
 def test_a_person_is_asked(server: ControlServer, compose: str, answer: bytes, code: int) -> None:
     server.on("DeployApp", elsewhere)
+    server.on("PlanApp", lambda request, context: elsewhere(request, context).plan)
     ours, theirs = pty.openpty()
     command = [sys.executable, "-m", "cli.main", "deploy", "-d", compose]
     with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs, env=os.environ) as process:

@@ -108,7 +108,8 @@ def test_an_example_deploys(cluster: Cluster, name: str) -> None:
     add_two_hosts(cluster)
     add_target(cluster)
     done = cluster.fairway("deploy", str(copy_example(name, cluster.folder) / "compose.yaml"))
-    assert [line for line in done.stderr.splitlines() if "stay on the host that has them" not in line] == []
+    warnings = [line for line in done.stderr.splitlines() if line.startswith("warning")]
+    assert [line for line in warnings if "stay on the host that has them" not in line] == []
     ready = {each: sum(task.status.ready for task in cluster.tasks(f"{name}/{each}")) for each in SERVING[name]}
     assert ready == SERVING[name]
 

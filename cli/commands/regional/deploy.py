@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, TextIO
 
@@ -32,6 +33,7 @@ from cli.failure import (
     EXIT_USAGE,
     CommandFailed,
 )
+from cli.losses import Warnings, confirm_losses, may_stop
 from cli.ownership import confirm_take_over, from_elsewhere, removed
 from cli.printing import output
 from cli.progress.releases import follow_deploy
@@ -47,6 +49,7 @@ class Wave:
     cluster: Cluster
     project: Project
     request: control_pb2.DeployAppRequest
+    warnings: Warnings
     state: str = "not started"
     problem: str = ""
     before: dict[str, objects_pb2.Service] | None = None
@@ -69,8 +72,7 @@ def plan(options: argparse.Namespace) -> int:
         print("\n  ".join([_heading(wave), *single.render_plan(wave.app, reply, output.colours(sys.stdout))]))
         if reply.other_project:
             output.warn(f"{wave.region}: {from_elsewhere(wave.app, reply)}")
-        for warning in reply.warnings:
-            output.warn(f"{wave.region}: {warning}")
+        wave.warnings.show(reply)
     return EXIT_OK
 
 
@@ -119,7 +121,8 @@ def _waves(options: argparse.Namespace, home: Cluster) -> Iterator[list[Wave]]:
                     project, request = single.read_request(options, name)
             finally:
                 sys.stdin = stdin
-            waves.append(Wave(name, stack.enter_context(in_region(home, name, listed)), project, request))
+            cluster = stack.enter_context(in_region(home, name, listed))
+            waves.append(Wave(name, cluster, project, request, Warnings(f"{name}: ")))
         yield waves
 
 
@@ -142,12 +145,19 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
                 require_loaded(home, wave.cluster, wave.region, wave.request.app, planned)
             if planned.other_project and not options.take_over:
                 confirm_take_over(wave.app, planned)
+            single.require_known_losses(options, wave.cluster)
+            single.name_files(wave.project)
+            single.show_outline(planned)
+        wave.warnings.show(planned)
         wave.request.take_over = options.take_over or planned.other_project
     for wave in waves:
         cluster, project, app = wave.cluster, wave.project, wave.request.app
         with named_failures(wave.region):
             single.ship_files(cluster, f"deploy {wave.app}", project, app, stream, plan_only=False)
             single.prepare_images(options, cluster, project, wave.request, stream)
+            ask = partial(single.ask_for_plan, cluster, f"deploy {wave.app}", project, wave.request)
+            if may_stop(options):  # a new image may change more than the first plan knew
+                confirm_losses(options, wave.app, ask(), wave.warnings, ask)
     warn_of_differences([(wave.region, wave.cluster, wave.request.app) for wave in waves])
 
 
@@ -163,8 +173,7 @@ def _deploy(wave: Wave, timeout_ms: int, settle_ms: int | None, stream: TextIO, 
     wave.reply, wave.state = reply, "started"
     heading = f"Deploying {wave.app} in {wave.region}: {single.counts(reply.plan)}"
     print("\n".join([heading, *removed(reply.plan)]), file=stream)
-    for warning in reply.plan.warnings:
-        output.warn(f"{wave.region}: {warning}")
+    wave.warnings.show(reply.plan)
     if detach:
         return
     following = single.following_of(wave.request, reply, settle_ms)

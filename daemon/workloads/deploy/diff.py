@@ -5,6 +5,7 @@ from __future__ import annotations
 from copy import deepcopy
 
 from daemon.state.services import task_relevant_spec
+from daemon.state.variables import variable_changes
 from proto import objects_pb2 as objects
 from spec.service import SERVICE
 
@@ -30,6 +31,12 @@ def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> tup
     if reasons or task_relevant_spec(before) == task_relevant_spec(after):  # checked last: it copies both specs
         return reasons, quiet
     return ["its settings changed"], quiet
+
+
+def outline_of(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
+    """Names the keys and variables that differ between two opened specs. It quotes no value: any may be a password."""
+    keys = (key for key in SERVICE.changed_keys(before, after) if key not in ("environment", "pull_policy"))
+    return [*(f"{key} changed" for key in keys), *variable_changes(before, after)]
 
 
 def image_change(before: objects.ServiceSpec, before_digest: str, after: objects.ServiceSpec, digest: str) -> list[str]:

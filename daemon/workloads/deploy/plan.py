@@ -26,6 +26,7 @@ from daemon.workloads.deploy.exports import check_exports
 from daemon.workloads.deploy.external import check_shared_name, names_external, resolve_external
 from daemon.workloads.deploy.external_addresses import check_fixed_addresses, check_floating
 from daemon.workloads.deploy.images import NO_PINS, FindImage, Pins, check_origins, image_finder, note_images
+from daemon.workloads.deploy.losses import losses_of
 from daemon.workloads.deploy.networks import new_meta, plan_networks
 from daemon.workloads.deploy.origin import remembered, same_project
 from daemon.workloads.deploy.permission_checks import check_permissions, settle_confinement
@@ -119,6 +120,7 @@ def plan_deploy(
         keeps_others=bool(only),
     ).plan()
     deploy.flag_other_project()
+    deploy.reply.losses.extend(losses_of(draft, deploy.stored_app, deploy.app.services, cipher, whole_app=not only))
     deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services, whole_app=not only))
     deploy.reply.warnings.extend(anonymous_warnings(draft))
     deploy.reply.warnings.extend(renamed_volumes(store, deploy.tenant, app))

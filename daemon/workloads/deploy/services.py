@@ -25,7 +25,7 @@ from daemon.workloads.commands.jobs import completion_changes, rerun_reasons, se
 from daemon.workloads.commands.restart import dependencies_first, restarted_with, with_restart
 from daemon.workloads.commands.services import mark_removing
 from daemon.workloads.commands.stopping import mark_started
-from daemon.workloads.deploy.diff import image_change, spec_changes
+from daemon.workloads.deploy.diff import image_change, outline_of, spec_changes
 from daemon.workloads.deploy.networks import new_meta, set_labels
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -167,6 +167,8 @@ class ServiceChanges:
         settle_vip(self.store, self.draft.leases, self.draft, after)
         self._ports.want(after)
         self._describe(before, spec, replaced, [*reasons, *quiet_reasons])
+        if reasons or quiet_reasons:
+            self.reply.changes[-1].outline.extend([*outline_of(before.spec, spec), *others])
         if before.stopped and not (after.stopped or before.removing):
             change = self.reply.changes[-1]
             change.only_starts = change.action == Change.UNCHANGED

@@ -10,6 +10,7 @@ from daemon.node.identity.variable_sealing import VariableCipher
 from daemon.state.data_changes import left_in_default, renamed_app
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
+from daemon.state.releases import releases_of
 from daemon.workloads.deploy.images import Pins
 from daemon.workloads.deploy.plan import plan_deploy
 from daemon.workloads.previews.checks import check_not_using_previews
@@ -18,9 +19,11 @@ from daemon.workloads.releases.promotion import promote, with_other_files
 from daemon.workloads.releases.record import plan_release
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.releases_pb2 import Release
-from proto.rules.levels import RELEASES_LEVEL
+from proto.releases_pb2 import GitCommit, Release
+from proto.rules.levels import LAYER_LEVEL, RELEASES_LEVEL
+from raft.cluster_level import feature_level_of
 from raft.view import caller_view
+from spec.commits import commit_loss
 from spec.formatting import names_text
 
 
@@ -45,6 +48,8 @@ def plan_request(
     release = Release(actor=by.actor, roll_back_on_failure=app.roll_back_on_failure)
     if request.HasField("commit"):
         release.commit.CopyFrom(request.commit)
+        if feature_level_of(store) < LAYER_LEVEL:
+            release.commit.ClearField("committed_unix_ms")
     to_build: Sequence[str] = request.images_to_build
     warnings = list(left_in_default(store, app.tenant, app)) if by.is_admin else []
     if request.only_services and release.roll_back_on_failure:
@@ -93,4 +98,15 @@ def plan_request(
     check_not_using_previews(store, filter(None, draft.changed(objects.Service).values()))
     renew(draft, stored, lifetime_ms)
     plan_release(draft, stored, reply, release, by.cipher)
+    if release.number and not reply.other_project and (earlier := releases_of(store, stored)):
+        _compare_commits(earlier[0].commit, release.commit, reply)
     return reply, stored
+
+
+def _compare_commits(before: GitCommit, after: GitCommit, reply: control.PlanAppReply) -> None:
+    """Goes by their dates, since the clone of a pipeline often has only the commit that it deploys."""
+    if before.id and after.id and before.id != after.id:
+        reply.commit_before.CopyFrom(before)
+        reply.commit_after.CopyFrom(after)
+        if 0 < after.committed_unix_ms < before.committed_unix_ms:
+            reply.losses.append(commit_loss(before, after))

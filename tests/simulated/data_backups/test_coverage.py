@@ -44,7 +44,7 @@ def test_the_volume_of_a_folder_gets_its_schedule(one: Cluster) -> None:
     before = notes(one)
     (task,) = one.serving("wiki/s")
     done = one.deploy(wiki(mounts, {"folder.data": {"x-fairway": {"backup": EACH_MINUTE}}}), "--settle", "0s")
-    assert not done.stderr and one.serving("wiki/s")[0].meta.id == task.meta.id
+    assert "warning" not in done.stderr and one.serving("wiki/s")[0].meta.id == task.meta.id
     wait_backed_up(one, "wiki/folder.data")
     assert "wiki/folder.data" in before and "wiki/" not in notes(one)
     assert "folder.data" in one.fairway("config", str(one.folder / "compose.yaml")).stdout

@@ -62,8 +62,10 @@ def _files_in(folder: Path) -> dict[str, str]:
     return {each.name: each.read_text() for each in folder.iterdir() if each.name != ".git"}
 
 
-def fake_git(folder: Path, command: str, *_: str) -> str:
+def fake_git(folder: Path, command: str, *_: str) -> str | None:
     """A simulation starts no programs. tests/cli/test_git.py has the real one."""
+    if command == "merge-base":
+        return None  # as in a shallow clone
     stored = json.loads((folder / ".git").read_text())
     return stored["head"] if command == "log" else "M" * (stored["files"] != _files_in(folder))
 
@@ -82,10 +84,10 @@ class Checkout:
     def switch(self, version: str) -> None:
         self.write("version", version)
 
-    def commit(self, subject: str) -> str:
+    def commit(self, subject: str, unix_s: int = 1) -> str:
         """Records the files for `fake_git`."""
         identifier = hashlib.sha256(subject.encode()).hexdigest()
-        self.write(".git", json.dumps({"head": f"{identifier} {subject}", "files": _files_in(self.folder)}))
+        self.write(".git", json.dumps({"head": f"{identifier} {unix_s} {subject}", "files": _files_in(self.folder)}))
         return identifier
 
     def fairway(self, command: str, *options: str, **more: Any) -> subprocess.CompletedProcess[str]:

@@ -126,8 +126,8 @@ def test_a_preview_shares_nothing(cluster: Cluster) -> None:
 def test_a_preview_is_not_taken_for_a_renamed_app(cluster: Cluster) -> None:
     checkout = Checkout(cluster, compose=compose({"web": service(1, volumes=["data:/data"])}, volumes={"data": {}}))
     for options in (PREVIEW, (), ("--name", "shop-pr-8", "--expires", "1h")):
-        assert checkout.deploy(*options).stderr == ""
-    assert checkout.deploy("--name", "copy", "--from-release", "shop").stderr == ""
+        assert "warning" not in checkout.deploy(*options).stderr
+    assert "warning" not in checkout.deploy("--name", "copy", "--from-release", "shop").stderr
 
 
 def test_a_grant_for_a_pattern_covers_previews_and_nothing_else(cluster: Cluster, builder: FakeBuilder) -> None:

@@ -1,0 +1,75 @@
+"""Warns of what a deploy takes away, and lets a person or --stop-on-loss stop it."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from cli.failure import EXIT_WOULD_LOSE, CommandFailed
+from cli.git import common_ancestor
+from cli.printing import output
+from cli.questions import agrees, asks_first
+from proto.control_pb2 import PlanAppReply
+from proto.releases_pb2 import Loss
+from spec.commits import commit_loss
+from spec.formatting import names_text
+
+_WORDS = {
+    Loss.KIND_DATA: "data",
+    Loss.KIND_DOMAIN: "a domain",
+    Loss.KIND_VARIABLE: "a variable's value",
+    Loss.KIND_COMMIT: "a newer commit",
+}
+
+
+@dataclass
+class Warnings:
+    """Prints each warning once, however many plans of one deploy have it."""
+
+    prefix: str = ""
+    _shown: set[str] = field(default_factory=set)
+
+    def show(self, plan: PlanAppReply) -> None:
+        for message in (*plan.warnings, *(each.message for each in plan.losses)):
+            if message not in self._shown:
+                self._shown.add(message)
+                output.warn(self.prefix + message)
+
+
+def settle_commit_order(plan: PlanAppReply, folder: Path) -> None:
+    """Corrects the plan where Git knows that one commit follows the other. Their dates may be equal or wrong."""
+    before, after = plan.commit_before, plan.commit_after
+    if (older := common_ancestor(folder, before.id, after.id)) not in (before.id, after.id):
+        return
+    for each in [each for each in plan.losses if each.kind == Loss.KIND_COMMIT]:
+        plan.losses.remove(each)
+    if older != before.id:
+        plan.losses.append(commit_loss(before, after))
+
+
+def may_stop(options: argparse.Namespace) -> bool:
+    return options.stop_on_loss or asks_first(options)
+
+
+def confirm_losses(
+    options: argparse.Namespace, app: str, plan: PlanAppReply, warnings: Warnings, replan: Callable[[], PlanAppReply]
+) -> None:
+    """Prints the warnings, and returns if the deploy may go on. Raises CommandFailed with EXIT_WOULD_LOSE."""
+    warnings.show(plan)
+    accepted: set[bytes] = set()
+    while may_stop(options) and (new := [each for each in plan.losses if each.SerializeToString() not in accepted]):
+        what = f"would take {_kinds_text(new)} away from {app}"
+        if options.stop_on_loss:
+            message = f"nothing was changed: it {what}; if you mean that, deploy once without --stop-on-loss"
+            raise CommandFailed(f"deploy {app}", message, EXIT_WOULD_LOSE)
+        if not agrees(f"This {what}; see the warnings above.\nDeploy?"):
+            raise CommandFailed(f"deploy {app}", "nothing was changed", EXIT_WOULD_LOSE)
+        accepted.update(each.SerializeToString() for each in new)
+        warnings.show(plan := replan())  # somebody may have deployed while the question was open
+
+
+def _kinds_text(losses: Sequence[Loss]) -> str:
+    kinds = list(dict.fromkeys(_WORDS.get(each.kind, "something") for each in losses))
+    return names_text(kinds, "things", len(kinds))

@@ -1,0 +1,49 @@
+"""Finds the data, domains and values of variables that a deploy takes away from an app. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from daemon.node.identity.variable_sealing import VariableCipher, holders_in
+from daemon.state.anonymous_changes import anonymous_losses
+from daemon.state.data_changes import Specs, data_losses
+from daemon.state.draft import Draft
+from daemon.state.releases import services_of
+from proto.objects_pb2 import App, Service, ServiceSpec
+from proto.releases_pb2 import Loss
+from spec.http.matching import ANY_HOST, names_covering
+
+
+def losses_of(draft: Draft, app: App, specs: Specs, cipher: VariableCipher, *, whole_app: bool) -> Iterator[Loss]:
+    """Compares the stored services with `specs`, whose deploy the draft has. `whole_app`: it removes all others."""
+    if not (stored := services_of(draft.store, app)):
+        return
+    yield from data_losses(draft.store, app.meta.tenant, app.meta.name, specs, whole_app=whole_app)
+    yield from anonymous_losses(draft)
+    before = {name: stored[name].spec for name in sorted(stored)}
+    yield from _domains(before, (specs if whole_app else {**before, **specs}).values())
+    changed = draft.changed(Service)
+    for name, spec in before.items():
+        if name in specs and stored[name].meta.id in changed:
+            for variable in sorted(_with_values(cipher.opened(spec)) - _with_values(specs[name])):
+                message = f"service {name}: the variable {variable} loses its value"
+                yield Loss(kind=Loss.KIND_VARIABLE, service=name, name=variable, message=message)
+
+
+def _domains(before: Specs, after: Iterable[ServiceSpec]) -> Iterator[Loss]:
+    """Counts a name as kept if a wildcard covers it. A route for all names does not: it gets no certificate for it."""
+    kept = {host for spec in after for host in _hosts(spec)}
+    served = {host: name for name, spec in before.items() for host in _hosts(spec) - kept}
+    for host, name in sorted(served.items()):
+        if kept.isdisjoint(names_covering(host)):
+            message = f"service {name}: {host} loses its last route in this app"
+            yield Loss(kind=Loss.KIND_DOMAIN, service=name, name=host, message=message)
+
+
+def _hosts(spec: ServiceSpec) -> set[str]:
+    return {host for route in spec.http.routes for host in route.hosts} - {ANY_HOST}
+
+
+def _with_values(spec: ServiceSpec) -> set[str]:
+    plain = {name for holder in holders_in(spec.container) for name, value in holder.environment.items() if value}
+    return plain | {file.variable for file in spec.container.files if file.variable}

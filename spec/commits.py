@@ -1,0 +1,10 @@
+"""Describes a deploy that puts an older commit over a newer one. The leader knows that by dates, the client by Git."""
+
+from __future__ import annotations
+
+from proto.releases_pb2 import GitCommit, Loss
+
+
+def commit_loss(before: GitCommit, after: GitCommit) -> Loss:
+    message = f"commit {after.id[:7]} is older than {before.id[:7]} ({before.subject}), which it replaces"
+    return Loss(kind=Loss.KIND_COMMIT, name=before.id, message=message)
