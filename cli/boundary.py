@@ -16,7 +16,7 @@ from cli import contexts
 DAEMON_SETTINGS = Path("/etc/fairway/fairwayd.toml")
 _DAEMON_FOLDERS = {"state_folder": "/var/lib/fairway", "run_folder": "/run/fairway"}
 _CONTEXTS, _STATE = "the credentials of your contexts", "the state of fairwayd"
-_TOKEN = "the credentials of this command"
+_OWN = "the credentials of this command"
 # Whoever has one of these can act in the cluster as the command does.
 TOKEN_VARIABLES = frozenset({"FAIRWAY_TOKEN", "FAIRWAY_ID_TOKEN", "ACTIONS_ID_TOKEN_REQUEST_TOKEN"})
 
@@ -56,7 +56,7 @@ class Boundary:
         if not os.path.exists(real):  # noqa: PTH110 - Path.exists raises for a folder that may not be searched
             return
         if real.is_relative_to("/proc") and real.name == "environ":
-            raise Forbidden(0, f"it may contain {_TOKEN}, which a Compose file may never read")
+            raise Forbidden(0, f"it may contain {_OWN}, which a Compose file may never read")
         if self._private is None:
             self._private = dict(self._private_paths())
         for private, what in self._private.items():
@@ -80,7 +80,7 @@ class Boundary:
                 keys = (key.parent for key in folder.glob("*/key.pem") if key.parent != self._project)
                 yield from _existing(_CONTEXTS, folder / "contexts.json", *keys)
         if file := self._environment.get("FAIRWAY_ID_TOKEN_FILE"):
-            yield from _existing(_TOKEN, Path(file))
+            yield from _existing(_OWN, Path(file))
         for folder in map(_real, _daemon_folders()):
             parts = [folder / "identity", folder / "raft"] if self._project.is_relative_to(folder) else [folder]
             yield from _existing(_STATE, *parts)

@@ -20,7 +20,7 @@ ROLES = {"voter": "voter", "manager": "voter", "worker": "worker"}
 OPERATING_SYSTEM = "linux"  # the only one that fairwayd runs on
 ARCHITECTURES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64"}  # as people write them
 
-_FORM = re.compile(r"\s*(?P<key>[^\s=!]+)\s*(?P<operator>==|!=)\s*(?P<value>.*?)\s*", re.DOTALL)
+_FORM = re.compile(r"(?P<key>[^\s=!]+)\s*(?P<operator>==|!=)\s*(?P<value>.*)", re.DOTALL)
 _LABEL = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._/-]*[A-Za-z0-9])?")
 
 
@@ -47,7 +47,7 @@ class Constraint:
 
 def parse(text: str) -> Constraint:
     """One constraint. Raises ValueError with what is wrong and an example."""
-    found = _FORM.fullmatch(text)
+    found = _FORM.fullmatch(text.strip())
     if found is None:
         raise _refused(text, "it is not of the form KEY == VALUE or KEY != VALUE")
     key, value = found["key"], found["value"]

@@ -74,13 +74,12 @@ PULL_POLICIES = {
 }
 _RUNC_SHIM = f"{SHIM_PREFIX}runc.v2"
 _SECRET = re.compile(r"PASS|TOKEN|SECRET|KEY|CREDENTIAL|AUTH|PRIVATE", re.IGNORECASE)
-_URL_WITH_PASSWORD = re.compile(r"[a-z][a-z0-9+.-]*://[^/\s]*:[^/\s]*@", re.IGNORECASE)
+_URL_WITH_PASSWORD = re.compile(r"://[^/\s:]*:[^/\s]*@")
 
 
 def looks_secret(name: str, value: str) -> bool:
     """By its name, or as a URL with a password: plans do not show it."""
-    # The pattern is quadratic in a long word, so it looks only where there is something to find.
-    return _SECRET.search(name) is not None or ("://" in value and _URL_WITH_PASSWORD.search(value) is not None)
+    return _SECRET.search(name) is not None or _URL_WITH_PASSWORD.search(value) is not None
 
 
 def variable_problem(name: str) -> str:

@@ -262,13 +262,15 @@ class TextList(Kind):
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         target = getattr(message, name)
+        known = set(target)
         for place, each in elements(value, at, single=True):
             try:
                 found = self._each.parse(each)
             except ValueError as error:
                 place.refuse(str(error))
             else:
-                if found not in target:
+                if found not in known:
+                    known.add(found)
                     target.append(found)
 
     def check(self, value: Any, at: KeyPath) -> None:

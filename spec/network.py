@@ -214,8 +214,9 @@ _WITHOUT_EFFECT = {
 def _networks(value: Any, spec: Any, at: KeyPath) -> None:
     if isinstance(value, list):
         value = {text_of(each): None for each in value}
+    known = set(spec.networks)
     for name, each in entries(value, at).items():
-        if name not in spec.networks:
+        if name not in known:
             spec.networks.append(name)
         for key, below in entries(each, at[name]).items():
             if key == "aliases":

@@ -42,6 +42,7 @@ class Diagnostics:
     warnings: list[Problem] = field(default_factory=list)
     unknown_keys: set[Path] = field(default_factory=set)  # those problems that are mistakes wherever the file is used
     missing_here: set[Path] = field(default_factory=set)  # those of a file or variable that a deployer may have
+    pattern_instructions: int = 0  # that the regular expressions checked so far count for
     read_file: Callable[[str, int], bytes] = no_file  # (absolute path, most bytes) -> content; raises OSError
     variables: Mapping[str, str] = field(default_factory=dict)  # of whoever deploys
     binds: list[tuple[Path, Any]] = field(default_factory=list)  # mounts of paths, which may lie beside the file

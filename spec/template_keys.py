@@ -16,8 +16,9 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from spec.placement import FOLLOWING
 from spec.problems import KeyPath
-from spec.templates import LABELS, Subject, TemplateError, fill, placeholders_in
+from spec.templates import LABELS, Budget, Subject, TemplateError, fill, placeholders_in
 
+HOSTNAME_WORK_CHARACTERS_MAX = 4096  # the leader fills in the host name of every task
 _HOSTNAME = re.compile(
     r"(?=.{1,63}$)[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?)*"
 )
@@ -40,12 +41,12 @@ def texts_with_braces(container: objects.ContainerSpec) -> list[str]:
 
 def filled_container(container: objects.ContainerSpec, subject: Subject) -> objects.ContainerSpec:
     """A variable that cannot be filled in stays as written. Raises TemplateError where the host name cannot."""
-    filled = deepcopy(container)
-    filled.hostname = _hostname(container.hostname, subject) if container.hostname else ""
+    filled, budget = deepcopy(container), Budget()
+    filled.hostname = filled_hostname(container.hostname, subject) if container.hostname else ""
     for variables in _environments(filled):
-        for name in list(variables):
+        for name in sorted(variables):
             with contextlib.suppress(TemplateError):  # the deploy has warned of it
-                variables[name] = fill(variables[name], subject)
+                variables[name] = fill(variables[name], subject, budget)
     return filled
 
 
@@ -54,8 +55,9 @@ def _environments(container: objects.ContainerSpec) -> Iterator[Any]:
     yield from (init.environment for init in container.init_tasks)
 
 
-def _hostname(text: str, subject: Subject) -> str:
-    name = fill(text, subject)
+def filled_hostname(text: str, subject: Subject) -> str:
+    """Fills in a host name. Raises TemplateError."""
+    name = fill(text, subject, Budget(HOSTNAME_WORK_CHARACTERS_MAX))
     if problem := hostname_problem(name):
         raise TemplateError(problem)
     return name
@@ -71,7 +73,7 @@ def _sample(app: control.AppSpec, name: str) -> Subject:
 def check_hostname(whole: Any, at: KeyPath) -> None:
     text = whole.spec.container.hostname
     try:
-        _hostname(text, _sample(whole.app, whole.name))
+        filled_hostname(text, _sample(whole.app, whole.name))
     except TemplateError as error:
         at.refuse(f"the template {text!r} gives no host name: {error}" if "{{" in text else str(error))
 
@@ -79,11 +81,11 @@ def check_hostname(whole: Any, at: KeyPath) -> None:
 def settle_templates(app: control.AppSpec, at: KeyPath) -> None:
     """Settles the names of volumes in place, and warns of placeholders that stay as written. `at`: the whole file."""
     for name, spec in app.services.items():
-        place = at["services"][name]
-        for variable, text in spec.container.environment.items():
+        place, subject, budget = at["services"][name], _sample(app, name), Budget()
+        for variable, text in sorted(spec.container.environment.items()):
             try:
                 if "{{" in text:
-                    fill(text, _sample(app, name))
+                    fill(text, subject, budget)
             except TemplateError as error:
                 place["environment"][variable].warn(f"is passed as written, not filled in as a Swarm template: {error}")
         paths = (path for mount in spec.container.mounts for path in (mount.source, mount.target))

@@ -13,9 +13,12 @@ import operator
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 CHARACTERS_MAX = 128 << 10  # of a result
+WORK_CHARACTERS_MAX = 1 << 20  # that the functions in one container's templates take as arguments
+_TOKEN_CHARACTERS, _SPELLING_CHARACTERS = 16, 512  # what a token and a comparison of spellings count for
 NESTING_LEVELS_MAX = 16
 SPELLINGS_MAX = 4  # of one text, that are compared with the placeholders
 LABELS = ".Service.Labels"
@@ -45,6 +48,24 @@ class TemplateError(ValueError):
     """A text names a placeholder of Swarm and cannot be filled in. The message quotes no literal text."""
 
 
+@dataclass
+class Budget:
+    """Bounds the work of the templates that share it. A short one can read a long label many times."""
+
+    characters: int = WORK_CHARACTERS_MAX
+
+    def spend(self, characters: int) -> None:
+        self.characters -= characters
+        if self.characters < 0:
+            raise TemplateError("the templates take too much work; use fewer or shorter ones")
+
+
+class _Labels(dict[str, str]):
+    @cached_property
+    def text(self) -> str:
+        return f"map[{' '.join(f'{name}:{self[name]}' for name in sorted(self))}]"
+
+
 @dataclass(frozen=True)
 class Subject:
     """The task that a template is filled in for. The defaults stand in for one that does not exist yet."""
@@ -60,27 +81,29 @@ class Subject:
     node_name: str = "node-name"
     architecture: str = "x86_64"
 
+    @cached_property
     def values(self) -> Values:
         name = f"{self.app}_{self.service}"
         stack = {"com.docker.stack.namespace": self.app, "com.docker.stack.image": self.image}
-        service = (self.service_id, name, {**stack, **self.labels})
+        service = (self.service_id, name, _Labels({**stack, **self.labels}))
         node = (self.node_id, self.node_name, f"{{{self.architecture} linux}}", self.architecture, "linux")
         task = (self.task_id, f"{name}.{self.slot}.{self.task_id}", self.slot)
         return dict(zip(PLACEHOLDERS, (*service, *node, *task), strict=True))
 
 
-def fill(text: str, subject: Subject) -> str:
+def fill(text: str, subject: Subject, budget: Budget | None = None) -> str:
     """`text` itself where it is no template of Swarm. Raises TemplateError."""
-    if not _mentions_placeholder(text):
+    budget = budget or Budget()
+    if not _mentions_placeholder(text, budget):
         if _ESCAPE.search(text):
             raise TemplateError("it has no placeholder, so its braces need no escaping")
         return text
-    return _evaluated(_Parser(text), subject.values())
+    return _evaluated(_Parser(text, budget), subject.values)
 
 
 def render(text: str, values: Values, escape: Callable[[str], str]) -> str:
     """The same language with other placeholders. `escape` gets all that is not literal text. Raises TemplateError."""
-    return _evaluated(_Parser(text, tuple(values), escape), values)
+    return _evaluated(_Parser(text, Budget(), tuple(values), escape), values)
 
 
 def _evaluated(parser: _Parser, values: Values) -> str:
@@ -92,9 +115,9 @@ def _evaluated(parser: _Parser, values: Values) -> str:
 
 def placeholders_in(text: str) -> frozenset[str]:
     """Those that a template uses; none where the text is no template that Fairway understands."""
-    if not _mentions_placeholder(text):
+    if not _mentions_placeholder(text, Budget()):
         return frozenset()
-    parser = _Parser(text)
+    parser = _Parser(text, Budget())
     try:
         parser.whole()
     except TemplateError:
@@ -102,21 +125,27 @@ def placeholders_in(text: str) -> frozenset[str]:
     return frozenset(name for name in PLACEHOLDERS if any(word.startswith(name) for word in parser.words))
 
 
-def _mentions_placeholder(text: str) -> bool:
+def _mentions_placeholder(text: str, budget: Budget) -> bool:
     """Also one that is misspelled."""
     if "{{" not in text:
         return False
     names = list(dict.fromkeys(_MENTION.findall(text, text.index("{{"))))
-    return any(name.startswith(PLACEHOLDERS) for name in names) or any(
-        difflib.get_close_matches(name, PLACEHOLDERS, 1, 0.85) for name in names[:SPELLINGS_MAX]
-    )
+    if any(name.startswith(PLACEHOLDERS) for name in names):
+        return True
+    for name in names[:SPELLINGS_MAX]:
+        budget.spend(_SPELLING_CHARACTERS)
+        if difflib.get_close_matches(name, PLACEHOLDERS, 1, 0.85):
+            return True
+    return False
 
 
 class _Parser:
     """Turns a text into a function of the values. Raises TemplateError."""
 
-    def __init__(self, text: str, known: Collection[str] = PLACEHOLDERS, escape: Callable[[str], str] = str) -> None:
-        self._known, self._escape = known, escape
+    def __init__(
+        self, text: str, budget: Budget, known: Collection[str] = PLACEHOLDERS, escape: Callable[[str], str] = str
+    ) -> None:
+        self._budget, self._known, self._escape = budget, known, escape
         self.words: list[str] = []  # all within braces, as far as it has read
         self._pieces = self._split(text)
 
@@ -142,6 +171,7 @@ class _Parser:
             while not tokens or tokens[-1] not in ("}}", "-}}"):
                 if (match := _TOKEN.match(text, position)) is None:
                     raise TemplateError("a pair of braces is not closed, or holds a sign that Fairway does not know")
+                self._budget.spend(_TOKEN_CHARACTERS)
                 tokens.append(match[1])
                 position = match.end()
             trims = tokens.pop() == "-}}"
@@ -162,11 +192,12 @@ class _Parser:
             elif piece[:1] == ["if"]:
                 parts.append(self._choice(piece[1:], level + 1))
             else:
-                parts.append(_call(lambda value: self._escape(_text(value)), [_pipeline(piece, level, self._known)]))
+                text = _call(_text, [_pipeline(piece, level, self._known, self._budget)], self._budget)
+                parts.append(_call(self._escape, [text], self._budget))
         return lambda values: _joined(_text(part(values)) for part in parts), ending
 
     def _choice(self, tokens: list[str], level: int) -> _Expression:
-        condition = _pipeline(tokens, level, self._known)
+        condition = _pipeline(tokens, level, self._known, self._budget)
         (then, ending), otherwise = self._block(level), _constant("")
         if ending[:2] == ["else", "if"]:
             otherwise, ending = self._choice(ending[2:], level + 1), ["end"]
@@ -177,7 +208,7 @@ class _Parser:
         return lambda values: (then if condition(values) else otherwise)(values)
 
 
-def _pipeline(tokens: list[str], level: int, known: Collection[str]) -> _Expression:
+def _pipeline(tokens: list[str], level: int, known: Collection[str], budget: Budget) -> _Expression:
     """`a | f b` is `f b (a)`."""
     found: list[_Expression] = []
     stages: list[list[list[str]]] = [[]]  # each is a list of operands, each of which is a list of tokens
@@ -197,19 +228,20 @@ def _pipeline(tokens: list[str], level: int, known: Collection[str]) -> _Express
         raise TemplateError("an expression is incomplete")
     for first, *others in stages:
         if first[0] in _FUNCTIONS:
-            found = [_call(_FUNCTIONS[first[0]], [*(_operand(each, level, known) for each in others), *found])]
+            arguments = [*(_operand(each, level, known, budget) for each in others), *found]
+            found = [_call(_FUNCTIONS[first[0]], arguments, budget)]
             continue
-        operand = _operand(first, level, known)
+        operand = _operand(first, level, known, budget)
         if others or found:
             raise TemplateError("only functions take arguments")
         found = [operand]
     return found[0]
 
 
-def _operand(tokens: list[str], level: int, known: Collection[str]) -> _Expression:
+def _operand(tokens: list[str], level: int, known: Collection[str], budget: Budget) -> _Expression:
     word = tokens[0]
     if word == "(":
-        return _pipeline(tokens[1:-1], level, known)
+        return _pipeline(tokens[1:-1], level, known, budget)
     if word in known:
         return operator.itemgetter(word)
     if LABELS in known and word.startswith(f"{LABELS}."):
@@ -229,8 +261,12 @@ def _constant(value: object) -> _Expression:
     return lambda _: value
 
 
-def _call(function: Callable[..., Any], arguments: list[_Expression]) -> _Expression:
-    return lambda values: function(*(each(values) for each in arguments))
+def _call(function: Callable[..., Any], arguments: list[_Expression], budget: Budget) -> _Expression:
+    def counted(value: object) -> object:
+        budget.spend(len(value) if isinstance(value, str) else 1)
+        return value
+
+    return lambda values: function(*(counted(each(values)) for each in arguments))
 
 
 def _label(labels: Mapping[str, str], name: str) -> str:
@@ -241,8 +277,8 @@ def _label(labels: Mapping[str, str], name: str) -> str:
 
 def _text(value: object) -> str:
     """As Go prints it."""
-    if isinstance(value, Mapping):
-        return f"map[{' '.join(f'{name}:{value[name]}' for name in sorted(value))}]"
+    if isinstance(value, _Labels):
+        return value.text
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 

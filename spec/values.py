@@ -19,7 +19,8 @@ NANOSECONDS = {
     "d": 86_400_000_000_000,
     "w": 604_800_000_000_000,
 }
-_SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmgt]?)(?:i?b)?", re.IGNORECASE)
+_DIGITS_MAX = 100  # before the point; making an integer of a Decimal takes quadratic time
+_SIZE = re.compile(rf"(\d{{1,{_DIGITS_MAX}}}(?:\.\d+)?)\s*([kmgt]?)(?:i?b)?", re.IGNORECASE)
 _SIZE_SHIFT = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40}
 DURATION_MS_MAX = 365 * 86_400_000
 SIZE_BYTES_MAX = 1 << 50
@@ -72,7 +73,7 @@ def decimal(text: str) -> Decimal | None:
         value = Decimal(text.strip())
     except InvalidOperation:
         return None
-    return value if value.is_finite() and value >= 0 else None
+    return value if value.is_finite() and value.adjusted() < _DIGITS_MAX and value >= 0 else None
 
 
 def cpu_millis(text: str) -> int:

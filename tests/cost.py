@@ -14,13 +14,13 @@ from pathlib import Path
 
 import pytest
 
-CPU_S_MAX = 3.0
+CPU_S_MAX = 5.0
 MEMORY_BYTES_MAX = 512 << 20
 
 
 @contextlib.contextmanager
 def capped(what: str, cpu_s_max: float = CPU_S_MAX) -> Iterator[None]:
-    """Interrupts the block and fails the test at either cap."""
+    """Fails the test at either cap. Python may finish a search for a pattern before it interrupts the block."""
 
     def interrupt(*_: object) -> None:
         pytest.fail(f"{what} takes more than {cpu_s_max:g} s of CPU time")

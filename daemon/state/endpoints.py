@@ -20,7 +20,7 @@ from daemon.state.primaries import primaries, takes_clients
 from daemon.state.services import gets_traffic, is_job, is_scaled_to_zero, metrics_to_scrape, network_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, ended, kept, wanted
-from daemon.state.templates import render_task_templates
+from daemon.state.templates import render_hostname
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from proto.http_pb2 import Canary
@@ -108,7 +108,7 @@ def _hostname(task: objects.Task, node: objects.Node) -> str:
     if not spec_of(task).container.hostname:
         return task.hostname
     try:
-        return spec_of(render_task_templates(task, node.meta.name, node.description.architecture)).container.hostname
+        return render_hostname(task, node.meta.name, node.description.architecture)
     except TemplateError:
         return ""
 

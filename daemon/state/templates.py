@@ -8,7 +8,7 @@ from copy import deepcopy
 from daemon.state.task_spec import spec_of, with_spec
 from proto import objects_pb2 as objects
 from spec.placement import FOLLOWING
-from spec.template_keys import filled_container, texts_with_braces
+from spec.template_keys import filled_container, filled_hostname, texts_with_braces
 from spec.templates import LABELS, Subject
 
 _MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # Swarm names them as `uname -m` does
@@ -25,7 +25,19 @@ def render_task_templates(task: objects.Task, node_name: str, architecture: str)
     if not texts_with_braces(spec_of(task).container):
         return task
     task = with_spec(task)
-    subject = Subject(
+    filled, subject = deepcopy(task), _subject(task, node_name, architecture)
+    spec_of(filled).container.CopyFrom(filled_container(spec_of(task).container, subject))
+    return filled
+
+
+def render_hostname(task: objects.Task, node_name: str, architecture: str) -> str:
+    """Returns only the host name of the same, without the cost of the variables. Raises TemplateError."""
+    text = spec_of(task).container.hostname
+    return filled_hostname(text, _subject(with_spec(task), node_name, architecture)) if "{{" in text else text
+
+
+def _subject(task: objects.Task, node_name: str, architecture: str) -> Subject:
+    return Subject(
         task.app,
         task.service,
         task.meta.labels,
@@ -37,6 +49,3 @@ def render_task_templates(task: objects.Task, node_name: str, architecture: str)
         node_name=node_name,
         architecture=_MACHINES.get(architecture, architecture),
     )
-    filled = deepcopy(task)
-    spec_of(filled).container.CopyFrom(filled_container(spec_of(task).container, subject))
-    return filled

@@ -147,7 +147,7 @@ def parse_zone(name: str) -> tzinfo:
     """An IANA name; empty: UTC. Raises UnknownZone."""
     try:
         return UTC if name in ("", "UTC") else ZoneInfo(name)  # minimal hosts have no tzdata
-    except (KeyError, OSError, ValueError) as error:  # ZoneInfoNotFoundError is a KeyError
+    except (KeyError, OSError, ValueError, RecursionError) as error:  # ZoneInfoNotFoundError is a KeyError
         raise UnknownZone(f"{name!r} is not a time zone that this host knows, like Europe/Berlin") from error
 
 

@@ -16,6 +16,9 @@ from spec.table import Field, Parts
 PATTERN_CHARACTERS_MAX = 512
 MATCH_INSTRUCTIONS_MAX = 32_768  # of a pattern that only matches
 REPLACE_INSTRUCTIONS_MAX = 1_000  # finding groups costs up to this much for each byte
+APP_INSTRUCTIONS_MAX = 500_000  # of all patterns of an app, which the leader compiles on its loop
+_COUNTED_INSTRUCTIONS_MIN = 100  # even the smallest pattern takes as long to compile
+_FAILURE_INSTRUCTIONS = 200_000  # RE2 gives up on a huge pattern only at its limit of memory
 REDIRECTS_MAX, GROUP_NUMBER_MAX = 16, 9
 _NOT_IN_RE2 = re.compile(r"(?<!\\)(?:\(\?<?[=!]|\(\?P=|\\[1-9])")
 _REFERENCE = re.compile(r"\$(\$|\w+|\{\w+\})")
@@ -33,16 +36,32 @@ def compiled(pattern: str) -> Any:
         raise ValueError(f"is not a regular expression: {error}") from None
 
 
-def _pattern(instructions_max: int) -> Text:
-    def problem(pattern: str) -> str:
-        try:
-            size = compiled(pattern).programsize
-        except ValueError as error:
-            return str(error)
-        too_large = f"takes {size} instructions in RE2; the limit is {instructions_max}. Use smaller counts in {{}}"
-        return too_large if size > instructions_max else ""
+class _Pattern(Text):
+    """Checks a pattern. Once those of an app have cost too much, the app is refused and no other is compiled."""
 
-    return Text(rule=problem, characters_max=PATTERN_CHARACTERS_MAX)
+    def __init__(self, instructions_max: int) -> None:
+        super().__init__(characters_max=PATTERN_CHARACTERS_MAX)
+        self._instructions_max = instructions_max
+
+    def check(self, value: Any, at: KeyPath) -> None:
+        super().check(value, at)
+        if not _may_compile(value, at):
+            return
+        try:
+            size = compiled(value).programsize
+        except ValueError as error:
+            at.findings.pattern_instructions += _FAILURE_INSTRUCTIONS
+            at.refuse(str(error))
+            return
+        at.findings.pattern_instructions += max(size, _COUNTED_INSTRUCTIONS_MIN)
+        if size > (limit := self._instructions_max):
+            at.refuse(f"takes {size} instructions in RE2; the limit is {limit}. Use smaller counts in {{}}")
+        elif at.findings.pattern_instructions > APP_INSTRUCTIONS_MAX:
+            at.refuse(f"the app's patterns take more than {APP_INSTRUCTIONS_MAX} instructions in RE2; use fewer")
+
+
+def _may_compile(pattern: str, at: KeyPath) -> bool:
+    return len(pattern) <= PATTERN_CHARACTERS_MAX and at.findings.pattern_instructions <= APP_INSTRUCTIONS_MAX
 
 
 def pieces(pattern: str, replacement: str) -> list[str | int]:
@@ -122,6 +141,8 @@ def check_replacement(change: Any, at: KeyPath) -> bool:
     """Of a redirect or a rewrite: whether it has a valid one."""
     if change.replacement and not change.pattern:
         at["replacement"].refuse("needs pattern")
+    if not _may_compile(change.pattern, at):
+        return False
     try:
         compiled(change.pattern)
     except ValueError:
@@ -152,8 +173,8 @@ def _replacement_problem(text: str) -> str:
     )
 
 
-PATH_PATTERN = _pattern(MATCH_INSTRUCTIONS_MAX)
-PATTERN, REPLACEMENT = _pattern(REPLACE_INSTRUCTIONS_MAX), Text(rule=_replacement_problem, characters_max=1024)
+PATH_PATTERN = _Pattern(MATCH_INSTRUCTIONS_MAX)
+PATTERN, REPLACEMENT = _Pattern(REPLACE_INSTRUCTIONS_MAX), Text(rule=_replacement_problem, characters_max=1024)
 REDIRECTS = Field(
     "redirects",
     "redirects",

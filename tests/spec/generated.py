@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import random
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from itertools import chain, takewhile
 from typing import Any, NamedTuple
@@ -253,6 +253,12 @@ def _alone(name: str) -> list[Setting]:
             if not (problems := _problems(settings)):
                 return settings
     raise AssertionError(f"no file with {name} is accepted: {problems}")
+
+
+def with_changed_value(key: Key, change: Callable[[Any], Any]) -> File:
+    """Returns a file with only this key, whose example is changed."""
+    setting = _settings()[str(key)][0]
+    return _file_of([setting._replace(value=change(setting.value))])
 
 
 def alone(key: Key) -> File:
