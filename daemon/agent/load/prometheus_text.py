@@ -10,7 +10,7 @@ import math
 import re
 from collections.abc import Mapping
 
-_LABELS = r'(?:[^"{}]|"(?:[^"\\]|\\.)*+")*+'
+_LABELS = r'(?:[^"{}]|"(?:[^"\\]|\\.)*")*'
 _LINE = re.compile(rf"([a-zA-Z_:][a-zA-Z0-9_:.]*)(?:\s*\{{({_LABELS})\}})?\s+([^\s#}}]+)(?:\s.*)?")
 _LABEL = re.compile(r'(?<![a-zA-Z0-9_.])([a-zA-Z_][a-zA-Z0-9_.]*)\s*=\s*"((?:[^"\\]|\\.)*)"\s*,?')
 _ESCAPED = re.compile(r"\\(.)")

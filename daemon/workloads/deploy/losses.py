@@ -11,7 +11,8 @@ from daemon.state.draft import Draft
 from daemon.state.releases import services_of
 from proto.objects_pb2 import App, Service, ServiceSpec
 from proto.releases_pb2 import Loss
-from spec.http.matching import ANY_HOST, names_covering
+from spec.http.matching import names_covering
+from spec.http.service import ANY_HOST
 
 
 def losses_of(draft: Draft, app: App, specs: Specs, cipher: VariableCipher, *, whole_app: bool) -> Iterator[Loss]:
