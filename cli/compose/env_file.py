@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from cli.compose.expansion import Size
 from cli.compose.variables import VariableError, replaced
 from spec import encodings
 
@@ -50,7 +51,13 @@ def read(
     except encodings.NotText as error:
         raise EnvFileError(error.line, str(error)) from error
     text = text.replace("\r\n", "\n")
+    if raw or "\n" not in text:
+        text = text.replace("\r", "\n")
     return _raw(text, above) if raw else _Parser(text, above, below, unset).entries()
+
+
+def size_of(entries: Mapping[str, Entry]) -> Size:
+    return Size(len(entries), sum(len(name) + len(each.value) for name, each in entries.items()))
 
 
 def _raw(text: str, above: Mapping[str, str]) -> dict[str, Entry]:
@@ -73,12 +80,14 @@ class _Parser:
     def __init__(
         self, text: str, above: Mapping[str, str], below: Mapping[str, str], unset: Callable[[str, int], None]
     ) -> None:
-        self._text = text
+        self._written = text  # within quotes, a CR is part of the value
+        self._text = text.replace("\r", "\n")
         self._above = above
         self._unset = unset
         self._known = {**below, **above}  # what variables stand for: the lines read so far are added
         self._found: dict[str, Entry] = {}
         self._line, self._counted = 1, 0
+        self._size = Size()
 
     def entries(self) -> dict[str, Entry]:
         text, position = self._text, 0
@@ -130,7 +139,7 @@ class _Parser:
         return end
 
     def _quoted(self, name: str, position: int, line: int) -> int:
-        text, quote, parts = self._text, self._text[position], []
+        text, quote, parts = self._written, self._text[position], []
         start = position = position + 1
         while match := _SPECIAL[quote].search(text, position):
             parts.append(text[position : match.start()])
@@ -148,6 +157,9 @@ class _Parser:
         return position
 
     def _add(self, name: str, value: str, line: int) -> None:
+        self._size += Size(1, len(value))
+        if excess := self._size.excess:
+            raise EnvFileError(line, f"the file grows to {excess}, with all that its variables repeat")
         self._found[name] = Entry(value, line)
         if name not in self._above:
             self._known[name] = value

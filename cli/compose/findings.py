@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from cli.boundary import Boundary, Forbidden
+from cli.boundary import TOKEN_VARIABLES, Boundary, Forbidden
+from cli.compose.expansion import Size
 from cli.compose.problems import ComposeRefused, Problem, render
 from cli.compose.tree import Path, Place, spelled
 
@@ -17,6 +18,9 @@ class Findings:
         self._problems: dict[tuple[Place, str], Path] = {}
         self._warnings: dict[tuple[Place, str], Path] = {}
         self.refused: set[Path] = set()  # the parts, like ("services", "web"), in which something is wrong
+        self.env_files: list[str] = []  # that were read, as messages name them
+        self.with_unset: set[Place] = set()  # of the values that use a variable which is not set
+        self._size = Size()
 
     def refuse(self, place: Place, path: Path, message: str) -> None:
         self._problems.setdefault((place, message), path)
@@ -24,6 +28,18 @@ class Findings:
 
     def warn(self, place: Place, path: Path, message: str) -> None:
         self._warnings.setdefault((place, message), path)
+
+    def warn_of_unset(self, variable: str, place: Place) -> None:
+        self.with_unset.add(place)
+        why = "is for the credentials of this command" if variable in TOKEN_VARIABLES else "is not set"
+        self.warn(Place(place.file, place.line), (), f"the variable {variable} {why}; using an empty string")
+
+    def count(self, size: Size, place: Place) -> None:
+        """Adds to the size of the project. Raises ComposeRefused at once if that is too large."""
+        self._size += size
+        if excess := self._size.excess:
+            self.refuse(place, (), f"the project grows to {excess}, with all that it repeats")
+            self.raise_any()
 
     def may_read(self, file: str, place: Place, path: Path) -> bool:
         """Whether a file that the project names may be read; if not, that is refused."""

@@ -149,7 +149,7 @@ def _file(
     name = str(said.path_text if said.path_text is not None else said.value)
 
     def unset(variable: str, line: int) -> None:
-        findings.warn(Place(name, line), (), f"the variable {variable} is not set; using an empty string")
+        findings.warn_of_unset(variable, Place(name, line))
 
     is_raw = form is not None and form.value == "raw"
     if form is not None and form.value not in ("", "raw"):
@@ -168,4 +168,6 @@ def _file(
     except env_file.EnvFileError as error:
         findings.refuse(Place(name, error.line), (), str(error))
         return {}
+    findings.env_files.append(name)
+    findings.count(env_file.size_of(found), said.place)
     return {key: text_node(each.value, Place(name, each.line)) for key, each in found.items()}
