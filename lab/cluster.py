@@ -205,6 +205,13 @@ class Lab(LabNetwork):
         self._reload()
         return Path(f"/proc/{self._record.clients[name].holder.pid}/ns/net")
 
+    def host_namespace(self, host: str) -> Path:
+        """Returns the file of a host's network namespace, which lasts until its next reboot."""
+        self._reload()
+        if (init := self._host(host).init) is None or not alive(init):
+            raise LabError(f"{host} is off")
+        return Path(f"/proc/{init.pid}/ns/net")
+
     def command_in(self, name: str, argv: Sequence[str], environment: dict[str, str] | None = None) -> list[str]:
         """The command line that runs `argv` on a host (all its namespaces) or a client (its network)."""
         self._reload()

@@ -18,11 +18,12 @@ _CREATED = "1970-01-01T00:00:00Z"
 
 @dataclass
 class RootFilesystem:
-    """The files of an image: path without leading slash -> content; all owned by root."""
+    """The files of an image: path without leading slash -> content."""
 
     files: dict[str, tuple[bytes, int]] = field(default_factory=dict)  # content, mode
     links: dict[str, str] = field(default_factory=dict)
     folders: dict[str, int] = field(default_factory=dict)  # path -> mode; parents are made by themselves
+    owners: dict[str, int] = field(default_factory=dict)  # folder -> user and group in the layer; root owns the rest
 
     def add_text(self, path: str, text: str, mode: int = 0o644) -> None:
         self.files[path.lstrip("/")] = (text.encode(), mode)
@@ -50,6 +51,7 @@ class RootFilesystem:
             for path, mode in sorted(self._parents().items()):
                 entry = _entry(path, mode)
                 entry.type = tarfile.DIRTYPE
+                entry.uid = entry.gid = self.owners.get(path, 0)
                 tar.addfile(entry)
             for path, target in sorted(self.links.items()):
                 entry = _entry(path, 0o777)

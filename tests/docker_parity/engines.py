@@ -8,10 +8,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from bench.dockerd import Dockerd
-from bench.programs import output_of
+from bench.programs import output_of, wait
 from tests.compose_reference import program
-from tests.system.cluster import Cluster
+from tests.system.cluster import WAIT_SECONDS_MAX, Cluster
 from tests.system.conftest import keep_logs, make_lab
+
+POLL_S = 1.0
+LOG_LINES_MAX = 30
 
 
 class Compose:
@@ -25,6 +28,31 @@ class Compose:
         """Runs `up`, `restart`, `stop`, `start` or `down` in the project's folder."""
         words = [command, *(["-d", "--pull", "never"] if command == "up" else []), *services]
         output_of(self._command(project, *words), f"`docker compose {command}`", self._host.environment)
+
+    def crash(self, project: Path, service: str) -> None:
+        """Kills the main process of a service's only container, and returns once the engine has noticed."""
+        container = output_of(
+            self._command(project, "ps", "-q", service), "`docker compose ps`", self._host.environment
+        )
+
+        def process_id() -> int:
+            return self._host.get(f"/containers/{container.strip()}/json")["State"]["Pid"]
+
+        old = process_id()
+        assert old, f"{service} does not run"
+        # `docker kill` would turn the restart policy off.
+        enter = ["nsenter", f"--pid=/proc/{self._host.first_process.pid}/ns/pid"]
+        output_of([*enter, "sh", "-c", f"kill -KILL {old}"], "`kill`")
+        wait(lambda: process_id() != old, f"{service} has ended", WAIT_SECONDS_MAX, POLL_S)
+
+    def logs(self, project: Path) -> str:
+        command = self._command(project, "logs", "--tail", str(LOG_LINES_MAX))
+        done = subprocess.run(command, env=self._host.environment, capture_output=True, text=True, check=False)
+        return done.stdout + done.stderr
+
+    def network(self) -> Path:
+        """Returns the network namespace in which 127.0.0.1 has the published ports."""
+        return Path(f"/proc/{self._host.first_process.pid}/ns/net")
 
     def reboot(self) -> None:
         self._host.reboot()
@@ -41,7 +69,7 @@ class Compose:
 
     def on_host(self, command: Sequence[str]) -> subprocess.CompletedProcess[str]:
         """Runs a client of published ports."""
-        enter = ["nsenter", f"--net=/proc/{self._host.first_process.pid}/ns/net"]
+        enter = ["nsenter", f"--net={self.network()}"]
         return subprocess.run([*enter, *command], capture_output=True, text=True, check=False)
 
     def _command(self, project: Path, *words: str) -> list[str]:
@@ -57,6 +85,23 @@ class Fairway:
 
     def take(self, project: Path, command: str, *services: str) -> None:
         self.cluster.fairway(command, *(["--pull", "never"] if command == "up" else []), *services, cwd=project)
+
+    def crash(self, project: Path, service: str) -> None:
+        def running() -> list[str]:
+            tasks = self.cluster.tasks(f"{project.name}/{service}")
+            return [each["meta"]["id"] for each in tasks if each["status"]["state"] == "running"]
+
+        (old,) = running()
+        self.cluster.fairway("signal", old, "-s", "KILL")
+        wait(lambda: old not in running(), f"{service} has ended", WAIT_SECONDS_MAX, POLL_S)
+
+    def logs(self, project: Path) -> str:
+        commands = (("ps", "-a"), ("logs", "--tail", str(LOG_LINES_MAX)))
+        results = (self.cluster.fairway(*words, project.name, ok=False) for words in commands)
+        return "".join(done.stdout + done.stderr for done in results)
+
+    def network(self) -> Path:
+        return self.cluster.lab.host_namespace("host-1")
 
     def reboot(self) -> None:
         for host in self.cluster.lab.hosts():
