@@ -17,13 +17,14 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlencode
 
+import amqp
 import pg8000.native
-import pika
 from paho.mqtt import client as mqtt
 
 HOST = "127.0.0.1"
 REQUEST_S_MAX, INSTALL_S_MAX = 15.0, 90.0
 USER, PASSWORD, EMAIL = "ada", "long-secret", "ada@site.test"
+PERSISTENT = 2  # a delivery mode of AMQP
 
 
 class Client:
@@ -156,10 +157,7 @@ class Postgres(Client):
 class RabbitMq(Client):
     def write(self, record: str) -> None:
         with self._channel() as channel:
-            channel.confirm_delivery()
-            channel.basic_publish(
-                "", "records", record, pika.BasicProperties(delivery_mode=pika.DeliveryMode.Persistent)
-            )
+            channel.basic_publish_confirm(amqp.Message(record, delivery_mode=PERSISTENT), routing_key="records")
 
     def ping(self) -> None:
         with self._channel():  # reading would hide the messages from other readers
@@ -167,12 +165,13 @@ class RabbitMq(Client):
 
     def read(self) -> set[str]:
         with self._channel() as channel:  # closing it puts the messages back
-            return {body.decode() for body in iter(lambda: channel.basic_get("records")[2], None)}
+            return {each.body for each in iter(lambda: channel.basic_get("records"), None)}
 
     @contextlib.contextmanager
     def _channel(self) -> Iterator[Any]:
-        with pika.BlockingConnection(pika.ConnectionParameters(HOST, self.port)) as connection:
-            (channel := connection.channel()).queue_declare("records", durable=True)
+        limits = {"connect_timeout": REQUEST_S_MAX, "read_timeout": REQUEST_S_MAX}
+        with amqp.Connection(f"{HOST}:{self.port}", **limits) as connection:
+            (channel := connection.channel()).queue_declare("records", durable=True, auto_delete=False)
             yield channel
 
 

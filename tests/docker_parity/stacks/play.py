@@ -25,7 +25,6 @@ ANSWER_S_MAX, POLL_S = 150.0, 0.25
 REQUESTS_AFTERWARDS = 8
 
 log = logging.getLogger(__name__)
-logging.getLogger("pika").setLevel(logging.CRITICAL)  # it logs a traceback for each refused connection
 
 
 class Life:
