@@ -96,7 +96,8 @@ class Gitea(Client):
 class Prometheus(Client):
     """Takes a fresh sample of the exporter's clock as the record."""
 
-    def install(self) -> None:
+    def __init__(self, port: int) -> None:
+        super().__init__(port)
         self._asked_unix_s: dict[str, float] = {}
         self._samples: dict[str, float] = {}
 

@@ -9,7 +9,7 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,7 +22,10 @@ from tests.docker_parity.stacks.catalogue import STEPS, Stack
 RECORDED = Path(__file__).with_name("recorded")  # what Docker did, by stack
 STACKS_AT_ONCE_MAX = 5
 ANSWER_S_MAX, POLL_S = 150.0, 0.25
-REQUESTS_AFTERWARDS = 8
+REQUESTS_AFTERWARDS = OPEN_REQUESTS_MAX = 8
+# Every other step has a gap on both engines, and only the timing decides whether a request meets it.
+STEPS_IN_SERVICE = ("restart", "change", "scale")
+NONE_FAILS = "no request fails"
 
 log = logging.getLogger(__name__)
 
@@ -70,20 +73,14 @@ class Life:
             self._soon(self._client.write, f"after-{step}")
             self._soon(self._find, f"after-{step}")
             wait(lambda: self._engine.has_settled(self._project), "all tasks are ready", ANSWER_S_MAX, 4 * POLL_S)
-        afterwards = [self._error_of_ping() for _ in range(REQUESTS_AFTERWARDS)]
-        errors = list(filter(None, meanwhile + afterwards))
+        with self._requests() as afterwards:
+            wait(lambda: len(afterwards) >= REQUESTS_AFTERWARDS, "the requests are sent", ANSWER_S_MAX, POLL_S)
+        errors = [repr(each.exception())[:100] for each in meanwhile + afterwards if each.exception()]
         log.info("%s: %s: %d requests failed %s", self.stack.name, step, len(errors), errors[-1:])
         records = self._soon(self._client.read)
         facts = {f"has {kind}-{each}": f"{kind}-{each}" in records for kind in ("after", "job-at") for each in STEPS}
-        # In these steps nothing can answer, so only the timing decides whether a request meets the gap.
-        facts["no request fails"] = not any(meanwhile) and step not in (
-            "up",
-            "crash",
-            "stop-start",
-            "reboot",
-            "down-up",
-        )
-        facts["no request fails afterwards"] = not any(afterwards)
+        facts[NONE_FAILS] = not errors and step in STEPS_IN_SERVICE
+        facts["no request fails afterwards"] = not any(each.exception() for each in afterwards)
         return [fact for fact, holds in facts.items() if holds]
 
     def _take(self, step: str) -> None:
@@ -123,29 +120,22 @@ class Life:
             time.sleep(POLL_S)
         return self._ask(request, *arguments)
 
-    def _error_of_ping(self) -> str:
-        time.sleep(POLL_S)
-        try:
-            self._ask(self._client.ping)
-        except Exception as error:
-            return repr(error)[:100]
-        return ""
-
     @contextlib.contextmanager
-    def _requests(self) -> Iterator[list[str]]:
-        """Sends requests until the block ends, and collects the error of each, which is empty for a success."""
-        errors, done = [], threading.Event()
+    def _requests(self) -> Iterator[list[Future[None]]]:
+        """Sends requests at a fixed rate until the block ends. One that hangs must not hide a gap from the next."""
+        sent, done = [], threading.Event()
 
         def send() -> None:
-            while not done.is_set():
-                errors.append(self._error_of_ping())
+            while not done.wait(POLL_S):
+                if sum(not each.done() for each in sent) < OPEN_REQUESTS_MAX:
+                    sent.append(pool.submit(self._ask, self._client.ping))
 
-        (sender := threading.Thread(target=send)).start()
-        try:
-            yield errors
-        finally:
-            done.set()
-            sender.join()
+        with ThreadPoolExecutor(OPEN_REQUESTS_MAX + 1) as pool:
+            pool.submit(send)
+            try:
+                yield sent
+            finally:
+                done.set()
 
 
 def play(engine: Engine, stacks: Iterable[Stack]) -> dict[str, Life]:
