@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
-import inspect
 import shutil
 import subprocess
 import sys
@@ -29,6 +28,7 @@ ACCOUNT_ID = 999
 GOSU = '#!/bin/sh\nuser=$1 program=$(which $2)\nshift 2\nexec start-stop-daemon -S -c $user -n none -a $program -- "$@"'
 ERLANG = "base crypto eldap inets mnesia os-mon parsetools public-key runtime-tools ssl syntax-tools tools xmerl asn1"
 PHP = "php8.2-fpm libapache2-mod-php8.2 php8.2-common php8.2-mysql php8.2-opcache php8.2-xml apache2-bin tzdata zlib1g"
+PYTHON = "django==5.2.* celery[redis]==5.* gunicorn==23.* pymongo==4.* pymemcache==4.* tzdata"
 
 
 @dataclass(frozen=True)
@@ -122,7 +122,7 @@ def _python() -> RootFilesystem:
             "pymemcache==4.*",
             "tzdata",
         )
-        subprocess.run([*pip, *packages], check=True)
+        subprocess.run([*pip, *PYTHON.split()], check=True)
         shutil.rmtree(library / "django/contrib")
         subprocess.run([python, "-m", "compileall", "-q", "--invalidation-mode", "unchecked-hash", library], check=True)
         add_files(root, Path(scratch), "**/*")
@@ -251,10 +251,10 @@ IMAGES = {
 
 
 def build(name: str) -> Path:
-    """Returns the archive of `name:latest`, from the cache unless its recipe or its own files have changed."""
+    """Returns the archive of `name:latest`, from the cache unless this module or the image's own files have changed."""
     image, own = IMAGES[name], RootFilesystem()
     add_files(own, OWN_FILES / name, "**/*")
-    recipe = (vars(image) | {"root": inspect.getsource(image.root)}, sorted(own.files.items()))
+    recipe = (Path(__file__).read_text(), sorted(own.files.items()))
     path = CACHE / f"images/stack-{name}-{hashlib.sha256(repr(recipe).encode()).hexdigest()[:12]}.tar"
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.with_name(f"stack-{name}.lock").open("w") as lock:

@@ -25,7 +25,6 @@ ANSWER_S_MAX, POLL_S = 150.0, 0.25
 REQUESTS_AFTERWARDS = OPEN_REQUESTS_MAX = 8
 # Every other step has a gap on both engines, and only the timing decides whether a request meets it.
 STEPS_IN_SERVICE = ("restart", "change", "scale")
-NONE_FAILS = "no request fails"
 
 log = logging.getLogger(__name__)
 
@@ -79,7 +78,7 @@ class Life:
         log.info("%s: %s: %d requests failed %s", self.stack.name, step, len(errors), errors[-1:])
         records = self._soon(self._client.read)
         facts = {f"has {kind}-{each}": f"{kind}-{each}" in records for kind in ("after", "job-at") for each in STEPS}
-        facts[NONE_FAILS] = not errors and step in STEPS_IN_SERVICE
+        facts["no request fails"] = not errors and step in STEPS_IN_SERVICE
         facts["no request fails afterwards"] = not any(each.exception() for each in afterwards)
         return [fact for fact, holds in facts.items() if holds]
 
@@ -94,7 +93,7 @@ class Life:
             case "restart":
                 take("restart", self.stack.crashed)
             case "change":
-                self._deploy_with(self.stack.changed, ulimits={"core": 0})
+                self._deploy_with(self.stack.changed, ulimits={"core": 0})  # any key that needs a new container
             case "scale":
                 self._deploy_with(self.stack.scaled, scale=2)
             case "stop-start" | "down-up":
