@@ -114,14 +114,6 @@ def _python() -> RootFilesystem:
         unused = shutil.ignore_patterns("__pycache__", "config-*", "test", "lib2to3", "sitecustomize.py")
         shutil.copytree(Path("/usr/lib", python.name), library, ignore=unused)
         pip = [sys.executable, "-m", "pip", "--python", python, "install", "-q", "--no-compile", "--target", library]
-        packages = (
-            "django==5.2.*",
-            "celery[redis]==5.*",
-            "gunicorn==23.*",
-            "pymongo==4.*",
-            "pymemcache==4.*",
-            "tzdata",
-        )
         subprocess.run([*pip, *PYTHON.split()], check=True)
         shutil.rmtree(library / "django/contrib")
         subprocess.run([python, "-m", "compileall", "-q", "--invalidation-mode", "unchecked-hash", library], check=True)
