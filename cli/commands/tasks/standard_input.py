@@ -18,7 +18,7 @@ def is_given(with_no_tty: bool) -> bool:
     with suppress(OSError, ValueError, AttributeError):  # there is none
         info = os.fstat(descriptor := sys.stdin.fileno())
         is_file = stat.S_ISREG(info.st_mode)
-        if not (is_file or stat.S_ISFIFO(info.st_mode)):
+        if not ((is_file and info.st_size) or stat.S_ISFIFO(info.st_mode)):
             return False
         if with_no_tty or not _may_be_inherited(info) or (is_file and os.lseek(descriptor, 0, os.SEEK_CUR) == 0):
             return True

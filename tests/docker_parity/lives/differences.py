@@ -28,7 +28,7 @@ def _starts_first(step: Step, service: Service) -> bool:
 
 def _starts_slowly(service: Service) -> bool:
     is_slow = "healthcheck" in service and service["environment"]["FIRST_START_S"] != "0"
-    return is_slow and not service["volumes"] and "ports" not in service
+    return is_slow and "ports" not in service and (service["scale"] > 1 or not service["volumes"])
 
 
 DIFFERENCES = (
@@ -41,7 +41,7 @@ DIFFERENCES = (
     Difference(
         ("exit status 0",),
         lambda step, _: step.leaves_it_running and any(map(_starts_slowly, step.services.values())),
-        "A command fails if a new task without volumes and ports turns unhealthy. The task runs on",
+        "A command [may fail](#health-checks) if a new task without ports turns unhealthy. The task runs on",
         "Fairway waits for health, like `docker compose up --wait`. Set `start_period`",
     ),
     Difference(

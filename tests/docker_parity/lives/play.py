@@ -121,7 +121,13 @@ class Life:
                         facts[name] |= _of_starts(name, step, before, after) | self._of_clients(name, step)
                     before = after
                     time.sleep(START_MS_MIN / 1000)  # the programs do their work
+                    if step.kind in ("crash", "reboot") or not is_accepted:
+                        self._wait_settled(step)
                 self.facts.append({name: each | {"exit status 0": int(is_accepted)} for name, each in facts.items()})
+
+    def _wait_settled(self, step: Step) -> None:
+        wait(lambda: self._engine.has_settled(self._project), f"{step} has settled", STEP_S_MAX, COMMAND_POLL_S)
+        time.sleep(2 * POLL_S)  # they save once more
 
     def _take(self, step: Step) -> bool:
         """Returns whether the command reported success."""
@@ -140,8 +146,6 @@ class Life:
                 (project / f"step-{len(self.facts)}.log").write_text(str(error))
                 is_accepted = False
         wait(lambda: witness.has_seen(step), f"{step} is done", STEP_S_MAX, POLL_S)
-        if step.kind in ("crash", "reboot") or not is_accepted:
-            wait(lambda: engine.has_settled(project), f"{step} has settled", STEP_S_MAX, COMMAND_POLL_S)
         return is_accepted
 
     def _of_clients(self, name: str, step: Step) -> dict[str, int]:
