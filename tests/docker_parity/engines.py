@@ -1,4 +1,4 @@
-"""Carries out the steps of an app's life, with the commands that a user would type. Each app may have its own thread."""
+"""Carries out the steps of an app's life, with the commands that a user would type. Apps may run in threads."""
 
 from __future__ import annotations
 
