@@ -40,7 +40,6 @@ from runtime.images.manifests import host_architecture
 from runtime.images.space import ImageSpaces
 from runtime.images.store import ImageStore
 from runtime.images.users import ProcessUser
-from runtime.inside.written import LayerEntry, Written, classify, entries_of
 from runtime.logs import policy as log_policy
 from runtime.logs.choice import ALL, LogChoice
 from runtime.logs.lines import LogLines
@@ -60,6 +59,7 @@ from runtime.oci import joined_namespaces as joining
 from runtime.oci import mount_checks as mounted
 from runtime.oci import process as process_spec
 from runtime.oci.user_namespaces import Stage, Staging
+from runtime.written import LayerEntry, Written, classify, entries_of
 
 log = logging.getLogger(__name__)
 
@@ -238,7 +238,7 @@ class Runtime:
         return self._containers.layers
 
     async def written(self, layer: str, up_unix_ms: int) -> Written:
-        """Returns what a writable layer holds; see runtime/inside/written.py. Raises NotFound."""
+        """Returns what a writable layer holds; see runtime/written.py. Raises NotFound."""
         if (folder := await self.layers.folder(layer)) is None:
             return objects_pb2.TaskStatus.WRITTEN_SCRATCH
         return await trio.to_thread.run_sync(classify, self._entries_of(folder), up_unix_ms, abandon_on_cancel=True)

@@ -12,6 +12,7 @@ from cli.commands.stopping import by_app, start_services, stop_app
 from cli.commands.stopping import stop as stop_services
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
+from cli.edited_files import edited_files
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.printing.jobs import is_job
@@ -19,7 +20,6 @@ from cli.progress.live import Live
 from cli.progress.rollouts import Following
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.questions import agrees, has_terminal
-from cli.shipping.edited import edited_files
 from cli.targets import deployed_app_here, full_name, list_services, resolve_all
 from proto import control_pb2, objects_pb2
 

@@ -55,10 +55,10 @@ from runtime.errors import AlreadyExists, CannotStart, NotFound, RuntimeFailure
 from runtime.health.healthcheck import effective
 from runtime.health.probes import AT_ONCE_MAX as PROBES_AT_ONCE_MAX
 from runtime.health.probes import Way
-from runtime.inside.written import Written
 from runtime.model import BindMount, ContainerExit, ContainerRequest, ObservedContainer, TmpfsMount
 from runtime.oci import build as oci_spec
 from runtime.runtime import Runtime
+from runtime.written import Written
 from spec.volumes.anonymous import anonymous_targets
 from spec.volumes.space import what_is_full
 from storage import mount_plan

@@ -11,8 +11,8 @@ from daemon.node.host.view import HostView
 from daemon.state.tasks import layer_of
 from proto.objects_pb2 import Task
 from runtime.errors import NotFound, RuntimeFailure
-from runtime.inside.written import remove_stale_files
 from runtime.runtime import Runtime
+from runtime.written import remove_stale_files
 
 logger = logging.getLogger(__name__)
 

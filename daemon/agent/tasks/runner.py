@@ -31,8 +31,8 @@ from proto.process.backoff import Backoff
 from proto.process.signals import Signal
 from proto.rules.primary import has_primary_probe, is_ready_for_clients
 from runtime.errors import RuntimeFailure
-from runtime.inside.written import Written
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
+from runtime.written import Written
 from spec.zones import is_kept
 
 logger = logging.getLogger(__name__)

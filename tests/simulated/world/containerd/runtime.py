@@ -30,7 +30,6 @@ from runtime.images.accounts import Accounts
 from runtime.images.manifests import host_architecture
 from runtime.images.space import ImageSpaces
 from runtime.images.store import ImageStore
-from runtime.inside.written import LayerEntry
 from runtime.logs import receivers
 from runtime.logs.live import Output
 from runtime.logs.logs import TAP_STALL_S_MAX, TaskLogs
@@ -38,6 +37,7 @@ from runtime.logs.policy import LogPolicy
 from runtime.model import ContainerEvent, ContainerRequest, EventKind, RuntimeSettings
 from runtime.oci import build as oci_spec
 from runtime.runtime import Runtime
+from runtime.written import LayerEntry
 from tests.simulated.world.containerd.container import Container
 from tests.simulated.world.containerd.server import Containerd, check_program
 from tests.simulated.world.simulation import Process

@@ -8,7 +8,7 @@ import stat
 import pytest
 
 from proto.objects_pb2 import TaskStatus
-from runtime.inside.written import LayerEntry, classify, entries_of, remove_stale_files
+from runtime.written import LayerEntry, classify, entries_of, remove_stale_files
 
 
 @pytest.mark.parametrize(
