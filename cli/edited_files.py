@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 
 from cli.compose import model, project
 from cli.compose.problems import ComposeRefused
+from cli.shipping.mounts import LocalMount
 from cli.shipping.packing import CannotPack, pack
 from proto.objects_pb2 import Mount, Service
 
@@ -22,5 +23,10 @@ def edited_files(service: Service) -> Iterator[str]:
         for mount in here.mounts if here.spec.name == service.app else ():
             if mount.service == service.meta.name and mount.written in deployed:
                 with closing(pack(mount.path, mount.written)) as packed:
-                    if packed.digest != deployed[mount.written]:
+                    if packed.digest != deployed[mount.written] and not _lacks_mount_point(mount, here.mounts):
                         yield mount.written
+
+
+def _lacks_mount_point(outer: LocalMount, mounts: Iterable[LocalMount]) -> bool:
+    """A deploy adds that, so the digests differ anyway."""
+    return any(outer.path in each.path.parents and not each.path.exists() for each in mounts)

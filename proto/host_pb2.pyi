@@ -574,6 +574,7 @@ class HostItem(_message.Message):
     PARTIAL_FIELD_NUMBER: _builtins.int
     NEXT_IMAGES_FIELD_NUMBER: _builtins.int
     KEPT_LAYER_FIELD_NUMBER: _builtins.int
+    LAYER_LEFT_BEHIND_FIELD_NUMBER: _builtins.int
     CLUSTER_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     FRONTEND_FIELD_NUMBER: _builtins.int
@@ -597,6 +598,8 @@ class HostItem(_message.Message):
     """of a node: it is told only the endpoints that it needs"""
     kept_layer: _builtins.str
     """under "log/ID": the writable layer that the task has left for its successor"""
+    layer_left_behind: _builtins.bool
+    """as in Task"""
     @_builtins.property
     def next_images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """under "ahead/ID", of an own task: digests that its successor will need"""
@@ -660,6 +663,7 @@ class HostItem(_message.Message):
         partial: _builtins.bool = ...,
         next_images: _abc.Iterable[_builtins.str] | None = ...,
         kept_layer: _builtins.str = ...,
+        layer_left_behind: _builtins.bool = ...,
         cluster: _nodes_pb2.Cluster | None = ...,
         node: _nodes_pb2.Node | None = ...,
         frontend: _objects_pb2.Frontend | None = ...,
@@ -681,7 +685,7 @@ class HostItem(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "imported", b"imported", "item", b"item", "key_set", b"key_set", "network", b"network", "node", b"node", "policy", b"policy", "region", b"region", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "imported", b"imported", "item", b"item", "kept_layer", b"kept_layer", "key", b"key", "key_set", b"key_set", "network", b"network", "next_images", b"next_images", "node", b"node", "partial", b"partial", "policy", b"policy", "region", b"region", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alerts", b"alerts", "certificate", b"certificate", "cluster", b"cluster", "endpoint", b"endpoint", "fault", b"fault", "floating", b"floating", "frontend", b"frontend", "image", b"image", "imported", b"imported", "item", b"item", "kept_layer", b"kept_layer", "key", b"key", "key_set", b"key_set", "layer_left_behind", b"layer_left_behind", "network", b"network", "next_images", b"next_images", "node", b"node", "partial", b"partial", "policy", b"policy", "region", b"region", "revocation", b"revocation", "task", b"task", "tenant", b"tenant", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_item: _TypeAlias = _typing.Literal["cluster", "node", "frontend", "endpoint", "network", "task", "volume", "image", "policy", "floating", "certificate", "fault", "key_set", "region", "imported", "revocation", "alerts", "tenant"]  # noqa: Y015
     _WhichOneofArgType_item: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015

@@ -1805,7 +1805,6 @@ class Service(_message.Message):
     STOPPED_FIELD_NUMBER: _builtins.int
     STOPPED_GENERATION_FIELD_NUMBER: _builtins.int
     RENEWED_GENERATION_FIELD_NUMBER: _builtins.int
-    RESTART_OF_FIELD_NUMBER: _builtins.int
     HOSTNAMES_FIELD_NUMBER: _builtins.int
     REMOVED_IN_ORDER_FIELD_NUMBER: _builtins.int
     app: _builtins.str
@@ -1836,8 +1835,6 @@ class Service(_message.Message):
     """its generation at that stop; 0 once a task has started again"""
     renewed_generation: _builtins.int
     """its tasks begin with new anonymous volumes; needs feature level 13"""
-    restart_of: _builtins.int
-    """if `spec.restarted` is its generation: the last one that was more than a restart"""
     removed_in_order: _builtins.bool
     """it is removed with a dependency or a dependant, and keeps its name until it is gone"""
     @_builtins.property
@@ -1892,13 +1889,12 @@ class Service(_message.Message):
         stopped: _builtins.bool = ...,
         stopped_generation: _builtins.int = ...,
         renewed_generation: _builtins.int = ...,
-        restart_of: _builtins.int = ...,
         hostnames: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
         removed_in_order: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "meta", b"meta", "rollout", b"rollout", "spec", b"spec", "traffic", b"traffic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "hostnames", b"hostnames", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removed_in_order", b"removed_in_order", "removing", b"removing", "renewed_generation", b"renewed_generation", "restart_of", b"restart_of", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "stopped", b"stopped", "stopped_generation", b"stopped_generation", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "hostnames", b"hostnames", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removed_in_order", b"removed_in_order", "removing", b"removing", "renewed_generation", b"renewed_generation", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "stopped", b"stopped", "stopped_generation", b"stopped_generation", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2292,6 +2288,7 @@ class Task(_message.Message):
     BY_SERVICE_STOP_FIELD_NUMBER: _builtins.int
     RUNS_NGINX_FIELD_NUMBER: _builtins.int
     LAYER_FIELD_NUMBER: _builtins.int
+    LAYER_LEFT_BEHIND_FIELD_NUMBER: _builtins.int
     SCAN_ASKED_UNIX_MS_FIELD_NUMBER: _builtins.int
     REVISION_ID_FIELD_NUMBER: _builtins.int
     SPEC_REPLICAS_FIELD_NUMBER: _builtins.int
@@ -2344,6 +2341,8 @@ class Task(_message.Message):
     """it gets one address for a name; set with its host, from feature level 14"""
     layer: _builtins.str
     """id of the first task that had its writable layer; empty: it is new"""
+    layer_left_behind: _builtins.bool
+    """its host is to turn the layer into an anonymous volume"""
     scan_asked_unix_ms: _builtins.int
     """when the leader last asked for `status.written` to be brought up to date"""
     revision_id: _builtins.str
@@ -2419,6 +2418,7 @@ class Task(_message.Message):
         by_service_stop: _builtins.bool = ...,
         runs_nginx: _builtins.bool = ...,
         layer: _builtins.str = ...,
+        layer_left_behind: _builtins.bool = ...,
         scan_asked_unix_ms: _builtins.int = ...,
         revision_id: _builtins.str = ...,
         spec_replicas: _builtins.int = ...,
@@ -2426,7 +2426,7 @@ class Task(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "by_service_stop", b"by_service_stop", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "hostname", b"hostname", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "layer", b"layer", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "runs_nginx", b"runs_nginx", "scan_asked_unix_ms", b"scan_asked_unix_ms", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "by_service_stop", b"by_service_stop", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "hostname", b"hostname", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "layer", b"layer", "layer_left_behind", b"layer_left_behind", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "runs_nginx", b"runs_nginx", "scan_asked_unix_ms", b"scan_asked_unix_ms", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__interrupted: _TypeAlias = _typing.Literal["interrupted"]  # noqa: Y015
     _WhichOneofArgType__interrupted: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted"]  # noqa: Y015

@@ -285,6 +285,7 @@ class Rollout(_message.Message):
     RELEASED_FIELD_NUMBER: _builtins.int
     ACTOR_FIELD_NUMBER: _builtins.int
     OF_APP_FIELD_NUMBER: _builtins.int
+    RESTART_OF_FIELD_NUMBER: _builtins.int
     state: Global___Rollout.State.ValueType
     generation: _builtins.int
     """what it brings"""
@@ -312,6 +313,8 @@ class Rollout(_message.Message):
     """who started it; empty: the cluster did, or it is not known"""
     of_app: _builtins.bool
     """with `back_to`: its whole app goes back to an earlier release"""
+    restart_of: _builtins.int
+    """the generation since which only restarts and edits of mounted files came; 0: this"""
     @_builtins.property
     def failed_slots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -338,10 +341,11 @@ class Rollout(_message.Message):
         released: _builtins.bool = ...,
         actor: _builtins.str = ...,
         of_app: _builtins.bool = ...,
+        restart_of: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "back_to", b"back_to", "begun", b"begun", "check_message", b"check_message", "check_state", b"check_state", "config", b"config", "ended_unix_ms", b"ended_unix_ms", "failed_slots", b"failed_slots", "generation", b"generation", "message", b"message", "of_app", b"of_app", "reason", b"reason", "released", b"released", "settled_unix_ms", b"settled_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state", "step", b"step"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "back_to", b"back_to", "begun", b"begun", "check_message", b"check_message", "check_state", b"check_state", "config", b"config", "ended_unix_ms", b"ended_unix_ms", "failed_slots", b"failed_slots", "generation", b"generation", "message", b"message", "of_app", b"of_app", "reason", b"reason", "released", b"released", "restart_of", b"restart_of", "settled_unix_ms", b"settled_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state", "step", b"step"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

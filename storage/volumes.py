@@ -215,6 +215,10 @@ class LocalVolumes:
             await trio.to_thread.run_sync(initial_files.note, path, need.digest)
         return path
 
+    async def create_from(self, volume: LocalVolume, folder: Path) -> None:
+        """Creates a volume with a copy of the folder, unless it has files already."""
+        await trio.to_thread.run_sync(population.populate, await self._ensure(volume), folder, "/")
+
     def own_copies(self, task_id: str, mounts: Iterable[Mount]) -> Sequence[tuple[ShippedFiles, Path]]:
         """Files of its project that a task may write to, and where its copies of them are."""
         return [

@@ -187,7 +187,11 @@ def _volumes_of_paths(cluster: Cluster, operation: str, project: Project) -> lis
     app = project.spec.name
     named = {mount.source for spec in project.spec.services.values() for mount in spec.container.mounts}
     volumes = (each for each in fetch(cluster, "volume", "").volumes if each.app == app and not in_trash(each))
-    names = sorted(name for each in volumes if may_be_of_path(name := each.meta.name) and name not in named)
+    names = sorted(
+        name
+        for each in volumes
+        if (may_be_of_path(name := each.meta.name) and name not in named) or each.anonymous.files_digest
+    )
     if not names or any(each.app.meta.name == app and each.app.lifetime_ms for each in list_apps(cluster)):
         return []
     if cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()).cluster.feature_level < LAYER_LEVEL:

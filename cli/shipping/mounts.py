@@ -9,7 +9,7 @@ import stat
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from cli.boundary import Boundary
 from cli.printing import words
@@ -106,7 +106,7 @@ def unmounted_volumes(app: control_pb2.AppSpec) -> list[str]:
 
 _NOT_SENT = {
     _There.MISSING: " (there is no such folder here)",
-    _There.FOLDER: " (what is in it here stays here)",
+    _There.FOLDER: " (what is in it here stays here); `fairway cp` copies files in and out",
 }
 
 
@@ -130,18 +130,21 @@ class _Settling:
         for each in mounts:
             self._by_path[each.path].append(each)
         self._there = {path: _look(path) for path in self._by_path}
+        self._inner: dict[Path, dict[Path, LocalMount]] = {}  # see `_find_inner`
         self._packed: dict[Path, Packed] = {}
         self._without_file: dict[str, list[str]] = {}  # path -> services that find none
         self._result = Settled()
 
     def settled(self) -> Settled:
         choices = {id(each): self._choose(each) for each in self._mounts}
+        self._inner = self._find_inner(choices)
         problems = []
         services = defaultdict[str, list[str]](list)  # of mounts that are the same
         for each in self._mounts:
             mount = self._app.services[each.service].container.mounts[each.index]
             try:
                 words_of = self._apply(each, choices[id(each)], mount, choices)
+                words_of += "".join(self._mount_inner(each, mount, choices))
             except (CannotPack, OSError) as error:
                 problems.append(_refusal(each, error))
             else:
@@ -162,6 +165,36 @@ class _Settling:
             self._result.__exit__()
             raise ShippingRefused("\n".join(dict.fromkeys(problems)))
         return self._result
+
+    def _find_inner(self, choices: Mapping[int, Choice]) -> dict[Path, dict[Path, LocalMount]]:
+        """Returns, for each mounted folder, the paths within it that have volumes of their own."""
+        found = defaultdict[Path, dict[Path, LocalMount]](dict)
+        for each in self._mounts:
+            if choices[id(each)] is not Choice.SHIP and self._holder(each, choices) is None:
+                for outer in filter(self._by_path.__contains__, each.path.parents):
+                    found[outer].setdefault(each.path.relative_to(outer), each)
+        return found
+
+    def _holder(self, local: LocalMount, choices: Mapping[int, Choice]) -> LocalMount | None:
+        """Returns the mount of a folder above in whose volume this path lies."""
+        above = self._above(local) if local.choice is None else None
+        own = self._name(local) in self._known or self._is_file(local)
+        return above if above is not None and not own and choices[id(above)] is not Choice.SHIP else None
+
+    def _mount_inner(self, outer: LocalMount, mount: objects_pb2.Mount, choices: Mapping[int, Choice]) -> Iterator[str]:
+        """Shows within a folder what is written to the volumes below it, as a backup needs. Yields that in words."""
+        mounts = self._app.services[outer.service].container.mounts
+        own = [PurePosixPath(each.target) for each in mounts]
+        for path, inner in sorted(self._inner.get(outer.path, {}).items()) if outer.choice is None else ():
+            target = (top := PurePosixPath(mount.target)).joinpath(*path.parts)
+            is_hidden = any(target.is_relative_to(each) and top in each.parents for each in own)
+            if not is_hidden and (inner.path.exists() or not self._is_file(inner)):
+                added = mounts.add(kind=objects_pb2.Mount.KIND_VOLUME, target=str(target), read_only=mount.read_only)
+                self._fill(inner, choices[id(inner)], added)
+                yield f"; {path.as_posix()} is volume {added.source}"
+
+    def _mount_points(self, outer: LocalMount) -> list[Path]:
+        return [path for path, inner in self._inner.get(outer.path, {}).items() if not self._is_file(inner)]
 
     def _choose(self, mount: LocalMount) -> Choice:
         there = self._there[mount.path]
@@ -197,9 +230,7 @@ class _Settling:
         if choice is Choice.SHIP:
             return self._ship(local, mount)
         mount.kind = objects_pb2.Mount.KIND_VOLUME
-        above = self._above(local) if local.choice is None else None
-        own = self._name(local) in self._known or self._is_file(local)
-        if above is not None and not own and choices[id(above)] is not Choice.SHIP:
+        if (above := self._holder(local, choices)) is not None:
             self._fill(above, choices[id(above)], mount)
             mount.subpath, mount.make_subpath = local.path.relative_to(above.path).as_posix(), True
             return f"{mount.subpath} in volume {mount.source}"
@@ -229,7 +260,7 @@ class _Settling:
         elif self._known.get(mount.source):  # it followed the project until now, and would lose its files
             return None
         else:
-            packed = pack_empty_folder()
+            packed = pack_empty_folder(self._mount_points(local))
         self._attach(mount, packed, local.written)
         mount.subpath, mount.no_copy = packed.file, choice is Choice.SEED or bool(packed.file)
         return packed
@@ -242,7 +273,7 @@ class _Settling:
 
     def _ship(self, local: LocalMount, mount: objects_pb2.Mount) -> str:
         missing = self._there[local.path] is _There.MISSING and local.choice is None
-        packed = pack_empty_folder() if missing else self._pack(local)
+        packed = pack_empty_folder(self._mount_points(local)) if missing else self._pack(local)
         mount.kind, mount.source = objects_pb2.Mount.KIND_SHIPPED, ""
         self._attach(mount, packed, local.written)
         if missing:
@@ -255,7 +286,7 @@ class _Settling:
     def _pack(self, local: LocalMount) -> Packed:
         if local.path not in self._packed:
             self._boundary.check(local.path, local.key)
-            self._packed[local.path] = pack(local.path, local.written)
+            self._packed[local.path] = pack(local.path, local.written, mount_points=self._mount_points(local))
             self._result.packed.append(self._packed[local.path])
         return self._packed[local.path]
 

@@ -9,7 +9,7 @@ import stat
 import tarfile
 import tempfile
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
@@ -94,13 +94,14 @@ class Packed:
         yield tail
 
 
-def pack(path: Path, shown: str, owners: frozenset[int] | None = None) -> Packed:
+def pack(path: Path, shown: str, owners: frozenset[int] | None = None, mount_points: Iterable[Path] = ()) -> Packed:
     """`shown`: how messages call `path`, a file or a folder. `owners`: users whose files belong to the container's user
-    (None: whoever packs). Raises CannotPack; OSError where there is no such path."""
+    (None: whoever packs). `mount_points`: folders within it that are added if they are missing.
+    Raises CannotPack; OSError where there is no such path."""
     owners = own_users() if owners is None else owners
     if path.is_dir():
         found, left_out = _survey(path, shown)
-        return _packed(path, shown, found, "", owners, left_out)
+        return _packed(path, shown, found, "", owners, left_out, mount_points)
     info = path.stat()
     if not stat.S_ISREG(info.st_mode):
         raise CannotPack(f"{shown} is neither a file nor a folder")
@@ -121,10 +122,11 @@ def pack_empty_file(name: str) -> Packed:
         return writing.packed(name, [])
 
 
-def pack_empty_folder() -> Packed:
+def pack_empty_folder(mount_points: Iterable[Path] = ()) -> Packed:
     """One that belongs to the container's user."""
     with _Writing() as writing:
         writing.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
+        writing.add_folders(mount_points)
         return writing.packed("", [])
 
 
@@ -208,7 +210,13 @@ def _largest(parts: list[tuple[str, str]]) -> str:
 
 
 def _packed(
-    root: Path, shown: str, found: list[Found], file: str, owners: frozenset[int], left_out: list[str]
+    root: Path,
+    shown: str,
+    found: list[Found],
+    file: str,
+    owners: frozenset[int],
+    left_out: list[str],
+    mount_points: Iterable[Path] = (),
 ) -> Packed:
     base = os.fsencode(os.path.realpath(root))
     with _Writing() as writing:
@@ -233,6 +241,7 @@ def _packed(
                 if error.errno in (errno.EACCES, errno.EPERM):
                     raise NotReadable(f"{name}: permission denied") from None
                 raise CannotPack(f"{name}: {error.strerror}") from None
+        writing.add_folders(mount_points)
         return writing.packed(file, left_out)
 
 
@@ -290,6 +299,14 @@ class _Writing:
             while piece := data.read(CHUNK_BYTES):
                 self._file.write(piece)
             self._file.write(bytes(-size_bytes % tarfile.BLOCKSIZE))
+
+    def add_folders(self, paths: Iterable[Path]) -> None:
+        """Adds those that are missing, with the folders above them, unless a link or a file is in the way."""
+        kinds = {each.path: each.kind for each in self._tree.entries}
+        for path in sorted({os.fsencode(each.as_posix()) for last in paths for each in (last, *last.parents[:-1])}):
+            if path not in kinds and kinds.get(path.rpartition(b"/")[0]) == ShippedEntry.KIND_FOLDER:
+                kinds[path] = ShippedEntry.KIND_FOLDER
+                self.add(path, ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
 
     def add_file(self, path: bytes, mode: int, uid: int, gid: int, there: bytes, shown: str, bytes_max: int) -> None:
         """A file as it is at one moment: one that changes while it is read is read again."""

@@ -274,7 +274,7 @@ class Agent:
             nursery.start_soon(self._floating.run)
             nursery.start_soon(keep_running, "task load", self._loads.run)
             nursery.start_soon(keep_running, "log removal", self._logs.run)
-            nursery.start_soon(keep_running, "layer removal", self._layers.run)
+            nursery.start_soon(keep_running, "layer removal", lambda: self._layers.run(host.save_layer))
             nursery.start_soon(keep_running, "saved host state", self._save)
             nursery.start_soon(self._follow_events)
             nursery.start_soon(self._list_regularly)

@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Iterable, Iterator, Sequence
 from copy import deepcopy
 
-from daemon.state.anonymous_volumes import is_mounted, of_service
+from daemon.state.anonymous_volumes import ending_with, is_mounted, of_service
 from daemon.state.data_changes import data_loss
 from daemon.state.draft import Draft
 from daemon.state.images import image_of_digest, scopes_for
@@ -41,7 +41,7 @@ def anonymous_losses(draft: Draft) -> Iterator[Loss]:
         if before is None or before.removing:
             continue
         if after.removing:
-            targets = {each.anonymous.target for each in of_service(draft, after) if not each.anonymous.blank}
+            targets = {each.anonymous.target for each in ending_with(draft, after) if not each.anonymous.blank}
             yield from (data_loss(name, target, _REMOVED) for target in sorted(targets))
         elif before.generation != after.generation:
             yield from (data_loss(name, target, words) for target, words in _unmounted(draft, before, after))
@@ -76,7 +76,7 @@ def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterato
     if before is not None and not has_trash(draft.store):
         yield from _before_upgrade(draft, before, after)
     if after.removing:
-        if volumes := of_service(draft, after):
+        if volumes := ending_with(draft, after):
             yield _REMOVED
             yield from itertools.islice(_if_renamed(draft, after, volumes), ADVISED_MAX)
         return
@@ -172,7 +172,7 @@ def _waiting_in_trash(draft: Draft, changed: Sequence[Service]) -> Iterator[str]
         entries = entries_of_app(draft.store, service.meta.tenant, service.app)
         removed = (each for each in entries if each.record.cause == Trashed.CAUSE_SERVICE_REMOVED)
         newest = next((each for each in removed if each.volume.anonymous.service == service.meta.name), None)
-        if newest is not None and not of_service(draft, service):
+        if newest is not None and not ending_with(draft, service):
             yield (
                 f"service {service.meta.name} starts without the data that it had in anonymous volumes; to get them "
                 f"back: `{undo_command(newest.id.partition('-')[0])}`"

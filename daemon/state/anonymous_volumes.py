@@ -26,7 +26,14 @@ from proto.objects_pb2 import (
     Volume,
 )
 from proto.storage_pb2 import Anonymous, Trashed
-from spec.volumes.anonymous import anonymous_name, anonymous_targets, normal_target, target_key, writable_files
+from spec.volumes.anonymous import (
+    LAYER_TARGET,
+    anonymous_name,
+    anonymous_targets,
+    normal_target,
+    target_key,
+    writable_files,
+)
 from spec.volumes.storage import full_name
 from spec.volumes.trash import entry_id, in_trash
 
@@ -78,6 +85,8 @@ def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
 def is_mounted(owner: Anonymous, spec: ServiceSpec, image: Image) -> bool:
     """Returns whether such tasks have an anonymous volume at its mount point, or may have."""
     mounts = spec.container.mounts
+    if owner.target == LAYER_TARGET:
+        return False
     if owner.files_digest:
         return any(
             (target, each.shipped.digest) == (owner.target, owner.files_digest)
@@ -109,10 +118,15 @@ def clear_holder(volume: Volume) -> None:
         set_holder(volume, Task())
 
 
+def ending_with(draft: Draft, service: Service) -> list[Volume]:
+    return [each for each in of_service(draft, service) if not each.anonymous.files_digest]
+
+
 def trash_with_service(draft: Draft, service: Service) -> bool:
-    """Moves the volumes of a removed service to the trash. Returns whether all have fitted into the draft."""
+    """Moves the volumes of a removed service to the trash. Returns whether all have fitted into the draft. Changed
+    project files stay, as those of a bind mount do."""
     app = draft.store.table(App).unique("name", (service.meta.tenant, service.app)) or App()
-    for volume in of_service(draft, service):
+    for volume in ending_with(draft, service):
         if draft.full:
             return False
         trash_id = entry_id(removal_of(app), volume.meta.id)

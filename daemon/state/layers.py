@@ -8,8 +8,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from daemon.state.draft import Draft
-from daemon.state.tasks import age_key, done_well, ended, gone, layer_of, serving, wanted
-from proto.objects_pb2 import HEALTH_UNHEALTHY, Service, Task, TaskStatus
+from daemon.state.services import task_relevant_spec
+from daemon.state.task_spec import spec_of
+from daemon.state.tasks import age_key, done_well, ended, gone, has_layer_data, layer_of, serving, wanted
+from proto.objects_pb2 import HEALTH_UNHEALTHY, Service, ServiceSpec, Task, TaskStatus
 from proto.rules.levels import LAYER_LEVEL
 from raft.cluster_level import feature_level_of
 
@@ -18,15 +20,29 @@ SCAN_WAIT_MS_MAX = 10_000
 SCAN_AGE_MS_MAX = 30_000
 
 
-def mark_restarted(before: Service, after: Service, recreates: bool = False) -> None:
-    """Makes the next version differ from this one, in place, so that none of the running tasks is taken into it."""
-    after.spec.restarted = before.generation + 1
-    after.restart_of = 0 if recreates else created_generation(before)
+def keeps_container(before: Service, after: Service) -> bool:
+    """Returns whether the versions differ only by a restart or the content of mounted files."""
+    return before.image_digest == after.image_digest and _without_contents(before) == _without_contents(after)
+
+
+def _without_contents(service: Service) -> ServiceSpec:
+    spec = task_relevant_spec(service.spec)
+    spec.restarted = 0
+    for mount in spec.container.mounts:
+        mount.ClearField("shipped")
+    for file in spec.container.files:
+        file.file_id, file.version = "", 0
+    return spec
 
 
 def created_generation(service: Service) -> int:
-    """Returns the generation since which the service has only been restarted."""
-    return (service.spec.restarted == service.generation and service.restart_of) or service.generation
+    """Returns the generation at which Compose would last have re-created the containers."""
+    return (service.rollout.generation == service.generation and service.rollout.restart_of) or service.generation
+
+
+def _is_same_container(draft: Draft, one: Task, other: Task) -> bool:
+    created = created_generation(draft.get(Service, one.service_id) or Service())
+    return min(one.generation, created) == min(other.generation, created)
 
 
 def is_worth_keeping(status: TaskStatus, attempt: int) -> bool:
@@ -58,6 +74,10 @@ def layer_owner(draft: Draft, task: Task, image_digest: str) -> Task | None:
     """Returns the earlier task whose layer this one would take over on the same host, once that task is gone."""
 
     def may_leave_layer(other: Task) -> bool:
+        if ended(other) and _mounted_files(other) != _mounted_files(
+            task
+        ):  # its start may have derived others from them
+            return other.status.written == TaskStatus.WRITTEN_DATA
         if ended(other):
             return is_worth_keeping(other.status, task.attempt)
         return other.status.written == TaskStatus.WRITTEN_DATA or _is_being_scanned(draft, other)
@@ -65,10 +85,14 @@ def layer_owner(draft: Draft, task: Task, image_digest: str) -> Task | None:
     earlier = [each for each in draft.tasks_of(task.service_id, (task.slot,)) if not wanted(each)]
     if not earlier or feature_level_of(draft.store) < LAYER_LEVEL:
         return None
-    created = created_generation(draft.get(Service, task.service_id) or Service())
-    same = (each for each in earlier if min(each.generation, created) == min(task.generation, created))
+    same = (each for each in earlier if _is_same_container(draft, each, task))
     owners = (each for each in same if each.image_digest == image_digest and may_leave_layer(each))
     return max(owners, key=age_key, default=None)
+
+
+def _mounted_files(task: Task) -> list[str]:
+    container = spec_of(task).container
+    return [*(each.shipped.digest for each in container.mounts), *(each.file_id for each in container.files)]
 
 
 def take_layer(draft: Draft, task: Task) -> None:
@@ -80,10 +104,14 @@ def take_layer(draft: Draft, task: Task) -> None:
 
 
 def give_up_layers(draft: Draft, tasks: Sequence[Task]) -> None:
-    """Gives up the layers of slots in which a later task works without them."""
+    """Gives up the layers of slots in which a later task works without them. Data that only a move has cost become
+    a volume."""
     if not (owners := [each for each in tasks if gone(each) and each.status.written and not wanted(each)]):
         return
-    working = {each.slot for each in tasks if serving(each) or (wanted(each) and done_well(each))}
+    working = {each.slot: each for each in tasks if serving(each) or (wanted(each) and done_well(each))}
     for owner in owners:
         if owner.slot in working and not draft.full:
-            draft.edit(owner).status.ClearField("written")
+            later, edited = working[owner.slot], draft.edit(owner)
+            has_moved = later.node_id != owner.node_id and _is_same_container(draft, owner, later)
+            edited.layer_left_behind = has_moved and has_layer_data(owner)
+            edited.status.ClearField("written")

@@ -126,10 +126,13 @@ def may_stay_for_layer(spec: objects.ServiceSpec) -> bool:
     return spec.replicas == 1 and spec.update.order != objects.UPDATE_ORDER_START_FIRST
 
 
+def has_layer_data(task: objects.Task) -> bool:
+    return task.status.written == objects.TaskStatus.WRITTEN_DATA and may_stay_for_layer(spec_of(task))
+
+
 def has_local_data(task: objects.Task) -> bool:
     """Returns whether the task has data on its host that do not pin it there."""
-    in_layer = task.status.written == objects.TaskStatus.WRITTEN_DATA and may_stay_for_layer(spec_of(task))
-    return in_layer or has_local_mounts(task)
+    return has_layer_data(task) or has_local_mounts(task)
 
 
 def layer_of(task: objects.Task) -> str:

@@ -17,6 +17,9 @@ def normal_target(target: str) -> str:
     return posixpath.normpath("/" + target.lstrip("/"))
 
 
+LAYER_TARGET = "/"  # of a volume with the files that a task has left in its writable layer
+
+
 def target_key(target: str) -> str:
     """Returns the digest of a mount point, with which the id of a new anonymous volume ends."""
     return hashlib.sha256(target.encode()).hexdigest()[:12]
@@ -40,4 +43,5 @@ def writable_files(mounts: Iterable[Mount]) -> dict[str, Mount]:
 def anonymous_name(owner: Anonymous) -> str:
     """Returns a name such as `db.1@var-lib-db`, which no Compose file can give a volume."""
     place = re.sub(r"[^A-Za-z0-9_]+", "-", owner.target)[-_TARGET_CHARACTERS_MAX:].strip("-")
+    place = "container" if owner.target == LAYER_TARGET else place
     return f"{owner.service}.{owner.slot}@{place or owner.key}"

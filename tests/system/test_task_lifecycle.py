@@ -61,3 +61,34 @@ def test_a_task_of_an_earlier_release_passes_its_name_on(tmp_path_factory: pytes
         assert site.running() == tasks
         site.fairway("restart", "mq")
         assert site.running() != tasks and run_in_task(site, "mq/mq", "hostname") == name
+
+
+FILES = """
+name: files
+services:
+  web: {image: "static-web:1", init: true}
+  inner: {image: "static-web:1", init: true, volumes: ["./data/web/uploads:/uploads"]}
+  outer: {image: "static-web:1", init: true, volumes: ["./data:/all:ro"]}
+  sidecar: {image: "static-web:1", init: true, network_mode: "service:inner", entrypoint: httpd -f -p 9000}
+"""
+
+
+def test_files_outside_named_volumes_are_shared_and_kept(cluster: Cluster) -> None:
+    cluster.load_image("static-web")
+    cluster.deploy(FILES)
+    run_in_task(cluster, "files/inner", "sh", "-c", "echo photo >/uploads/a")
+    assert run_in_task(cluster, "files/outer", "cat", "/all/web/uploads/a") == "photo\n"
+    cluster.fairway("restart", "files/sidecar")  # whose port is taken until the old task has ended
+
+    run_in_task(cluster, "files/web", "sh", "-c", "echo dashboards >/saved; rm /etc/group")
+    cluster.fairway("restart", "files/web")
+    assert run_in_task(cluster, "files/web", "cat", "/saved") == "dashboards\n"
+    host = cluster.node_names()[cluster.tasks("files/web")[0]["node_id"]]
+    cluster.fairway("host", "drain", host, "--detach")
+    try:
+        cluster.wait(lambda: "web.1@container" in cluster.fairway("volume", "ls").stdout, "its files are a volume")
+    finally:
+        cluster.fairway("host", "activate", host)
+    cluster.fairway("volume", "export", "files/web.1@container", str(archive := cluster.folder / "files.tar"))
+    assert b"dashboards" in archive.read_bytes()
+    cluster.fairway("rm", "files", "--volumes")

@@ -440,6 +440,10 @@ class ContainerHost:
                 return await self._runtime.written(layer_of(task), up_unix_ms)
         return objects.TaskStatus.WRITTEN_NOTHING
 
+    async def save_layer(self, task_id: str, folder: Path) -> None:
+        """See TaskHost."""
+        await self._anonymous.save_layer(task_id, folder)
+
     async def reset(self, task: objects.Task, keeps_layer: bool) -> None:
         """See TaskHost."""
         await self._remove_container(task, keeps_layer)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from pathlib import Path
 
 import trio
 
@@ -13,6 +15,7 @@ from proto.objects_pb2 import Task
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.runtime import Runtime
 from runtime.written import remove_stale_files
+from storage.errors import StorageFailure
 
 logger = logging.getLogger(__name__)
 
@@ -35,7 +38,7 @@ async def delete_container(runtime: Runtime, task: Task, keeps_layer: bool) -> N
 
 
 class LayerRemover:
-    """Removes the kept layers that the leader no longer names."""
+    """Removes the kept layers that the leader no longer names, and saves those that were left behind."""
 
     def __init__(self, runtime: Runtime, view: HostView) -> None:
         self._runtime = runtime
@@ -45,7 +48,7 @@ class LayerRemover:
     def changed(self) -> None:
         self._wake.set()
 
-    async def run(self) -> None:
+    async def run(self, save: Callable[[str, Path], Awaitable[None]]) -> None:
         while True:
             await self._wake.wait()
             await trio.sleep(PAUSE_S)
@@ -54,8 +57,14 @@ class LayerRemover:
                 kept = await self._runtime.layers.kept() if self._view.complete else set()
                 for layer in sorted(kept - self._needed()):
                     await self._runtime.layers.release(layer)
-            except RuntimeFailure as error:
-                logger.warning("the files of ended tasks cannot be removed: %s", error)
+                for key, item in [each for each in self._view.items_of("log") if each[1].layer_left_behind]:
+                    if item.kept_layer in kept:
+                        with suppress(NotFound):
+                            if (folder := await self._runtime.layers.folder(item.kept_layer)) is not None:
+                                await save(key.removeprefix("log/"), folder)
+                        await self._runtime.layers.release(item.kept_layer)
+            except (RuntimeFailure, StorageFailure, OSError) as error:
+                logger.warning("the files of ended tasks cannot be saved or removed: %s", error)
                 await trio.sleep(RETRY_S)
                 self._wake.set()
 

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Protocol
 
 import trio
@@ -20,6 +21,7 @@ from daemon.agent.task_failure import TaskFailure
 from daemon.agent.tasks.plan import ENDED, Container, Observation, Step, next_step
 from daemon.agent.tasks.ports import Ports
 from daemon.agent.tasks.role import RoleHost, TaskRole
+from daemon.agent.tasks.scans import ScanHost, Scans
 from daemon.agent.tasks.start_progress import StartProgress
 from daemon.agent.tasks.volumes import FenceKill
 from daemon.state.disk_use import stop_message
@@ -28,11 +30,9 @@ from daemon.state.tasks import Restart
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
 from proto.process.backoff import Backoff
-from proto.process.signals import Signal
 from proto.rules.primary import has_primary_probe, is_ready_for_clients
 from runtime.errors import RuntimeFailure
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
-from runtime.written import Written
 from spec.zones import is_kept
 
 logger = logging.getLogger(__name__)
@@ -42,9 +42,6 @@ BACK_OFF_S_MIN = 0.2
 BACK_OFF_S_MAX = 10.0
 LINGER_S_MAX = 3.0  # for clients that are connected still
 MESSAGE_CHARACTERS_MAX = 500
-START_MS_MIN = 2_000  # a task without ports or checks is ready before its program has started
-START_MS_ASSUMED = 60_000  # of a task that became ready under an earlier version
-SCAN_INTERVAL_S = 600.0  # of the writable layer
 KILLED = 137  # exit code after SIGKILL
 STOPPED_BY_OPERATOR = "stopped by an operator"
 # A restarted daemon finds tasks in these states not ready, but perhaps not withdrawn yet.
@@ -64,14 +61,11 @@ class Readiness:
     starting: bool = False  # as in TaskStatus
 
 
-class TaskHost(RoleHost, Protocol):
+class TaskHost(RoleHost, ScanHost, Protocol):
     """Defines what a runner needs from its host; `container.py` implements it."""
 
     async def start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
         """Prepares and starts the container, and returns its process id. Raises TaskFailure."""
-
-    def keeps_data(self, task: objects.Task) -> bool:
-        """Returns whether a task that was started here has anonymous volumes."""
 
     def filled_targets(self, task: objects.Task) -> Sequence[str]:
         """Returns the mount points of its volumes that began with files of an image."""
@@ -94,8 +88,8 @@ class TaskHost(RoleHost, Protocol):
     def fence_kill(self, task_id: str, /) -> FenceKill | None:
         """Returns why the fence killed a task, if it did."""
 
-    async def written(self, task: objects.Task, up_unix_ms: int) -> Written:
-        """Scans the task's writable layer, and its project files for `keeps_data`. Raises RuntimeFailure."""
+    async def save_layer(self, task_id: str, folder: Path) -> None:
+        """Copies the writable layer of a task that is gone into an anonymous volume."""
 
     async def clean_up(self, task: objects.Task, keeps_layer: bool) -> None:
         """Removes the container, network and files, if they exist."""
@@ -153,9 +147,7 @@ class TaskRunner:
         # Balancers, including this host's own, may not have seen this status yet, and may still send to the task.
         self._was_ready = self.status.ready or self.status.state in MAY_HAVE_CLIENTS
         self._wake = trio.Event()
-        self._scan_asked = Signal()
-        if self.status.ready and not self.status.up_unix_ms:
-            self.status.up_unix_ms = min(self.status.started_unix_ms + START_MS_ASSUMED, now_unix_ms())
+        self._scans = Scans(host, task, self.status, lambda: self._reported(self), now_unix_ms)
         self._role = TaskRole(host, self._wait_withdrawn, self._note_hand_over)
 
     def update(self, task: objects.Task | None) -> None:
@@ -165,8 +157,7 @@ class TaskRunner:
             self.task = task
             self._report_if_misjudged()
             self._role.update(task, self.status.primary)
-            if self._owes_scan:
-                self._scan_asked.set()
+            self._scans.update(task)
         if desired != self._desired:
             self._desired = desired
             self._wake.set()
@@ -217,7 +208,7 @@ class TaskRunner:
 
     async def _stop_with_host(self) -> None:
         with contextlib.suppress(RuntimeFailure):
-            await self._scan()
+            await self._scans.scan()
         self.status.ready = False
         self._progress("its host shuts down")
         try:
@@ -246,38 +237,9 @@ class TaskRunner:
     async def run(self) -> None:
         """Steps until nothing of the task is left on the host; `gone` is true then."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._scan_regularly)
+            nursery.start_soon(self._scans.run)
             await self._take_steps()
             nursery.cancel_scope.cancel()
-
-    @property
-    def _owes_scan(self) -> bool:
-        return self.task.scan_asked_unix_ms != self.status.scan_answered_unix_ms
-
-    @property
-    def _places_of_data(self) -> tuple[bool, bool]:
-        return self.status.written == objects.TaskStatus.WRITTEN_DATA, self.status.keeps_data
-
-    async def _scan_regularly(self) -> None:
-        """Reports what the running task has written when the leader asks, and when it first has data."""
-        while True:
-            if not self._owes_scan:
-                with trio.move_on_after(SCAN_INTERVAL_S):
-                    await self._scan_asked.next.wait()
-            asked_unix_ms, before = self.task.scan_asked_unix_ms, self._places_of_data
-            with contextlib.suppress(RuntimeFailure):
-                await self._scan()
-            if self._owes_scan or before != self._places_of_data:
-                self.status.scan_answered_unix_ms = asked_unix_ms
-                self._reported(self)
-
-    async def _scan(self) -> None:
-        status = self.status
-        if status.up_unix_ms:
-            written = await self._host.written(self.task, status.up_unix_ms)
-            if status.state not in ENDED:
-                status.written = max(status.written, written)
-                status.keeps_data = status.keeps_data or self._host.keeps_data(self.task)
 
     async def _take_steps(self) -> None:
         backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
@@ -336,7 +298,7 @@ class TaskRunner:
                 message = "its container is gone: the host went down or lost it"
                 await self._end_or_restart(objects.TASK_STATE_FAILED, message)
             case Step.RECORD_EXIT:
-                await self._scan()
+                await self._scans.scan()
                 await self._end_or_restart(*self._outcome(await self._host.losses(self.task)))
             case Step.CLEAN_UP:
                 if self.status.state == objects.TASK_STATE_LOST:
@@ -460,8 +422,7 @@ class TaskRunner:
         self._was_ready = self._was_ready or now.ready
         if now.ready:
             self._withdrawn = False
-            earliest_unix_ms = self.status.started_unix_ms + START_MS_MIN
-            self.status.up_unix_ms = self.status.up_unix_ms or max(self._now_unix_ms(), earliest_unix_ms)
+            self._scans.note_ready()
         now = replace(now, message=now.message[:MESSAGE_CHARACTERS_MAX], ports=now.ports or before.ports)
         if now != before:
             assert now.ports is not None

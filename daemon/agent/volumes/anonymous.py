@@ -20,7 +20,7 @@ from proto.objects_pb2 import Cluster, Task, Volume
 from proto.rules.levels import LAYER_LEVEL
 from proto.storage_pb2 import FoundVolume, TrashReport
 from runtime.errors import RuntimeFailure
-from spec.volumes.anonymous import anonymous_targets, target_key, writable_files
+from spec.volumes.anonymous import LAYER_TARGET, anonymous_targets, target_key, writable_files
 from spec.volumes.trash import in_trash
 from storage import erase, initial_files
 from storage.mount_plan import anonymous_id
@@ -57,6 +57,7 @@ class AnonymousVolumes:
         self._volumes = volumes
         self._image_volumes = image_volumes
         self._changed_files: dict[str, str] = {}  # mount points by id, of those that the leader may not know yet
+        self._unfilled: set[str] = set()  # ids of the volumes that a layer is still to be copied into
         self._written: set[tuple[str, str]] = set()  # ids of a volume and of the task after which it was checked
 
     async def open(self, task: Task, targets: Iterable[str]) -> dict[str, str]:
@@ -95,6 +96,14 @@ class AnonymousVolumes:
                 self._changed_files[volume_id], has_any = target, True
                 self._report(FoundVolume(id=volume_id, app=task.app, task_id=task.meta.id, target=target))
         return has_any
+
+    async def save_layer(self, task_id: str, folder: Path) -> None:
+        """May be repeated. Raises StorageFailure, OSError."""
+        volume = LocalVolume(anonymous_id(task_id, LAYER_TARGET), "", "", task_id)
+        self._unfilled.add(volume.id)
+        await self._volumes.create_from(volume, folder)
+        self._unfilled.discard(volume.id)
+        self._report(FoundVolume(id=volume.id, task_id=task_id))
 
     async def close(self, task: Task) -> None:
         """Reports the folders of a task that has ended, while the leader still has its record."""
@@ -143,7 +152,7 @@ class AnonymousVolumes:
     async def _unknown_folders(self) -> list[LocalVolume]:
         folders = [each for each in await self._volumes.list(named=False) if each.task_id]
         known = self._host.view.used_volume_ids if folders else ()
-        return [each for each in folders if each.id not in known]
+        return [each for each in folders if each.id not in known and each.id not in self._unfilled]
 
     async def _target(self, task: Task, volume_id: str) -> str:
         """Returns the mount point, or "" for a copy of project files that ends with its task."""
@@ -168,7 +177,7 @@ class AnonymousVolumes:
 
 
 def _may_be_blank(volume: Volume) -> bool:
-    return bool(volume.anonymous.task_id) and not volume.anonymous.blank
+    return bool(volume.anonymous.task_id) and not volume.anonymous.blank and volume.anonymous.target != LAYER_TARGET
 
 
 def _has_changed(file: Path, since_unix_ms: int) -> bool:

@@ -296,7 +296,7 @@ class HostStates:
         if isinstance(source, objects.Volume):
             return HostItem(key=key, volume=source)
         if key.startswith("log/"):
-            return HostItem(key=key, kept_layer=_kept_layer(source))
+            return _log_item(key, source)
         item = HostItem(key=key, task=with_spec(_as_its_host_sees(source)))
         self._open_variables(item.task.spec)  # type: ignore[misc]
         return item
@@ -319,8 +319,9 @@ class HostStates:
         return concerned
 
 
-def _kept_layer(task: objects.Task) -> str:
-    return layer_of(task) if gone(task) and task.status.written else ""
+def _log_item(key: str, task: objects.Task) -> HostItem:
+    has_layer = gone(task) and (task.status.written or task.layer_left_behind)
+    return HostItem(key=key, kept_layer=layer_of(task) if has_layer else "", layer_left_behind=task.layer_left_behind)
 
 
 def _serialised(item: HostItem) -> bytes:
@@ -335,7 +336,7 @@ def _differs_for_host(key: str, before: Source, after: Source) -> bool:
     if not isinstance(before, objects.Task) or not isinstance(after, objects.Task):
         return before != after
     if key.startswith("log/"):
-        return _kept_layer(before) != _kept_layer(after)
+        return gone(after) and _log_item(key, before) != _log_item(key, after)
     known, now = objects.Task(), _as_its_host_sees(after)
     known.CopyFrom(_as_its_host_sees(before))
     known.status.CopyFrom(now.status)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from copy import deepcopy
 
-from daemon.state.anonymous_volumes import clear_holder, holder_of, name_if_free, of_app, set_holder
+from daemon.state.anonymous_volumes import clear_holder, holder_of, name_if_free, of_app, of_slot, set_holder
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
@@ -16,7 +16,7 @@ from proto.objects_pb2 import Meta, Mount, Node, Service, Task, Volume
 from proto.rules.levels import TRASH_LEVEL
 from proto.storage_pb2 import FoundVolume, Trashed, TrashReport, VolumeReport
 from spec.app import DEFAULT_TENANT
-from spec.volumes.anonymous import anonymous_name, normal_target, target_key
+from spec.volumes.anonymous import LAYER_TARGET, anonymous_name, normal_target, target_key
 from spec.volumes.storage import DEFAULT_POOL
 from spec.volumes.trash import Entry, eviction_order, in_trash, is_listed, removal_id, whole_entry
 from storage.unused import NAME_CHARACTERS_MAX
@@ -161,6 +161,11 @@ def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
         (each for each in spec.container.mounts if target_key(normal_target(each.target)) == owner.key), Mount()
     )
     owner.target = (found.target or mount.target)[:PATH_CHARACTERS_MAX]
+    if owner.key == target_key(LAYER_TARGET):
+        owner.target = LAYER_TARGET
+        for older in of_slot(draft, task.meta.tenant, task.app, task.service, task.slot):
+            if older.anonymous.key == owner.key:
+                put_in_trash(draft, draft.edit(older), new_record(draft, older, Trashed.CAUSE_LEFT_BEHIND))
     set_holder(volume, task)
     volume.meta.name = anonymous_name(owner)
     if found.target:

@@ -9,7 +9,7 @@ from daemon.leader.orchestration.services.revisions import start_rollout
 from daemon.node.errors import Kind, Refused
 from daemon.state.dependencies import waits_for
 from daemon.state.draft import Draft
-from daemon.state.layers import mark_restarted, waits_for_scan
+from daemon.state.layers import waits_for_scan
 from daemon.state.lookup import find_service, find_services, find_tasks, require_one_app
 from daemon.state.services import is_job
 from daemon.state.task_steps import request_stop
@@ -103,7 +103,8 @@ def _restarted(
     store: Store, service: objects.Service, why: str, now_unix_ms: int, together: int = 1
 ) -> objects.Service:
     after = deepcopy(service)
-    mark_restarted(service, after)
+    # The number makes the version another one, so none of the tasks that run can be taken over into it.
+    after.spec.restarted = service.generation + 1
     start_rollout(service, after, [why], now_unix_ms, together=together)
     after.rollout.released = not _update_waits(store, service)  # the restart itself waits for no other service
     return after

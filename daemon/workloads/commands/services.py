@@ -93,7 +93,8 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest, cause: Caus
     names = [service.meta.name for service in services]
     mark_removing(draft, services)
     if request.volumes:
-        unowned = (each for each in anonymous_volumes.of_app(draft, *key) if each.anonymous.service not in names)
+        anonymous = anonymous_volumes.of_app(draft, *key)
+        unowned = (each for each in anonymous if each.anonymous.service not in names or each.anonymous.files_digest)
         for volume in (*store.table(objects.Volume).by("app", key), *unowned):
             if not (volume.removing or in_trash(volume) or volume.meta.name in request.kept_volumes):
                 mark_removed(draft, draft.edit(volume), cause, entry_id(removal_of(app), volume.meta.id))

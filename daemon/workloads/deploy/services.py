@@ -16,7 +16,6 @@ from daemon.node.identity.variable_sealing import VariableCipher, is_sealed
 from daemon.state.anonymous_volumes import of_service
 from daemon.state.draft import Draft
 from daemon.state.host_listeners import check_listeners
-from daemon.state.layers import mark_restarted
 from daemon.state.ports import PortLeases, settle_vip
 from daemon.state.releases import key_of
 from daemon.state.services import is_global, is_job, slots_of
@@ -96,7 +95,7 @@ class ServiceChanges:
         if not before.removing and (reasons := rerun_reasons(before, tasks)):
             return reasons
         if other := restarted_with(after.spec, self._replaced):
-            mark_restarted(before, after)
+            after.spec.restarted = before.generation + 1
             return [f"restarted with {other}, which it depends on"]
         return []
 
@@ -144,10 +143,10 @@ class ServiceChanges:
         others = completion_changes(before.spec, spec)
         others += image_change(before.spec, before.image_digest, spec, after.image_digest)
         if renews := self.renews_volumes and bool(of_service(self.draft, before)):
-            mark_restarted(before, after, recreates=True)
+            after.spec.restarted = before.generation + 1
             others.append("its anonymous volumes are renewed")
         elif name in self.recreated:
-            mark_restarted(before, after, recreates=True)
+            after.spec.restarted = before.generation + 1
             others.append("--force-recreate")
         if not of_spec and not others:
             others = self.further_reasons(before, after)
@@ -161,6 +160,8 @@ class ServiceChanges:
                 after.ClearField("traffic")
             else:
                 self.start_rollout(before, after, [*(_without_values(before.spec, spec) if of_spec else ()), *others])
+                if renews or name in self.recreated:
+                    after.rollout.restart_of = 0
             replaced = min(self._count(before.spec), self._count(spec))
         if renews:
             after.renewed_generation = after.generation

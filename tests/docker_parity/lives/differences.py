@@ -48,7 +48,7 @@ DIFFERENCES = (
         (WHILE_DOWN,),
         lambda step, _: step.kind != "scale",
         "Other requests fail while a program is down, though no more in total",
-        "Most connections wait for the next task. Those that arrive just as the program ends are refused",
+        "Connections wait for the next task, which can take longer than a short timeout allows",
     ),
 )
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.programs import wait
-from daemon.agent.tasks.runner import START_MS_MIN
+from daemon.agent.tasks.scans import START_MS_MIN
 from lab import images
 from lab.layout import LabError
 from tests.docker_parity.engines import Engine

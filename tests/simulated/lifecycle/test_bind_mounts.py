@@ -36,15 +36,22 @@ def test_what_a_start_writes_to_the_file_is_not_passed_on(one):
     assert container(one, "web").read("/template") == b"first\nfilled\n"
 
 
-@pytest.mark.parametrize(("mount", "path"), [("./app.db:/app.db", "/app.db"), ("./data:/data", "/data/rows")])
+@pytest.mark.parametrize(
+    ("mount", "path"),
+    [("./app.db:/app.db", "/app.db"), ("./app.ini:/app.ini", "/app.ini"), ("./data:/data", "/data/rows")],
+)
 def test_down_with_volumes_leaves_them(one, mount, path):
-    (one.folder / "app.db").write_text("first")
+    for name in ("app.db", "app.ini"):
+        (one.folder / name).write_text("first")
     up(one, mount)
     save(one, path)
+    one.sleep(25)
     for _ in range(2):
         assert "fairway rm shop --volumes" in one.fairway("down", "-v", "-f", str(one.folder / "compose.yaml")).stderr
     up(one, mount)
     assert has(one, path)
+    one.fairway("rm", "shop", "--volumes")
+    one.poll(lambda: not one.json("volume", "ls"), "no volume is left")
 
 
 def test_a_restart_names_the_edits_that_it_does_not_apply(one, monkeypatch):
@@ -54,3 +61,21 @@ def test_a_restart_names_the_edits_that_it_does_not_apply(one, monkeypatch):
     assert not one.fairway("restart", "web").stderr
     file.write_text("second")
     assert "./proxy.conf; to apply your edits: fairway up web" in one.fairway("restart", "web").stderr
+
+
+def test_an_edited_file_leaves_the_data_outside_volumes(one):
+    (file := one.folder / "app.conf").write_text("first")
+    up(one, "./app.conf:/app.conf:ro", environment={"SEALED": "yes"})
+    save(one)
+    file.write_text("second")
+    up(one, "./app.conf:/app.conf:ro", environment={"SEALED": "yes"})
+    assert has(one) and container(one, "web").read("/app.conf") == b"second"
+
+
+@pytest.mark.parametrize("mode", ["ro", "rw"])
+def test_a_folder_shows_what_others_write_below_it(cluster, image, mode):
+    up(cluster, "./data/web/uploads:/uploads")
+    save(cluster, "/uploads/photo")
+    mounts = {"web": "./data/web/uploads:/uploads", "backup": f"./data:/all:{mode}"}
+    cluster.deploy(json.dumps({"name": "shop", "services": {name: service(volumes=[mounts[name]]) for name in mounts}}))
+    assert container(cluster, "backup").read("/all/web/uploads/photo") == b"saved"

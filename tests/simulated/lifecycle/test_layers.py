@@ -102,12 +102,18 @@ def test_files_that_keep_a_task_from_starting_are_dropped_unless_there_are_data(
     assert has(one)
 
 
-def test_a_host_that_stays_down_is_waited_for_only_a_while(cluster, image):
+def test_a_host_that_stays_down_is_waited_for_only_a_while_and_keeps_the_files(cluster, image):
     deploy(cluster, web=service())
     save(cluster)
-    cluster.sleep(610)
+    cluster.sleep(21)
     (host := container(cluster, "web").host).cut_power()
     cluster.sleep(100)
     assert not cluster.serving("shop/web")
     cluster.sleep(60)
     assert container(cluster, "web").host is not host
+
+    host.power_on()
+    cluster.poll(lambda: layers(cluster) == 1, "the layer has become a volume", 120)
+    cluster.sleep(30)
+    assert "fairway volume export shop/web.1@container" in cluster.fairway("why", ok=False).stdout
+    cluster.fairway("volume", "rm", "shop/web.1@container")

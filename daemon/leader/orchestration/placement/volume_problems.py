@@ -23,6 +23,7 @@ from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from proto.storage_pb2 import Claim, Trashed, VolumeProblem
 from raft.store import Store
 from spec.formatting import bytes_text, duration_text, utc_text
+from spec.volumes.anonymous import LAYER_TARGET
 from spec.volumes.storage import DEFAULT_POOL, IMAGE, INTERVAL_MS_DEFAULT, LOCAL, driver_of, full_name, lag_ms
 from spec.volumes.trash import Entry, in_trash, is_in_default_pool, is_left_behind, is_listed, undo_command, whole_entry
 
@@ -121,6 +122,7 @@ def _is_suspect(volume: Volume) -> bool:
         or volume.problem
         or volume.grow_problem
         or volume.full
+        or volume.anonymous.target == LAYER_TARGET
         or (in_trash(volume) and is_listed(volume))
     )
     return bool(troubled or volume.copies or volume.storage.copies or backups.needs_attention(volume.backup_status))
@@ -264,7 +266,16 @@ def _setback(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
 
 
 def _started_anew(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
-    if (entry := around.left_behind.get(volume.meta.id)) is not None:
+    if volume.anonymous.target == LAYER_TARGET:
+        yield VolumeProblem(
+            kind="started-anew",
+            level=WARNING,
+            message=f"its task has left {around.name_of(volume.node_id)} and started without these files, which it had "
+            "written outside volumes",
+            advice=f"save them with `fairway volume export {full_name(volume)} files.tar`, and then run "
+            f"`fairway volume rm {full_name(volume)}`. A named volume keeps a task with its data",
+        )
+    elif (entry := around.left_behind.get(volume.meta.id)) is not None:
         yield VolumeProblem(
             kind="started-anew",
             level=WARNING,

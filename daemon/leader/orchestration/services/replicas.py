@@ -384,7 +384,7 @@ def _finish_surge(
         holds = _stops_first(slots, task, _leaves(slots, task, nodes) or is_move(newest)) or _holds_port(
             task, newest, nodes
         )
-        holds = holds or _holds_devices(draft, task, newest, nodes)
+        holds = holds or _holds_devices(draft, task, newest, nodes) or _may_hold_address(slots, task, newest)
         in_the_way = not assigned(newest) and (not serving(task) or holds)
         # While the new version does not work, the old one starts again after a crash or the loss of its host.
         stands_in = not holds and task.generation < newest.generation and slots.needs_old
@@ -602,9 +602,8 @@ def _stops_first(slots: Slots, old: objects.Task, leaves: bool = False) -> bool:
 
 def _hands_over(slots: Slots, old: objects.Task) -> bool:
     """Returns whether the old task passes host-local data to the next one; never with start-first or blue/green."""
-    said = slots.limits.config.order == objects.UPDATE_ORDER_START_FIRST or slots.service.HasField("traffic")
     in_layer = old.status.written == objects.TaskStatus.WRITTEN_DATA and _is_restarted(slots, old)
-    return not said and (in_layer or has_local_mounts(old))
+    return not _must_start_first(slots) and (in_layer or has_local_mounts(old))
 
 
 def _is_restarted(slots: Slots, old: objects.Task) -> bool:
@@ -630,6 +629,20 @@ def _holds_port(old: objects.Task, newest: objects.Task, nodes: Mapping[str, obj
     if not hindered_by(newest, PORT_TAKEN) or _draining(old, nodes):
         return False
     return any(clash(one, other) for one in host_ports(spec_of(old)) for other in host_ports(spec_of(newest)))
+
+
+def _may_hold_address(slots: Slots, old: objects.Task, newest: objects.Task) -> bool:
+    """Returns whether the new version has failed in the network namespace in which the old task may listen."""
+    container, last = spec_of(old).container, slots.last_started.get(old.slot, old)
+    if not newest.attempt or last.generation == old.generation or not ended(last) or _must_start_first(slots):
+        return False
+    if container.network_of:
+        return last.shares_with == old.shares_with
+    return container.host_network and last.node_id == old.node_id
+
+
+def _must_start_first(slots: Slots) -> bool:
+    return slots.limits.config.order == objects.UPDATE_ORDER_START_FIRST or slots.service.HasField("traffic")
 
 
 def _holds_devices(draft: Draft, old: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:

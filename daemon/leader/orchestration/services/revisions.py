@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 from daemon.leader.orchestration.services.secrets import missing_files
 from daemon.node.errors import Kind, Refused
 from daemon.state.allocator import LeasePool
+from daemon.state.layers import created_generation, keeps_container
 from daemon.state.network_grants import check_address_grants
 from daemon.state.ports import Changes, PortLeases, settle_vip
 from daemon.state.routes import check_routes
@@ -77,6 +78,7 @@ def start_rollout(
             reason="; ".join(reasons)[:REASON_CHARACTERS_MAX],
             started_unix_ms=now_unix_ms,
             back_to=back_to,
+            restart_of=created_generation(before) if keeps_container(before, after) else 0,
         )
     )
     if back_to:

@@ -1,0 +1,90 @@
+"""Keeps a task's status up to date on whether it has written data outside its volumes."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Protocol
+
+import trio
+
+from daemon.agent.tasks.plan import ENDED
+from daemon.state.tasks import may_stay_for_layer
+from proto.objects_pb2 import Task, TaskStatus
+from proto.process import ticker
+from proto.process.signals import Signal
+from runtime.errors import RuntimeFailure
+from runtime.written import Written
+
+START_MS_MIN = 2_000  # a task without ports or checks is ready before its program has started
+START_MS_ASSUMED = 60_000  # of a task that became ready under an earlier version
+INTERVAL_S = 20.0
+TIME_SHARE_MAX, PAUSE_S_MAX = 0.01, 600.0  # a large layer is scanned less often
+
+
+class ScanHost(Protocol):
+    def keeps_data(self, task: Task) -> bool:
+        """Returns whether a task that was started here has anonymous volumes."""
+
+    async def written(self, task: Task, up_unix_ms: int) -> Written:
+        """Scans the task's writable layer, and its project files for `keeps_data`. Raises RuntimeFailure."""
+
+
+class Scans:
+    """Changes `status` in place, and calls `report` when the leader should hear of it."""
+
+    def __init__(
+        self, host: ScanHost, task: Task, status: TaskStatus, report: Callable[[], None], now_unix_ms: Callable[[], int]
+    ) -> None:
+        self._host = host
+        self._task = task
+        self._status = status
+        self._report = report
+        self._now_unix_ms = now_unix_ms
+        self._asked = Signal()
+        if status.ready and not status.up_unix_ms:
+            status.up_unix_ms = min(status.started_unix_ms + START_MS_ASSUMED, now_unix_ms())
+
+    def update(self, task: Task) -> None:
+        self._task = task
+        if self._is_asked:
+            self._asked.set()
+
+    def note_ready(self) -> None:
+        status = self._status
+        status.up_unix_ms = status.up_unix_ms or max(self._now_unix_ms(), status.started_unix_ms + START_MS_MIN)
+
+    async def run(self) -> None:
+        """Scans when the leader asks. A service's only task is also polled until it has data."""
+        status, took_s = self._status, 0.0
+        while True:
+            if not self._is_asked:
+                polls = may_stay_for_layer(self._task.spec) and status.written != status.WRITTEN_DATA
+                pause_s = min(took_s / TIME_SHARE_MAX, PAUSE_S_MAX) // INTERVAL_S * INTERVAL_S
+                with trio.move_on_at(ticker.next_tick(INTERVAL_S) + pause_s if polls else math.inf):
+                    await self._asked.next.wait()
+            asked_unix_ms, before, began_s = self._task.scan_asked_unix_ms, self._places_of_data, trio.current_time()
+            with suppress(RuntimeFailure):
+                await self.scan()
+            took_s = trio.current_time() - began_s
+            if self._is_asked or before != self._places_of_data:
+                status.scan_answered_unix_ms = asked_unix_ms
+                self._report()
+
+    async def scan(self) -> None:
+        """Raises RuntimeFailure."""
+        status = self._status
+        if status.up_unix_ms:
+            written = await self._host.written(self._task, status.up_unix_ms)
+            if status.state not in ENDED:
+                status.written = max(status.written, written)
+                status.keeps_data = status.keeps_data or self._host.keeps_data(self._task)
+
+    @property
+    def _is_asked(self) -> bool:
+        return self._task.scan_asked_unix_ms != self._status.scan_answered_unix_ms
+
+    @property
+    def _places_of_data(self) -> tuple[bool, bool]:
+        return self._status.written == TaskStatus.WRITTEN_DATA, self._status.keeps_data
