@@ -112,9 +112,9 @@ class Fairway:
         self.cluster.fairway("allow", "mount", str(folder))
 
     def has_settled(self, project: Path) -> bool:
-        return all(
-            each["status"].get("ready") for each in self.cluster.tasks(project.name) if each["app"] == project.name
-        )
+        tasks = [each for each in self.cluster.tasks(project.name) if each["app"] == project.name]
+        versions = {(each["service"], each["generation"]) for each in tasks}
+        return all(each["status"].get("ready") for each in tasks) and len(versions) == len(dict(versions))
 
     def succeeds_in(self, project: Path, service: str, script: str) -> bool:
         return not self.cluster.fairway("exec", service, "--", "sh", "-c", script, ok=False, cwd=project).returncode

@@ -432,10 +432,11 @@ class ContainerHost:
         return await self._project_files.changed(task, keeps_files=self.keeps_data(task))
 
     async def written(self, task: objects.Task, up_unix_ms: int) -> Written:
-        """See TaskHost. The layers of an isolated tenant's stopped tasks would escape its quota."""
+        """See TaskHost. The layers of an isolated tenant's stopped tasks would escape its quota. A stateful
+        member may keep its role in a file, which must end with it."""
         if await self._anonymous.keep_changed_files(task, up_unix_ms):
             self._keep_data.add(task.meta.id)
-        if not (is_job(task.spec) or self._guard.is_isolated(task)):
+        if not (is_job(task.spec) or task.spec.HasField("stateful") or self._guard.is_isolated(task)):
             with contextlib.suppress(NotFound):
                 return await self._runtime.written(layer_of(task), up_unix_ms)
         return objects.TaskStatus.WRITTEN_NOTHING

@@ -121,7 +121,7 @@ class Life:
                         facts[name] |= _of_starts(name, step, before, after) | self._of_clients(name, step)
                     before = after
                     time.sleep(START_MS_MIN / 1000)  # the programs do their work
-                    if step.kind in ("crash", "reboot") or not is_accepted:
+                    if step.kind in ("crash", "reboot"):
                         self._wait_settled(step)
                 self.facts.append({name: each | {"exit status 0": int(is_accepted)} for name, each in facts.items()})
 
@@ -145,6 +145,7 @@ class Life:
             except Failed as error:
                 (project / f"step-{len(self.facts)}.log").write_text(str(error))
                 is_accepted = False
+                self._wait_settled(step)  # an update goes on
         wait(lambda: witness.has_seen(step), f"{step} is done", STEP_S_MAX, POLL_S)
         return is_accepted
 

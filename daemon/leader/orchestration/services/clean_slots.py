@@ -142,7 +142,7 @@ def _serving(tasks: list[objects.Task]) -> Serving | None:
         return None
     if len(tasks) > 1 + HISTORY_PER_SLOT_MAX or task.status.health == objects.HEALTH_UNHEALTHY:
         return None
-    if task.status.primary or task.hand_over_unix_ms:
+    if task.status.primary or task.hand_over_unix_ms or any(each.status.written and gone(each) for each in tasks):
         return None
     if task.zone or any(each.shares_with or each.HasField("absence") for each in tasks):
         return None
