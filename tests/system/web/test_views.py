@@ -41,7 +41,7 @@ services:
     deploy: {{restart_policy: {{delay: 1h}}}}
   typo:
     image: static-web:1
-    entrypoint: ["{markup}"]
+    entrypoint: ["<img>"]
     deploy: {{restart_policy: {{delay: 1h}}}}
   gpu:
     image: static-web:1
@@ -159,7 +159,7 @@ def test_markup_stays_text(viewer: User, cluster: Cluster) -> None:
     page = viewer.open(WEB)
     expect(page.get_by_text(f"note={MARKUP}")).to_be_visible()
     viewer.open("/events?search=store/typo")
-    expect(row(page, MARKUP).first).to_be_visible()
+    expect(row(page, "<img>").first).to_be_visible()
     expect(page.locator("main img")).to_have_count(0)
     # No deploy accepts such an image, so the reply is made here.
     reply = control.InspectReply()
