@@ -2568,6 +2568,7 @@ class TaskStatus(_message.Message):
     SPARED_FIELD_NUMBER: _builtins.int
     WRITTEN_FIELD_NUMBER: _builtins.int
     STARTING_FIELD_NUMBER: _builtins.int
+    LISTENS_FIELD_NUMBER: _builtins.int
     IPV4_ONLY_FIELD_NUMBER: _builtins.int
     UP_UNIX_MS_FIELD_NUMBER: _builtins.int
     SCAN_ANSWERED_UNIX_MS_FIELD_NUMBER: _builtins.int
@@ -2604,6 +2605,8 @@ class TaskStatus(_message.Message):
     """preset from the task whose layer it takes over"""
     starting: _builtins.bool
     """it listens, and only its other ports or its health check hold it back"""
+    listens: _builtins.bool
+    """on some TCP port; preset from a predecessor with the same command"""
     ipv4_only: _builtins.bool
     """none of its ports takes IPv6; preset from its predecessor"""
     up_unix_ms: _builtins.int
@@ -2661,13 +2664,14 @@ class TaskStatus(_message.Message):
         spared: _builtins.bool = ...,
         written: Global___TaskStatus.Written.ValueType = ...,
         starting: _builtins.bool = ...,
+        listens: _builtins.bool = ...,
         ipv4_only: _builtins.bool = ...,
         up_unix_ms: _builtins.int = ...,
         scan_answered_unix_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk_stop", b"disk_stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv4_only", b"ipv4_only", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "scan_answered_unix_ms", b"scan_answered_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "starting", b"starting", "state", b"state", "untried_ports", b"untried_ports", "up_unix_ms", b"up_unix_ms", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv4_only", b"ipv4_only", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "listens", b"listens", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "scan_answered_unix_ms", b"scan_answered_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "starting", b"starting", "state", b"state", "untried_ports", b"untried_ports", "up_unix_ms", b"up_unix_ms", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -34,10 +34,13 @@ def succeed(draft: Draft, task: Task, image: Image) -> None:
     task.runs_nginx = image.runs_nginx or names_nginx(spec_of(task).container)
     if before is not None:
         task.status.ipv6_only, task.status.ipv4_only = before.status.ipv6_only, before.status.ipv4_only
+    if before is None and task.slot > 1:
+        before = _predecessor(draft.tasks_of(task.service_id, (1,)), task.generation)
     if declared := declared_tcp_ports(spec_of(task)):
-        if before is None and task.slot > 1:
-            before = _predecessor(draft.tasks_of(task.service_id, (1,)), task.generation)
         _expect_ports(task, declared, before or Task())
+    elif before is not None and before.status.listens:
+        old, new = spec_of(before).container, spec_of(task).container
+        task.status.listens = (old.entrypoint, old.command) == (new.entrypoint, new.command)
 
 
 def remember_hostnames(draft: Draft, service: Service, tasks: Iterable[Task], filled: Collection[int]) -> None:

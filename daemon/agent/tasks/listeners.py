@@ -37,7 +37,10 @@ class Listeners:
         self._ports = known.ports or Ports()
         # Those who share its network may start, and listen, only once it is ready.
         self._declared = frozenset(() if task.spec.container.network_shared else declared_tcp_ports(task.spec))
-        self._waited = known.ready or task.spec.container.probes.HasField("ready") or not self._declared
+        is_server = self._declared or (
+            self._ports.listens and task.spec.networks and not task.spec.container.network_shared
+        )
+        self._waited = known.ready or task.spec.container.probes.HasField("ready") or not is_server
         # The members of a cluster must reach each other before any is healthy. Explicit probes decide alone.
         self._is_starting = not (known.ready or task.status.up_unix_ms or task.spec.container.HasField("probes"))
         self._listens = False
@@ -70,7 +73,9 @@ class Listeners:
                 report(Readiness(False, message=wait.message))
                 await trio.sleep(poll_s)
                 poll_s = min(poll_s * POLL_GROWTH, POLL_S_MAX)
-        self._ports = replace(self._ports, silent=self._declared - answering, untried=frozenset())
+        self._ports = replace(
+            self._ports, silent=self._declared - answering, untried=frozenset(), listens=bool(answering)
+        )
         self._waited = True
 
     async def follow(self, task_status: trio.TaskStatus[None]) -> None:
@@ -91,9 +96,10 @@ class Listeners:
         """Returns whether anything has changed. While nothing listens, the last families hold, or the predecessor's."""
         before = self._ports, self._listens
         with contextlib.suppress(NetworkError, OSError):
-            if self._sockets and self._task.spec.networks and (versions := self._sockets.ip_versions().values()):
+            if self._sockets and self._task.spec.networks and (ports := self._sockets.ip_versions()):
+                versions, listens = ports.values(), self._ports.listens or any(each.endswith("/tcp") for each in ports)
                 ipv4_only = all(each == {4} for each in versions)
-                self._ports = replace(self._ports, ipv6_only={6} in versions, ipv4_only=ipv4_only)
+                self._ports = replace(self._ports, ipv6_only={6} in versions, ipv4_only=ipv4_only, listens=listens)
                 self._listens = True
             if self._sockets and self._waited and self._ports.silent:
                 self._ports = replace(self._ports, silent=self._ports.silent - self._answering(self._sockets))

@@ -17,6 +17,7 @@ from proto.objects_pb2 import ServiceSpec
 FURTHER_PORT_S_MAX = 5.0
 FIRST_PORT_S_MAX = 240.0  # it may be a slow server, and no client would gain from a shorter wait
 FIRST_DECLARED_PORT_S_MAX = 20.0
+UNDECLARED_PORT_S_MAX = 30.0
 REQUIRED_PORT_S_MAX = 30.0  # while no other task serves the ports that do answer
 
 
@@ -28,6 +29,7 @@ class Ports:
     untried: frozenset[int] = frozenset()
     ipv6_only: bool = False  # one of its ports, declared or not, takes no IPv4
     ipv4_only: bool = False  # none takes IPv6
+    listens: bool = False  # on any TCP port, or is expected to
 
 
 @dataclass(frozen=True)
@@ -39,6 +41,8 @@ class PortWait:
 def port_wait(spec: ServiceSpec, ports: Ports, answering: Set[int], listening: Set[int], is_alone: bool) -> PortWait:
     """`listening` also has the ports on loopback addresses. `is_alone`: no other task of the service is ready."""
     declared = declared_tcp_ports(spec)
+    if not declared and ports.listens and not answering:
+        return PortWait(UNDECLARED_PORT_S_MAX, "running; it does not listen yet")
     missing = declared - answering - ports.silent
     if not missing:
         return PortWait(0)

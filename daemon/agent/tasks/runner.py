@@ -405,7 +405,11 @@ class TaskRunner:
     def _readiness(self) -> Readiness:
         status = self.status
         ports = Ports(
-            frozenset(status.silent_ports), frozenset(status.untried_ports), status.ipv6_only, status.ipv4_only
+            frozenset(status.silent_ports),
+            frozenset(status.untried_ports),
+            status.ipv6_only,
+            status.ipv4_only,
+            status.listens,
         )
         return Readiness(
             status.ready, status.health, status.message, status.primary, status.spared, ports, status.starting
@@ -430,6 +434,7 @@ class TaskRunner:
             self.status.untried_ports[:] = sorted(now.ports.untried)
             self.status.spared, self.status.starting = now.spared, now.starting
             self.status.ipv6_only, self.status.ipv4_only = now.ports.ipv6_only, now.ports.ipv4_only
+            self.status.listens = now.ports.listens
             self.status.ready = now.ready
             self.status.health = now.health
             self.status.message = now.message

@@ -57,3 +57,14 @@ def test_other_tasks_reach_one_that_is_not_healthy_yet_unless_a_probe_decides(on
     )
     one.sleep(15)
     assert fate(one) == REFUSED
+
+
+def test_a_server_without_listed_ports_is_ready_when_it_listens_as_before(one):
+    script = f"sleep 10; {SERVE}"
+    deploy(one, web=service(script))
+    one.sleep(30)
+    deploy(one, "--detach", web=service(script, environment={"V": "2"}, scale=2))
+    for _ in range(30):
+        one.sleep(1)
+        assert (tasks := one.serving("shop/web")) and all(one.container(each).listening for each in tasks)
+    assert [each.generation for each in tasks] == [2, 2]
