@@ -16,9 +16,9 @@ from net.network import Network
 from net.tasks.sockets import TaskSockets
 from proto.objects_pb2 import Task
 from proto.process import ticker
-from proto.process.backoff import Backoff
 
 POLL_S_MIN, POLL_S_MAX = 0.02, 0.5
+STARTING_S, STARTING_POLL_S = 15.0, 1.0
 SETTLED_AFTER_S, SETTLED_POLL_S = 120.0, 60.0
 POLL_GROWTH = 1.5
 
@@ -84,13 +84,16 @@ class Listeners:
             with contextlib.suppress(NetworkError):  # its process has ended
                 self._sockets = stack.enter_context(await self._network.inside.sockets(self._pid))
             task_status.started()
-            settled_s, backoff = trio.current_time() + SETTLED_AFTER_S, Backoff(POLL_S_MAX, ticker.IDLE_INTERVAL_S)
+            began_s = trio.current_time()
             while True:
-                is_settled = trio.current_time() >= settled_s and not self._ports.silent
-                await ticker.sleep(SETTLED_POLL_S if is_settled else backoff.delay)
-                backoff.increase()
+                await ticker.sleep(self._poll_s(trio.current_time() - began_s))
                 if self._poll():
                     self.report(self._last)
+
+    def _poll_s(self, age_s: float) -> float:
+        if age_s < STARTING_S and (self._ports.silent or not self._listens):
+            return STARTING_POLL_S
+        return SETTLED_POLL_S if age_s >= SETTLED_AFTER_S and not self._ports.silent else ticker.IDLE_INTERVAL_S
 
     def _poll(self) -> bool:
         """Returns whether anything has changed. While nothing listens, the last families hold, or the predecessor's."""
