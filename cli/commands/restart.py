@@ -42,7 +42,7 @@ def restart(options: argparse.Namespace) -> int:
         restarted.append(reply.service)
         for path in edited_files(reply.service):
             output.warn(
-                f"a restart keeps the deployed {path}; to apply your edits: fairway up {reply.service.meta.name}"
+                f"a restart keeps the deployed {path}; to apply your edits: fairway deploy {reply.service.meta.name}"
             )
         if not as_json:
             print(reply.message)

@@ -74,13 +74,11 @@ def layer_owner(draft: Draft, task: Task, image_digest: str) -> Task | None:
     """Returns the earlier task whose layer this one would take over on the same host, once that task is gone."""
 
     def may_leave_layer(other: Task) -> bool:
-        if ended(other) and _mounted_files(other) != _mounted_files(
-            task
-        ):  # its start may have derived others from them
-            return other.status.written == TaskStatus.WRITTEN_DATA
-        if ended(other):
-            return is_worth_keeping(other.status, task.attempt)
-        return other.status.written == TaskStatus.WRITTEN_DATA or _is_being_scanned(draft, other)
+        has_data = other.status.written == TaskStatus.WRITTEN_DATA
+        if has_data or not ended(other):
+            return has_data or _is_being_scanned(draft, other)
+        # Its start may have derived files from the mounted ones.
+        return is_worth_keeping(other.status, task.attempt) and _mounted_files(other) == _mounted_files(task)
 
     earlier = [each for each in draft.tasks_of(task.service_id, (task.slot,)) if not wanted(each)]
     if not earlier or feature_level_of(draft.store) < LAYER_LEVEL:
@@ -104,14 +102,13 @@ def take_layer(draft: Draft, task: Task) -> None:
 
 
 def give_up_layers(draft: Draft, tasks: Sequence[Task]) -> None:
-    """Gives up the layers of slots in which a later task works without them. Data that only a move has cost become
-    a volume."""
+    """Gives up the layers of slots in which a later task works without them. Data that Compose would have kept
+    become a volume."""
     if not (owners := [each for each in tasks if gone(each) and each.status.written and not wanted(each)]):
         return
     working = {each.slot: each for each in tasks if serving(each) or (wanted(each) and done_well(each))}
     for owner in owners:
         if owner.slot in working and not draft.full:
-            later, edited = working[owner.slot], draft.edit(owner)
-            has_moved = later.node_id != owner.node_id and _is_same_container(draft, owner, later)
-            edited.layer_left_behind = has_moved and has_layer_data(owner)
+            edited = draft.edit(owner)
+            edited.layer_left_behind = has_layer_data(owner) and _is_same_container(draft, owner, working[owner.slot])
             edited.status.ClearField("written")

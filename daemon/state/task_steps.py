@@ -152,8 +152,8 @@ def prune_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[
     for task in sorted(over, key=age_key, reverse=True):
         count = kept.get(task.slot, 0)
         if task.slot not in slots_kept or count >= HISTORY_PER_SLOT_MAX:
-            has_data = task.slot in slots_kept and task.status.written == objects.TaskStatus.WRITTEN_DATA
-            if not has_data and task.meta.id not in keepers.get(task.slot, ()):
+            has_data = task.layer_left_behind or task.status.written == objects.TaskStatus.WRITTEN_DATA
+            if not (has_data and task.slot in slots_kept) and task.meta.id not in keepers.get(task.slot, ()):
                 draft.delete(task)
         else:
             kept[task.slot] = count + 1

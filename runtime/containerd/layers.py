@@ -6,9 +6,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+import trio
+
 from proto import containerd_pb2 as api
 from runtime.containerd.connection import Connection
 from runtime.errors import AlreadyExists, NotFound, NotPossible
+from runtime.written import remove_stale_files
 
 _LEASE = "kept-layer-"  # followed by the key; ImageSpaces would take Fairway's usual prefix for a leftover
 
@@ -28,6 +31,8 @@ class Layers:
             return (await self._connection.unary(method, request, api.MountsResponse)).mounts
         if key in await self.kept():
             await self._check_unshared(key)
+            if (folder := await self.folder(key)) is not None:
+                await trio.to_thread.run_sync(remove_stale_files, folder)
             return await self._mounts(key)
         await self.remove_unless_kept(key)
         return (await self._connection.unary(method, request, api.MountsResponse)).mounts

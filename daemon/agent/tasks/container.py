@@ -21,7 +21,6 @@ from daemon.agent.tasks.etc_files import TaskFolders
 from daemon.agent.tasks.hooks import TaskHooks
 from daemon.agent.tasks.init_tasks import InitTasks
 from daemon.agent.tasks.ipv6_servers import Ipv6Servers
-from daemon.agent.tasks.layers import delete_container
 from daemon.agent.tasks.listeners import Listeners
 from daemon.agent.tasks.network_mode import LOOPBACK, SELF, address_within, host_name, resolv_conf
 from daemon.agent.tasks.permissions import HostGuard
@@ -448,10 +447,15 @@ class ContainerHost:
     async def reset(self, task: objects.Task, keeps_layer: bool) -> None:
         """See TaskHost."""
         await self._remove_container(task, keeps_layer)
+        if not keeps_layer:
+            await self._runtime.layers.release(layer_of(task))
         self._folders.remove(task.meta.id)
 
     async def _remove_container(self, task: objects.Task, keeps_layer: bool) -> None:
-        await delete_container(self._runtime, task, keeps_layer)
+        """Never releases a kept layer: the task may come from an outdated view, and have passed it on."""
+        if keeps_layer:
+            await self._runtime.layers.keep(layer_of(task))
+        await self._runtime.delete(task.meta.id)
         await self._init_tasks.remove(task)
         await self._network.delete_task_network(task.meta.id)
 

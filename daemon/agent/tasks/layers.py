@@ -11,30 +11,14 @@ import trio
 
 from daemon.node.host.view import HostView
 from daemon.state.tasks import layer_of
-from proto.objects_pb2 import Task
 from runtime.errors import NotFound, RuntimeFailure
 from runtime.runtime import Runtime
-from runtime.written import remove_stale_files
 from storage.errors import StorageFailure
 
 logger = logging.getLogger(__name__)
 
 PAUSE_S = 1.0  # tasks end many at a time
 RETRY_S = 60.0
-
-
-async def delete_container(runtime: Runtime, task: Task, keeps_layer: bool) -> None:
-    """Removes a task's container, and leaves its layer ready for another if asked to. Raises RuntimeFailure."""
-    layer = layer_of(task)
-    if keeps_layer:
-        await runtime.layers.keep(layer)
-    await runtime.delete(task.meta.id)
-    if not keeps_layer:
-        await runtime.layers.release(layer)
-        return
-    with suppress(NotFound):
-        if (folder := await runtime.layers.folder(layer)) is not None:
-            await trio.to_thread.run_sync(remove_stale_files, folder)
 
 
 class LayerRemover:

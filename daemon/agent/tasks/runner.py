@@ -279,6 +279,8 @@ class TaskRunner:
         return next_step(self._desired, self.status.state, observed)
 
     async def _apply(self, step: Step) -> None:
+        if step in (Step.RECORD_EXIT, Step.RECORD_VANISHED, Step.CLEAN_UP):
+            await self._scans.scan()
         match step:
             case Step.START:
                 self._set(objects.TASK_STATE_PREPARING)
@@ -298,7 +300,6 @@ class TaskRunner:
                 message = "its container is gone: the host went down or lost it"
                 await self._end_or_restart(objects.TASK_STATE_FAILED, message)
             case Step.RECORD_EXIT:
-                await self._scans.scan()
                 await self._end_or_restart(*self._outcome(await self._host.losses(self.task)))
             case Step.CLEAN_UP:
                 if self.status.state == objects.TASK_STATE_LOST:

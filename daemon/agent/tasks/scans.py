@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Protocol
 
 import trio
@@ -14,8 +14,9 @@ from daemon.state.tasks import may_stay_for_layer
 from proto.objects_pb2 import Task, TaskStatus
 from proto.process import ticker
 from proto.process.signals import Signal
-from runtime.errors import RuntimeFailure
 from runtime.written import Written
+
+logger = logging.getLogger(__name__)
 
 START_MS_MIN = 2_000  # a task without ports or checks is ready before its program has started
 START_MS_ASSUMED = 60_000  # of a task that became ready under an earlier version
@@ -65,8 +66,10 @@ class Scans:
                 with trio.move_on_at(ticker.next_tick(INTERVAL_S) + pause_s if polls else math.inf):
                     await self._asked.next.wait()
             asked_unix_ms, before, began_s = self._task.scan_asked_unix_ms, self._places_of_data, trio.current_time()
-            with suppress(RuntimeFailure):
+            try:
                 await self.scan()
+            except Exception as error:  # it must not end the runner
+                logger.debug("the files of task %s cannot be scanned: %s", self._task.meta.name, error)
             took_s = trio.current_time() - began_s
             if self._is_asked or before != self._places_of_data:
                 status.scan_answered_unix_ms = asked_unix_ms
@@ -75,7 +78,7 @@ class Scans:
     async def scan(self) -> None:
         """Raises RuntimeFailure."""
         status = self._status
-        if status.up_unix_ms:
+        if status.up_unix_ms and status.state not in ENDED:
             written = await self._host.written(self._task, status.up_unix_ms)
             if status.state not in ENDED:
                 status.written = max(status.written, written)

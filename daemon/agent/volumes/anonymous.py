@@ -103,7 +103,7 @@ class AnonymousVolumes:
         self._unfilled.add(volume.id)
         await self._volumes.create_from(volume, folder)
         self._unfilled.discard(volume.id)
-        self._report(FoundVolume(id=volume.id, task_id=task_id))
+        self._report(FoundVolume(id=volume.id, task_id=task_id, target=LAYER_TARGET))
 
     async def close(self, task: Task) -> None:
         """Reports the folders of a task that has ended, while the leader still has its record."""

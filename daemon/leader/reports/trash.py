@@ -143,6 +143,8 @@ def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
     task = draft.store.get(Task, found.task_id)
     if task is not None and task.node_id != node_id:
         task = None
+    if task is not None and task.layer_left_behind and found.target == LAYER_TARGET:  # the copy is complete
+        draft.edit(task).layer_left_behind = False
     if (known := draft.get(Volume, found.id)) is not None:
         if task is not None and known.node_id == node_id:
             _note_holder(draft, known, task, found.target)

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from tests.simulated.lifecycle.app import SERVE, container, service
-from tests.simulated.lifecycle.test_layers import EVENTS, has, save
+from tests.simulated.lifecycle.files import EVENTS, has, save
 
 
 def up(cluster, mount, script=SERVE, **keys):
@@ -60,7 +60,7 @@ def test_a_restart_names_the_edits_that_it_does_not_apply(one, monkeypatch):
     up(one, "./proxy.conf:/proxy.conf:ro")
     assert not one.fairway("restart", "web").stderr
     file.write_text("second")
-    assert "./proxy.conf; to apply your edits: fairway up web" in one.fairway("restart", "web").stderr
+    assert "./proxy.conf; to apply your edits: fairway deploy web" in one.fairway("restart", "web").stderr
 
 
 def test_an_edited_file_leaves_the_data_outside_volumes(one):

@@ -4,48 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulated.lifecycle.app import DATA, SERVE, container, deploy, reboot, service
-
-FILE = "/var/lib/dashboards.db"
-
-
-def save(cluster, path=FILE):
-    cluster.sleep(3)
-    container(cluster, "web").write(path, b"saved")
-
-
-def has(cluster, path=FILE):
-    return container(cluster, "web").read(path) == b"saved"
-
-
-def layers(cluster):
-    snapshots = (each for host in cluster.hosts for each in host.containerd.images.snapshots.values())
-    return sum(not each.committed for each in snapshots)
-
-
-def stop_and_start(cluster):
-    cluster.fairway("service", "stop", "shop/web")
-    cluster.sleep(100)
-    cluster.fairway("start", "shop/web")
-
-
-def cut_power(cluster):
-    for host in cluster.hosts:
-        host.cut_power()
-    cluster.sleep(100)
-    for host in cluster.hosts:
-        host.power_on()
-    cluster.wait_steady()
-
-
-EVENTS = {
-    "crash": lambda cluster: container(cluster, "web").kill(),
-    "restart": lambda cluster: cluster.fairway("restart", "shop/web"),
-    "restart of the task": lambda cluster: cluster.fairway("restart", "shop/web.1"),
-    "stop and start": stop_and_start,
-    "reboot": lambda cluster: reboot(cluster, container(cluster, "web").host),
-    "power cut": cut_power,
-}
+from tests.simulated.lifecycle.app import DATA, SERVE, container, deploy, service
+from tests.simulated.lifecycle.files import EVENTS, cut_power, has, layers, save
 
 
 @pytest.mark.parametrize("host_count", [1, 3])
@@ -117,3 +77,14 @@ def test_a_host_that_stays_down_is_waited_for_only_a_while_and_keeps_the_files(c
     cluster.sleep(30)
     assert "fairway volume export shop/web.1@container" in cluster.fairway("why", ok=False).stdout
     cluster.fairway("volume", "rm", "shop/web.1@container")
+
+
+@pytest.mark.parametrize("delay_s", [0.0, 0.02, 0.3, 0.7])
+def test_data_outlast_a_power_cut_while_they_are_passed_on(one, delay_s):
+    deploy(one, web=service())
+    save(one)
+    (old := container(one, "web")).kill()
+    one.wait(lambda: old.id not in old.host.containerd.containers, "its container is removed")
+    one.sleep(delay_s)
+    cut_power(one)
+    assert has(one)

@@ -270,7 +270,7 @@ def _started_anew(volume: Volume, around: VolumeContext) -> Iterator[VolumeProbl
         yield VolumeProblem(
             kind="started-anew",
             level=WARNING,
-            message=f"its task has left {around.name_of(volume.node_id)} and started without these files, which it had "
+            message=f"its service runs without these files, which a task on {around.name_of(volume.node_id)} had "
             "written outside volumes",
             advice=f"save them with `fairway volume export {full_name(volume)} files.tar`, and then run "
             f"`fairway volume rm {full_name(volume)}`. A named volume keeps a task with its data",
