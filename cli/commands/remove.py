@@ -12,7 +12,7 @@ from cli.commands.stored import list_nodes
 from cli.commands.undo import announce_removal, list_trash, print_undo
 from cli.compose.project import Project
 from cli.compose_files import read_project
-from cli.connection import Cluster, connect
+from cli.connection import Cluster, connect, feature_level_of
 from cli.durations import option_duration_ms
 from cli.failure import (
     EXIT_FAILED,
@@ -194,7 +194,7 @@ def _volumes_of_paths(cluster: Cluster, operation: str, project: Project) -> lis
     )
     if not names or any(each.app.meta.name == app and each.app.lifetime_ms for each in list_apps(cluster)):
         return []
-    if cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()).cluster.feature_level < LAYER_LEVEL:
+    if feature_level_of(cluster, operation) < LAYER_LEVEL:
         return []
     output.warn(
         f"the data of bind mounts stay in {names_text(names, 'volumes')}; `fairway rm {app} --volumes` removes them"

@@ -316,7 +316,7 @@ def test_down_removes_the_app_of_this_folder_and_no_other(
     )
     going = {"app": "shop", "removing": True}
     staying = [{"app": "shop"}, going | {"app": "blog"}, going | {"copies": [{"node_id": "lost"}]}]
-    volumes = [[going], staying]
+    volumes = [[], [going], staying]
     shop.on("Inspect", lambda *_: control_pb2.InspectReply(volumes=volumes.pop(0)))
     ended = fairway("down", "-v")
     assert not volumes, "it waits until the data are deleted"
