@@ -18,4 +18,5 @@ SLOT_RUNS_LEVEL = 12  # one-off tasks on the volumes of a chosen slot
 TRASH_LEVEL = 13  # the trash, anonymous volumes in the store, the age of data
 LIFE_CYCLE_LEVEL = 14  # host names of slots, silent ports, stopped services
 LAYER_LEVEL = 15  # writable layers that pass from task to task
-FEATURE_LEVEL = 15
+ORDER_LEVEL = 16  # the order of a release, held schedules, grants for previews
+FEATURE_LEVEL = 16
