@@ -1162,6 +1162,7 @@ class DeployAppReply(_message.Message):
     URLS_FIELD_NUMBER: _builtins.int
     BACK_TO_FIELD_NUMBER: _builtins.int
     UNPROVEN_FIELD_NUMBER: _builtins.int
+    VERDICT_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     back_to: _builtins.int
     """of a rollback: as in Release"""
@@ -1177,6 +1178,10 @@ class DeployAppReply(_message.Message):
     def unproven(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """services of a release that is still under way"""
 
+    @_builtins.property
+    def verdict(self) -> _releases_pb2.Release:
+        """on its release so far, as CheckServing gives it; absent: the client must judge"""
+
     def __init__(
         self,
         *,
@@ -1186,10 +1191,11 @@ class DeployAppReply(_message.Message):
         urls: _abc.Iterable[_builtins.str] | None = ...,
         back_to: _builtins.int = ...,
         unproven: _abc.Iterable[_builtins.str] | None = ...,
+        verdict: _releases_pb2.Release | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "plan", b"plan"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "plan", b"plan", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "back_to", b"back_to", "plan", b"plan", "revision", b"revision", "unproven", b"unproven", "urls", b"urls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "back_to", b"back_to", "plan", b"plan", "revision", b"revision", "unproven", b"unproven", "urls", b"urls", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1222,6 +1228,7 @@ class AppView(_message.Message):
     JOB_DONE_COUNT_FIELD_NUMBER: _builtins.int
     TASK_UNREADY_COUNT_FIELD_NUMBER: _builtins.int
     SERVICE_STOPPED_COUNT_FIELD_NUMBER: _builtins.int
+    RELEASE_STATE_FIELD_NUMBER: _builtins.int
     service_count: _builtins.int
     task_running_count: _builtins.int
     """of services that run all the time"""
@@ -1232,6 +1239,8 @@ class AppView(_message.Message):
     task_unready_count: _builtins.int
     """of the running ones"""
     service_stopped_count: _builtins.int
+    release_state: _releases_pb2.Release.State.ValueType
+    """of its current release"""
     @_builtins.property
     def app(self) -> _objects_pb2.App: ...
     def __init__(
@@ -1245,10 +1254,11 @@ class AppView(_message.Message):
         job_done_count: _builtins.int = ...,
         task_unready_count: _builtins.int = ...,
         service_stopped_count: _builtins.int = ...,
+        release_state: _releases_pb2.Release.State.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "job_count", b"job_count", "job_done_count", b"job_done_count", "service_count", b"service_count", "service_stopped_count", b"service_stopped_count", "task_running_count", b"task_running_count", "task_unready_count", b"task_unready_count", "task_wanted_count", b"task_wanted_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "job_count", b"job_count", "job_done_count", b"job_done_count", "release_state", b"release_state", "service_count", b"service_count", "service_stopped_count", b"service_stopped_count", "task_running_count", b"task_running_count", "task_unready_count", b"task_unready_count", "task_wanted_count", b"task_wanted_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1616,6 +1626,8 @@ class SteerRolloutRequest(_message.Message):
         ROLL_BACK: SteerRolloutRequest._Action.ValueType  # 4
         ABORT: SteerRolloutRequest._Action.ValueType  # 5
         """roll back what is under way; refused where nothing is"""
+        CANCEL: SteerRolloutRequest._Action.ValueType  # 6
+        """ends the runs of a job or migration; needs feature level 16"""
 
     class Action(_Action, metaclass=_ActionEnumTypeWrapper): ...
     ACTION_UNSPECIFIED: SteerRolloutRequest.Action.ValueType  # 0
@@ -1626,17 +1638,22 @@ class SteerRolloutRequest(_message.Message):
     ROLL_BACK: SteerRolloutRequest.Action.ValueType  # 4
     ABORT: SteerRolloutRequest.Action.ValueType  # 5
     """roll back what is under way; refused where nothing is"""
+    CANCEL: SteerRolloutRequest.Action.ValueType  # 6
+    """ends the runs of a job or migration; needs feature level 16"""
 
     SERVICE_FIELD_NUMBER: _builtins.int
     ACTION_FIELD_NUMBER: _builtins.int
     TO_REVISION_FIELD_NUMBER: _builtins.int
     ALL_STEPS_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     action: Global___SteerRolloutRequest.Action.ValueType
     to_revision: _builtins.int
     """ROLL_BACK; 0: the last that worked"""
     all_steps: _builtins.bool
     """PROMOTE"""
+    run: _builtins.int
+    """CANCEL; 0: all that go on"""
     def __init__(
         self,
         *,
@@ -1644,10 +1661,11 @@ class SteerRolloutRequest(_message.Message):
         action: Global___SteerRolloutRequest.Action.ValueType = ...,
         to_revision: _builtins.int = ...,
         all_steps: _builtins.bool = ...,
+        run: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "all_steps", b"all_steps", "service", b"service", "to_revision", b"to_revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "all_steps", b"all_steps", "run", b"run", "service", b"service", "to_revision", b"to_revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

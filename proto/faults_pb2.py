@@ -35,25 +35,26 @@ try:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto_dot_permissions__pb2
 except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
+from proto import releases_pb2 as proto_dot_releases__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/faults.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\";\n\x0eReportedFaults\x12)\n\x06\x66\x61ults\x18\x01 \x03(\x0b\x32\x19.fairway.v1.ReportedFault\"C\n\rReportedFault\x12\x12\n\nsubject_id\x18\x01 \x01(\t\x12\x0f\n\x07planner\x18\x02 \x01(\t\x12\r\n\x05\x65rror\x18\x03 \x01(\t\"\xb7\x01\n\x0cPlannerFault\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\x12\n\nsubject_id\x18\x03 \x01(\t\x12\x14\n\x0csubject_kind\x18\x04 \x01(\t\x12\x0f\n\x07subject\x18\x05 \x01(\t\x12\x0f\n\x07planner\x18\x06 \x01(\t\x12\r\n\x05\x65rror\x18\x07 \x01(\t\x12\r\n\x05hosts\x18\x08 \x03(\t\x12\x10\n\x08\x62locking\x18\t \x01(\x08\"\"\n\x13\x43heckServingRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\"\xa9\x01\n\x11\x43heckServingReply\x12\x32\n\x05state\x18\x01 \x01(\x0e\x32#.fairway.v1.CheckServingReply.State\x12\x0e\n\x06\x65rrors\x18\x02 \x03(\t\x12\x10\n\x08warnings\x18\x03 \x03(\t\">\n\x05State\x12\x11\n\rSTATE_WAITING\x10\x00\x12\x10\n\x0cSTATE_SERVED\x10\x01\x12\x10\n\x0cSTATE_FAILED\x10\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/faults.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\x1a\x14proto/releases.proto\";\n\x0eReportedFaults\x12)\n\x06\x66\x61ults\x18\x01 \x03(\x0b\x32\x19.fairway.v1.ReportedFault\"C\n\rReportedFault\x12\x12\n\nsubject_id\x18\x01 \x01(\t\x12\x0f\n\x07planner\x18\x02 \x01(\t\x12\r\n\x05\x65rror\x18\x03 \x01(\t\"\xb7\x01\n\x0cPlannerFault\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\x12\n\nsubject_id\x18\x03 \x01(\t\x12\x14\n\x0csubject_kind\x18\x04 \x01(\t\x12\x0f\n\x07subject\x18\x05 \x01(\t\x12\x0f\n\x07planner\x18\x06 \x01(\t\x12\r\n\x05\x65rror\x18\x07 \x01(\t\x12\r\n\x05hosts\x18\x08 \x03(\t\x12\x10\n\x08\x62locking\x18\t \x01(\x08\"4\n\x13\x43heckServingRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x10\n\x07release\x18\xe8\x07 \x01(\x04\"\xe3\x01\n\x11\x43heckServingReply\x12\x32\n\x05state\x18\x01 \x01(\x0e\x32#.fairway.v1.CheckServingReply.State\x12\x0e\n\x06\x65rrors\x18\x02 \x03(\t\x12\x10\n\x08warnings\x18\x03 \x03(\t\x12%\n\x07verdict\x18\xe8\x07 \x01(\x0b\x32\x13.fairway.v1.Release\x12\x11\n\x08revision\x18\xe9\x07 \x01(\x04\">\n\x05State\x12\x11\n\rSTATE_WAITING\x10\x00\x12\x10\n\x0cSTATE_SERVED\x10\x01\x12\x10\n\x0cSTATE_FAILED\x10\x02\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.faults_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_REPORTEDFAULTS']._serialized_start=53
-  _globals['_REPORTEDFAULTS']._serialized_end=112
-  _globals['_REPORTEDFAULT']._serialized_start=114
-  _globals['_REPORTEDFAULT']._serialized_end=181
-  _globals['_PLANNERFAULT']._serialized_start=184
-  _globals['_PLANNERFAULT']._serialized_end=367
-  _globals['_CHECKSERVINGREQUEST']._serialized_start=369
-  _globals['_CHECKSERVINGREQUEST']._serialized_end=403
-  _globals['_CHECKSERVINGREPLY']._serialized_start=406
-  _globals['_CHECKSERVINGREPLY']._serialized_end=575
-  _globals['_CHECKSERVINGREPLY_STATE']._serialized_start=513
-  _globals['_CHECKSERVINGREPLY_STATE']._serialized_end=575
+  _globals['_REPORTEDFAULTS']._serialized_start=75
+  _globals['_REPORTEDFAULTS']._serialized_end=134
+  _globals['_REPORTEDFAULT']._serialized_start=136
+  _globals['_REPORTEDFAULT']._serialized_end=203
+  _globals['_PLANNERFAULT']._serialized_start=206
+  _globals['_PLANNERFAULT']._serialized_end=389
+  _globals['_CHECKSERVINGREQUEST']._serialized_start=391
+  _globals['_CHECKSERVINGREQUEST']._serialized_end=443
+  _globals['_CHECKSERVINGREPLY']._serialized_start=446
+  _globals['_CHECKSERVINGREPLY']._serialized_end=673
+  _globals['_CHECKSERVINGREPLY_STATE']._serialized_start=611
+  _globals['_CHECKSERVINGREPLY_STATE']._serialized_end=673
 # @@protoc_insertion_point(module_scope)

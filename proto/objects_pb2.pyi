@@ -176,6 +176,7 @@ from proto.registries_pb2 import RemoveRegistryRequest as RemoveRegistryRequest
 from proto.registries_pb2 import TagImageRequest as TagImageRequest
 from proto.registries_pb2 import UpdateRegistryReply as UpdateRegistryReply
 from proto.registries_pb2 import UpdateRegistryRequest as UpdateRegistryRequest
+from proto.rollouts_pb2 import Author as Author
 from proto.rollouts_pb2 import CHECK_STATE_BAD as CHECK_STATE_BAD
 from proto.rollouts_pb2 import CHECK_STATE_GOOD as CHECK_STATE_GOOD
 from proto.rollouts_pb2 import CHECK_STATE_UNSPECIFIED as CHECK_STATE_UNSPECIFIED
@@ -417,6 +418,7 @@ class App(_message.Message):
     LIFETIME_MS_FIELD_NUMBER: _builtins.int
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     EXPIRED_FIELD_NUMBER: _builtins.int
+    STARTING_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
     """counts deploys"""
     release: _builtins.int
@@ -435,6 +437,10 @@ class App(_message.Message):
     def origin(self) -> Global___Origin:
         """of the files that it was deployed from; absent: not known"""
 
+    @_builtins.property
+    def starting(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the services that its Transitions wait for; needs feature level 16"""
+
     def __init__(
         self,
         *,
@@ -445,10 +451,11 @@ class App(_message.Message):
         lifetime_ms: _builtins.int = ...,
         expires_unix_ms: _builtins.int = ...,
         expired: _builtins.bool = ...,
+        starting: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expired", b"expired", "expires_unix_ms", b"expires_unix_ms", "generation", b"generation", "lifetime_ms", b"lifetime_ms", "meta", b"meta", "origin", b"origin", "release", b"release"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expired", b"expired", "expires_unix_ms", b"expires_unix_ms", "generation", b"generation", "lifetime_ms", b"lifetime_ms", "meta", b"meta", "origin", b"origin", "release", b"release", "starting", b"starting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1362,7 +1369,7 @@ class JobRun(_message.Message):
         OUTCOME_SUCCEEDED: JobRun._Outcome.ValueType  # 1
         OUTCOME_FAILED: JobRun._Outcome.ValueType  # 2
         OUTCOME_STOPPED: JobRun._Outcome.ValueType  # 3
-        """in favour of another run"""
+        """in favour of another run, or by an operator"""
 
     class Outcome(_Outcome, metaclass=_OutcomeEnumTypeWrapper): ...
     OUTCOME_NONE: JobRun.Outcome.ValueType  # 0
@@ -1370,7 +1377,7 @@ class JobRun(_message.Message):
     OUTCOME_SUCCEEDED: JobRun.Outcome.ValueType  # 1
     OUTCOME_FAILED: JobRun.Outcome.ValueType  # 2
     OUTCOME_STOPPED: JobRun.Outcome.ValueType  # 3
-    """in favour of another run"""
+    """in favour of another run, or by an operator"""
 
     NUMBER_FIELD_NUMBER: _builtins.int
     MOMENT_UNIX_MS_FIELD_NUMBER: _builtins.int
@@ -1807,6 +1814,10 @@ class Service(_message.Message):
     RENEWED_GENERATION_FIELD_NUMBER: _builtins.int
     HOSTNAMES_FIELD_NUMBER: _builtins.int
     REMOVED_IN_ORDER_FIELD_NUMBER: _builtins.int
+    TRANSITION_FIELD_NUMBER: _builtins.int
+    MIGRATION_GENERATION_FIELD_NUMBER: _builtins.int
+    CANCELLED_GENERATION_FIELD_NUMBER: _builtins.int
+    SCHEDULE_PAUSED_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     """App's name"""
     generation: _builtins.int
@@ -1837,6 +1848,11 @@ class Service(_message.Message):
     """its tasks begin with new anonymous volumes; needs feature level 13"""
     removed_in_order: _builtins.bool
     """it is removed with a dependency or a dependant, and keeps its name until it is gone"""
+    migration_generation: _builtins.int
+    """its tasks up to this generation count as migrations, whatever waits for them"""
+    cancelled_generation: _builtins.int
+    """of a migration that is no job: this version does not run again"""
+    schedule_paused: _builtins.bool
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: the service's key in the file"""
@@ -1865,6 +1881,12 @@ class Service(_message.Message):
     def hostnames(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
         """by slot, of those whose tasks are forgotten; needs feature level 14"""
 
+    @_builtins.property
+    def transition(self) -> Global___Transition:
+        """These need feature level 16.
+        absent: its release has no step left for it
+        """
+
     def __init__(
         self,
         *,
@@ -1891,14 +1913,76 @@ class Service(_message.Message):
         renewed_generation: _builtins.int = ...,
         hostnames: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
         removed_in_order: _builtins.bool = ...,
+        transition: Global___Transition | None = ...,
+        migration_generation: _builtins.int = ...,
+        cancelled_generation: _builtins.int = ...,
+        schedule_paused: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "meta", b"meta", "rollout", b"rollout", "spec", b"spec", "traffic", b"traffic"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "meta", b"meta", "rollout", b"rollout", "spec", b"spec", "traffic", b"traffic", "transition", b"transition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "deployed", b"deployed", "generation", b"generation", "hostnames", b"hostnames", "image_digest", b"image_digest", "meta", b"meta", "next_run_unix_ms", b"next_run_unix_ms", "removed_in_order", b"removed_in_order", "removing", b"removing", "renewed_generation", b"renewed_generation", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "stopped", b"stopped", "stopped_generation", b"stopped_generation", "traffic", b"traffic", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "autoscaling", b"autoscaling", "cancelled_generation", b"cancelled_generation", "deployed", b"deployed", "generation", b"generation", "hostnames", b"hostnames", "image_digest", b"image_digest", "meta", b"meta", "migration_generation", b"migration_generation", "next_run_unix_ms", b"next_run_unix_ms", "removed_in_order", b"removed_in_order", "removing", b"removing", "renewed_generation", b"renewed_generation", "revisions", b"revisions", "rollout", b"rollout", "run_count", b"run_count", "runs", b"runs", "schedule_paused", b"schedule_paused", "scheduled_to_unix_ms", b"scheduled_to_unix_ms", "skipped", b"skipped", "spec", b"spec", "stopped", b"stopped", "stopped_generation", b"stopped_generation", "traffic", b"traffic", "transition", b"transition", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Service: _TypeAlias = Service  # noqa: Y015
+
+@_typing.final
+class Transition(_message.Message):
+    """what a service keeps of the release before, and what its new version waits for"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RETIRING_FIELD_NUMBER: _builtins.int
+    KEPT_GENERATION_FIELD_NUMBER: _builtins.int
+    KEPT_HTTP_FIELD_NUMBER: _builtins.int
+    KEPT_PORTS_FIELD_NUMBER: _builtins.int
+    AWAITED_PORTS_FIELD_NUMBER: _builtins.int
+    DEPENDS_ON_FIELD_NUMBER: _builtins.int
+    PREDECESSORS_FIELD_NUMBER: _builtins.int
+    retiring: _builtins.bool
+    """the release does not have it; it is removed when that has worked"""
+    kept_generation: _builtins.int
+    """the revision that schedules and one-off tasks still run; 0: it had none"""
+    @_builtins.property
+    def kept_http(self) -> _http_pb2.Http:
+        """its routes until the switch"""
+
+    @_builtins.property
+    def kept_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___PortSpec]:
+        """published in addition to those of its spec"""
+
+    @_builtins.property
+    def awaited_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___PortSpec]:
+        """of its spec, and not published yet"""
+
+    @_builtins.property
+    def depends_on(self) -> _containers.RepeatedCompositeFieldContainer[Global___Dependency]:
+        """in addition to those of its spec"""
+
+    @_builtins.property
+    def predecessors(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """retiring services that must end before it starts"""
+
+    def __init__(
+        self,
+        *,
+        retiring: _builtins.bool = ...,
+        kept_generation: _builtins.int | None = ...,
+        kept_http: _http_pb2.Http | None = ...,
+        kept_ports: _abc.Iterable[Global___PortSpec] | None = ...,
+        awaited_ports: _abc.Iterable[Global___PortSpec] | None = ...,
+        depends_on: _abc.Iterable[Global___Dependency] | None = ...,
+        predecessors: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_kept_generation", b"_kept_generation", "kept_generation", b"kept_generation", "kept_http", b"kept_http"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_kept_generation", b"_kept_generation", "awaited_ports", b"awaited_ports", "depends_on", b"depends_on", "kept_generation", b"kept_generation", "kept_http", b"kept_http", "kept_ports", b"kept_ports", "predecessors", b"predecessors", "retiring", b"retiring"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__kept_generation: _TypeAlias = _typing.Literal["kept_generation"]  # noqa: Y015
+    _WhichOneofArgType__kept_generation: _TypeAlias = _typing.Literal["_kept_generation", b"_kept_generation"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__kept_generation) -> _WhichOneofReturnType__kept_generation | None: ...
+
+Global___Transition: _TypeAlias = Transition  # noqa: Y015
 
 @_typing.final
 class Revision(_message.Message):

@@ -11,6 +11,7 @@ from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from proto import containers_pb2 as _containers_pb2
 from proto import nodes_pb2 as _nodes_pb2
 from proto import objects_pb2 as _objects_pb2
+from proto import rollouts_pb2 as _rollouts_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -93,29 +94,6 @@ class Release(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    @_typing.final
-    class Author(_message.Message):
-        DESCRIPTOR: _descriptor.Descriptor
-
-        KIND_FIELD_NUMBER: _builtins.int
-        NAME_FIELD_NUMBER: _builtins.int
-        ON_BEHALF_FIELD_NUMBER: _builtins.int
-        kind: _builtins.str
-        name: _builtins.str
-        on_behalf: _builtins.str
-        def __init__(
-            self,
-            *,
-            kind: _builtins.str = ...,
-            name: _builtins.str = ...,
-            on_behalf: _builtins.str = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "on_behalf", b"on_behalf"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
     META_FIELD_NUMBER: _builtins.int
     APP_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
@@ -159,7 +137,7 @@ class Release(_message.Message):
         """that its services use"""
 
     @_builtins.property
-    def author(self) -> Global___Release.Author:
+    def author(self) -> _rollouts_pb2.Author:
         """whose rights an automatic rollback has; absent for root on a voter"""
 
     @_builtins.property
@@ -186,7 +164,7 @@ class Release(_message.Message):
         networks: _abc.Mapping[_builtins.str, _containers_pb2.NetworkSpec] | None = ...,
         too_large: _builtins.bool = ...,
         actor: _builtins.str = ...,
-        author: Global___Release.Author | None = ...,
+        author: _rollouts_pb2.Author | None = ...,
         commit: Global___GitCommit | None = ...,
         roll_back_on_failure: _builtins.bool = ...,
         back_to: _builtins.int = ...,

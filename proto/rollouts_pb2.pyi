@@ -286,6 +286,9 @@ class Rollout(_message.Message):
     ACTOR_FIELD_NUMBER: _builtins.int
     OF_APP_FIELD_NUMBER: _builtins.int
     RESTART_OF_FIELD_NUMBER: _builtins.int
+    AUTHOR_FIELD_NUMBER: _builtins.int
+    REVERTING_FIELD_NUMBER: _builtins.int
+    REVERT_REFUSED_FIELD_NUMBER: _builtins.int
     state: Global___Rollout.State.ValueType
     generation: _builtins.int
     """what it brings"""
@@ -315,11 +318,18 @@ class Rollout(_message.Message):
     """with `back_to`: its whole app goes back to an earlier release"""
     restart_of: _builtins.int
     """the generation since which only restarts and edits of mounted files came; 0: this"""
+    reverting: _builtins.bool
+    """it has failed, and its automatic rollback is about to be judged"""
+    revert_refused: _builtins.bool
     @_builtins.property
     def failed_slots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def config(self) -> Global___UpdateConfig:
         """of a way back"""
+
+    @_builtins.property
+    def author(self) -> Global___Author:
+        """whose rights an automatic rollback has; absent for root on a voter"""
 
     def __init__(
         self,
@@ -342,14 +352,42 @@ class Rollout(_message.Message):
         actor: _builtins.str = ...,
         of_app: _builtins.bool = ...,
         restart_of: _builtins.int = ...,
+        author: Global___Author | None = ...,
+        reverting: _builtins.bool = ...,
+        revert_refused: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "config", b"config"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "back_to", b"back_to", "begun", b"begun", "check_message", b"check_message", "check_state", b"check_state", "config", b"config", "ended_unix_ms", b"ended_unix_ms", "failed_slots", b"failed_slots", "generation", b"generation", "message", b"message", "of_app", b"of_app", "reason", b"reason", "released", b"released", "restart_of", b"restart_of", "settled_unix_ms", b"settled_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state", "step", b"step"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "author", b"author", "back_to", b"back_to", "begun", b"begun", "check_message", b"check_message", "check_state", b"check_state", "config", b"config", "ended_unix_ms", b"ended_unix_ms", "failed_slots", b"failed_slots", "generation", b"generation", "message", b"message", "of_app", b"of_app", "reason", b"reason", "released", b"released", "restart_of", b"restart_of", "revert_refused", b"revert_refused", "reverting", b"reverting", "settled_unix_ms", b"settled_unix_ms", "started_unix_ms", b"started_unix_ms", "state", b"state", "step", b"step"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Rollout: _TypeAlias = Rollout  # noqa: Y015
+
+@_typing.final
+class Author(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    ON_BEHALF_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    name: _builtins.str
+    on_behalf: _builtins.str
+    def __init__(
+        self,
+        *,
+        kind: _builtins.str = ...,
+        name: _builtins.str = ...,
+        on_behalf: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "on_behalf", b"on_behalf"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Author: _TypeAlias = Author  # noqa: Y015
 
 @_typing.final
 class TrafficSplit(_message.Message):

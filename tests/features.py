@@ -72,7 +72,8 @@ FEATURES = {
     "releases": Feature(
         "deploys, rolling updates, rollbacks, previews and jobs",
         """releases deploy rollout jobs cron cli/git cli/origin workloads/commands orchestration/services state/services
-        overlapping_changes service_kinds steady_traffic system/application system/workloads promises disorder smoke""",
+        overlapping_changes service_kinds steady_traffic system/application system/workloads promises disorder smoke
+        system/pushes""",
     ),
     "routes": Feature(
         "HTTP and TCP routes, certificates and the mesh",

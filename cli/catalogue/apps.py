@@ -284,6 +284,25 @@ APPS: tuple[Command, ...] = (
         method="TriggerJob",
     ),
     Command(
+        "cancel",
+        "cli.commands.runs:cancel",
+        "End a running job or migration, without another try.",
+        ("fairway cancel shop/report", "fairway cancel shop/report --run 12"),
+        (
+            option("service", metavar="JOB"),
+            option(
+                "--run",
+                dest="run_number",
+                metavar="N",
+                default="",
+                help="number of the run (default: all that are in progress)",
+            ),
+            DETACH,
+            TIMEOUT,
+            OUTPUT,
+        ),
+    ),
+    Command(
         "ls",
         "cli.commands.apps:ls",
         "List apps.",
@@ -338,6 +357,13 @@ APPS: tuple[Command, ...] = (
         ),
         (
             flag("-f", "--follow", help="follow log output"),
+            option(
+                "--run",
+                dest="run_number",
+                metavar="N",
+                default="",
+                help="show one run of a job or migration: its number, or last",
+            ),
             option(
                 "-n",
                 "--tail",

@@ -60,14 +60,14 @@ SERVICES: tuple[Command, ...] = (
     Command(
         "service pause",
         "cli.commands.service:pause",
-        "Pause a rollout.",
+        "Pause a rollout, or the schedule of a job.",
         ("fairway service pause shop/web",),
         (_SERVICE, OUTPUT),
     ),
     Command(
         "service resume",
         "cli.commands.service:resume",
-        "Resume a paused rollout.",
+        "Resume a paused rollout or schedule.",
         ("fairway service resume shop/web",),
         (_SERVICE, DETACH, TIMEOUT, OUTPUT),
     ),

@@ -19,9 +19,11 @@ from cli.regions import about_region, is_not_found, peers_if_known, reading_regi
 from cli.targets import list_apps, resolve, resolve_all
 from proto import control_pb2, objects_pb2
 from proto.faults_pb2 import PlannerFault
+from proto.releases_pb2 import Release
 from proto.rules.faults import fault_message
 from proto.rules.metadata import ALL_TENANTS
 from proto.rules.primary import has_primary_probe, role_of
+from proto.rules.runs import run_number
 
 _SHOWN = ("below-replicas", "planner-failing")  # spec/alerts.py has these names, but is slow to load
 
@@ -49,13 +51,17 @@ def ls(options: argparse.Namespace) -> int:
             f"{view.job_done_count}/{view.job_count}" if view.job_count else "-",
             str(view.app.generation),
             words.age(view.app.meta.updated_unix_ms, now),
-            app_state(view, known),
+            app_state(view, known) + _release_note(view),
         ),
         lambda view: view.app.meta.tenant,
         lambda view: {"state": app_state(view, known)},
     )
     _mention_other_tenants(options, cluster, apps)
     return code
+
+
+def _release_note(view: control_pb2.AppView) -> str:
+    return f" (release {view.app.release} failed)" if view.release_state == Release.STATE_FAILED else ""
 
 
 def _mention_other_tenants(options: argparse.Namespace, cluster: Cluster, apps: Sequence[control_pb2.AppView]) -> None:
@@ -183,7 +189,7 @@ def print_tasks(
             task.status.message or task.desired_message,
         ]
         if wide:
-            row[5:5] = [task.meta.id, task.address or "-", str(task.run or "-"), task.spec.container.image]
+            row[5:5] = [task.meta.id, task.address or "-", _run_text(task), task.spec.container.image]
         row[4:4] = [role_of(task, task.spec) or "-"] * has_roles
         rows.append([task.meta.tenant, *row] if tenants else row)
     output.print_table(["TENANT", *headings] if tenants else headings, rows)
@@ -212,6 +218,10 @@ def _summarise_tasks(tasks: Sequence[objects_pb2.Task], *, tenants: bool) -> Non
         len(rows) > SUMMARY_ROWS_MAX
     )
     print(f"\n{more}To list tasks, name a service or add -o wide.")
+
+
+def _run_text(task: objects_pb2.Task) -> str:
+    return "-" if restarts_always(task) else str(run_number(task))
 
 
 def _ready_word(task: objects_pb2.Task) -> str:

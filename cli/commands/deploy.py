@@ -31,6 +31,7 @@ from cli.shipping.sending import ship
 from cli.targets import release_number
 from cli.transport.call_errors import refused_key
 from proto import control_pb2
+from proto.releases_pb2 import Release
 from proto.rules.levels import (
     LAYER_LEVEL,
     LIFE_CYCLE_LEVEL,
@@ -188,6 +189,8 @@ def following_of(
 ) -> Following:
     name = request.app.name
     changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
+    # A script that names services or its own time to settle asks for less, or more, than the release's outcome.
+    is_judged = settle_ms is None and set(reply.verdict.changed) <= request.app.services.keys()
     return Following(
         f"deploy {name}",
         control_pb2.ListTasksRequest(app=name, all=True),
@@ -198,6 +201,7 @@ def following_of(
         settle_ms / 1000 if settle_ms is not None else None,
         reply.unproven,
         only_services=bool(request.only_services),
+        verdict=reply.verdict if is_judged else Release(),
     )
 
 

@@ -40,6 +40,7 @@ def _service_row(view: control_pb2.ServiceView) -> tuple[str, ...]:
     published = ", ".join(port_words(port) for port in service.spec.ports if port.published)
     changed = words.age(service.meta.updated_unix_ms, time.time_ns() // 1_000_000)
     tasks = "stopped" if service.stopped else f"{view.ready} ready, {wanted_words(service.spec)}"
+    tasks += ", paused" * service.schedule_paused + ", to be removed" * service.transition.retiring
     return full_name(view), tasks, service.spec.container.image, published or "-", changed
 
 
@@ -138,7 +139,7 @@ def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest
         print(reply.message)
     for warning in reply.warnings:
         output.warn(warning)
-    if not done or options.detach or service.stopped:
+    if not done or options.detach or service.stopped or is_job(service):
         return EXIT_OK
     tasks = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name, all=True)
     going_back = request.action in (_Request.ROLL_BACK, _Request.ABORT)

@@ -91,7 +91,7 @@ def describe(view: control_pb2.ServiceView) -> list[tuple[str, str]]:
         f"{words.size(resources.memory_reserved_bytes)} memory" if resources.memory_reserved_bytes else "",
     ]
     rows = [
-        ("Service", f"{service.app}/{service.meta.name}" + (" (removing)" if service.removing else "")),
+        ("Service", f"{service.app}/{service.meta.name}" + _leaving_note(service)),
         ("Id", service.meta.id),
         ("Image", container.image + (f" ({service.image_digest})" if service.image_digest else "")),
         ("Command", " ".join([*container.entrypoint.values, *container.command.values])),
@@ -183,3 +183,9 @@ def _endpoint_words(endpoint: objects_pb2.Endpoint, view: control_pb2.ServiceVie
     weight = f" (weight {endpoint.weight})" if endpoint.weight else ""
     states = ((endpoint.standby, " (standby)"), (not endpoint.ready, " (not ready)"), (endpoint.primary, " (primary)"))
     return with_ipv6(endpoint.address, view) + weight + next((text for holds, text in states if holds), "")
+
+
+def _leaving_note(service: objects_pb2.Service) -> str:
+    if service.transition.retiring:
+        return " (no longer in its app; removed when a release has worked)"
+    return " (removing)" if service.removing else ""

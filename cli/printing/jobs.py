@@ -51,6 +51,11 @@ def schedule_words(service: objects_pb2.Service, held: bool = False) -> str:
     following = (
         f"next at {words.timestamp(service.next_run_unix_ms)}" if service.next_run_unix_ms else "no next run yet"
     )
+    if service.schedule_paused:
+        following = f"paused until `fairway service resume {service.app}/{service.meta.name}`"
+    elif service.transition.HasField("kept_generation"):
+        following = "on its previous version" if service.transition.kept_generation else "held"
+        following += " until the release has started"
     return f"{schedule.cron} ({schedule.time_zone or 'UTC'}), {HELD_BACK if held else following}"
 
 

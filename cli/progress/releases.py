@@ -48,7 +48,7 @@ def follow_deploy(
     rollback`, so the deploy is done only when the cluster has judged its release."""
     app, number = reply.app.meta.name, reply.app.release
     rolls_back = rolls_back and bool(following.changed)
-    if rolls_back:
+    if rolls_back:  # a leader before 0.17.0 gives no verdict
         following = replace(following, confirm=lambda deadline_s: _wait_judged(cluster, following, number, deadline_s))
     try:
         code = following.follow(cluster, timeout_ms, Live(stream), done)
@@ -86,7 +86,9 @@ def follow_rollback(cluster: Cluster, reply: control_pb2.DeployAppReply, timeout
     app = reply.app.meta.name
     tasks = control_pb2.ListTasksRequest(app=app, all=True)
     changed = {each.service for each in reply.plan.changes if each.action != control_pb2.ServiceChange.UNCHANGED}
-    following = Following(f"rollback {app}", tasks, reply.revision, changed, generation=reply.app.generation)
+    following = Following(
+        f"rollback {app}", tasks, reply.revision, changed, generation=reply.app.generation, verdict=reply.verdict
+    )
     return following.follow(cluster, timeout_ms, Live(stream), f"Rolled back {app} to release {reply.back_to}")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
 from cli.connection import Cluster
 from cli.failure import (
@@ -28,14 +28,17 @@ from cli.progress.serving import check_serving
 from cli.progress.settling import Settling
 from cli.progress.stages import Line, Progress, deploy_progress, ended, reason
 from cli.progress.tasks import WaitedTooLong, watch_tasks
+from cli.progress.verdict import Verdict
 from proto import control_pb2, host_pb2, objects_pb2
 from proto.faults_pb2 import CheckServingReply
+from proto.releases_pb2 import Release
 from spec.formatting import names_text
 
 LINES_MAX = 10
 LINE_BYTES_MAX = 1_000  # shown of one
 READ_SECONDS_MAX = 5.0
 CHECK_AGAIN_S = 0.5
+_FAILING = ("failed", "back")
 
 
 class ServicesFailed(CommandFailed):
@@ -62,6 +65,7 @@ class Following:
     only_changed: bool = False  # of the other services, wait only for those that the changed ones depend on
     only_services: bool = False  # wait for none but `services`
     stops: bool = False  # `services` are to be stopped
+    verdict: Release = field(default_factory=Release)  # the leader's, so far; without a state, the client judges
     confirm: Callable[[float], None] = lambda _deadline_s: None  # a last step before it is called done
 
     def follow(self, cluster: Cluster, timeout_ms: int, live: Live, done: str) -> int:
@@ -70,9 +74,11 @@ class Following:
         took longer than the timeout."""
         started = time.monotonic()
         app = self.request.app
+        verdict = Verdict(cluster, app, self.verdict)
         try:
-            self._wait(cluster, started + timeout_ms / 1000, live)
-            self.confirm(started + timeout_ms / 1000)
+            self._wait(cluster, started + timeout_ms / 1000, live, verdict)
+            if not verdict.has_worked:
+                self.confirm(started + timeout_ms / 1000)
         except WaitedTooLong:
             live.give_up()
             waited = words.exact_duration(timeout_ms)
@@ -89,7 +95,7 @@ class Following:
         print(f"{done} in {time.monotonic() - started:.1f}s.", file=live.stream)
         return EXIT_OK
 
-    def _wait(self, cluster: Cluster, deadline_s: float, live: Live) -> None:
+    def _wait(self, cluster: Cluster, deadline_s: float, live: Live, verdict: Verdict) -> None:
         """Returns when all is done and has settled. Raises WaitedTooLong, CommandFailed."""
         unsettled = {*self.changed, *self.unproven}  # and those that are recovering from earlier failures
         settling = Settling(unsettled, self.settle_s)
@@ -97,13 +103,15 @@ class Following:
         settles_s: float | None = None  # all is ready, and nobody needs to look again before then
         earlier: set[str] | None = None
         serving: tuple[Line, ...] = ()  # the app's own line, once the wait has come to its routes and ports
+        only_old_left = False
         while True:
             until_s = deadline_s if settles_s is None else min(settles_s, deadline_s)
             try:
                 for reply in watch_tasks(cluster, f"watch {self.request.app}", self.request, until_s, LOOK_AGAIN_S):
                     if reply.revision < self.revision:  # a follower that has not heard of it yet
                         continue
-                    self._check_ours(reply)
+                    if self._ends_early(reply, verdict):
+                        return
                     if earlier is None:
                         earlier = self._earlier_tasks(reply)
                         unsettled.update(
@@ -116,17 +124,28 @@ class Following:
                     settled_s = settling.settled_at_s(reply, now_s)
                     settles_s = settled_s if progress.done else None
                     is_settled, shown = settles_s is not None and settles_s <= now_s, progress
+                    verdict.poll(now=is_settled or any(line.mark in _FAILING for line in progress.lines))
+                    only_old_left = (
+                        verdict.has_worked and self._awaited(deploy_progress(_without_old(reply)), reply).done
+                    )
                     if not is_settled and (unstable := settling.unstable(now_s)):
                         shown = self._awaited(deploy_progress(reply, self.changed, earlier, unstable), reply)
                     failures.report(reply)
                     live.show(Progress((*shown.lines, *serving)))
                     if self._is_held_by_fault(progress, reply):
                         self._check_serving(cluster)
+                    progress = _as_judged(progress, verdict)
                     if progress.failed or self._is_hopeless(progress, reply):
                         raise self._failure(cluster, failures, progress, reply)
+                    if verdict.has_failed and reply.revision >= verdict.revision and not _goes_back(progress, reply):
+                        if any(line.mark in _FAILING for line in progress.lines):
+                            raise self._failure(cluster, failures, progress, reply)
+                        raise CommandFailed(self.operation, harmless(verdict.release.message), EXIT_TASKS_FAILED)
                     if self.stops and progress.done:
                         return
-                    if is_settled:
+                    if is_settled and not verdict.allows_success:
+                        settles_s = time.monotonic() + CHECK_AGAIN_S
+                    elif is_settled:
                         line = self._serving_line(cluster)
                         if serving or line.mark != "done":
                             serving = (line,)
@@ -137,9 +156,28 @@ class Following:
                     if settles_s != before_s:
                         break  # to look until another time
             except WaitedTooLong:
+                if settles_s is None and only_old_left:
+                    output.warn(
+                        f"the release has worked, but old tasks are still stopping: fairway ps {self.request.app}"
+                    )
+                    return
                 if settles_s is None or settles_s > deadline_s:
                     raise
                 settles_s = None  # one more listing: this process may have stalled, or lost its watch
+
+    def _ends_early(self, reply: control_pb2.ListTasksReply, verdict: Verdict) -> bool:
+        """Returns whether the release had worked before somebody changed the app. Raises CommandFailed if not."""
+        try:
+            self._check_ours(reply)
+        except CommandFailed as failure:
+            verdict.poll(now=True)
+            if verdict.has_failed and failure.exit_code == EXIT_OVERTAKEN:
+                raise CommandFailed(self.operation, harmless(verdict.release.message), EXIT_TASKS_FAILED) from None
+            if not (verdict.has_worked and any(each.deployed > self.generation for each in reply.services)):
+                raise
+            output.warn(failure.message)
+            return True
+        return False
 
     def _earlier_tasks(self, first: control_pb2.ListTasksReply) -> set[str]:
         """Returns the ids of the tasks whose count of failures is not this command's doing."""
@@ -229,12 +267,30 @@ class Following:
         if line.mark == "failed":
             why = "; ".join(line.reasons) or "tasks ended and are not to be restarted"
             message = f"{line.name}: {why}{_waiting(line, reply)}; see: fairway logs {app}/{line.name}"
-            failed = {each.name for each in progress.lines if each.mark in ("failed", "back")}
+            failed = {each.name for each in progress.lines if each.mark in _FAILING}
             return ServicesFailed(self.operation, message, failed)
         if line.mark == "back":
             message = f"{line.name} was rolled back: {'; '.join(line.reasons) or 'by an operator'}"
             return CommandFailed(self.operation, message, EXIT_ROLLED_BACK)
         return CommandFailed(self.operation, f"{line.name}: {'; '.join(line.reasons) or 'paused'}", EXIT_PAUSED)
+
+
+def _as_judged(progress: Progress, verdict: Verdict) -> Progress:
+    """Takes back the failures that only the client sees."""
+    is_open = {line.name for line in progress.lines if line.mark == "failed" and verdict.decides(line.name)}
+    return Progress(tuple(replace(line, mark="going") if line.name in is_open else line for line in progress.lines))
+
+
+def _goes_back(progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
+    going = {line.name for line in progress.lines if line.mark == "going"}
+    return any(each.rollout.back_to and not each.rollout.of_app for each in reply.services if each.meta.name in going)
+
+
+def _without_old(reply: control_pb2.ListTasksReply) -> control_pb2.ListTasksReply:
+    return control_pb2.ListTasksReply(
+        services=[each for each in reply.services if not (each.removing or each.transition.retiring)],
+        tasks=[task for task in reply.tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING],
+    )
 
 
 class _Failures:
@@ -270,7 +326,10 @@ def _waiting(failed: Line, reply: control_pb2.ListTasksReply) -> str:
     waiting = [
         service
         for service in reply.services
-        if any(dependency.service == failed.name for dependency in service.spec.depends_on)
+        if any(
+            dependency.service == failed.name
+            for dependency in (*service.spec.depends_on, *service.transition.depends_on)
+        )
         and not any(task.service_id == service.meta.id and _runs_as_new(task, service) for task in reply.tasks)
     ]
     if not waiting:

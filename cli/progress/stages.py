@@ -67,6 +67,12 @@ def deploy_progress(
         if each.spec.job.once and not each.removing and len(services) > 1:
             continue  # a task of `fairway run` belongs to no release
         tasks = by_service.get(each.meta.id, [])
+        if each.transition.retiring and not each.stopped and len(services) > 1:
+            lines.append(_retirement_line(each, tasks))
+            continue
+        if 0 < each.cancelled_generation == each.generation and not (each.removing or each.stopped):
+            lines.append(Line(each.meta.name, "failed", "cancelled", ("an operator has cancelled it",)))
+            continue
         if each.stopped and not each.removing:
             lines.append(_stop_line(each, tasks))
             continue
@@ -75,7 +81,19 @@ def deploy_progress(
         if each.HasField("rollout") and not each.removing and not (kept and len(kept) == len(_slots(each, tasks))):
             line = with_rollout(line, each, each.meta.name in changed)
         lines.append(line if stable or line.mark != "done" else replace(line, mark="going"))
+    if any(line.mark not in ("going", "done") for line in lines):  # then no removal follows
+        retiring = {each.meta.name for each in services if each.transition.retiring}
+        lines = [replace(line, mark="done") if line.name in retiring else line for line in lines]
     return Progress(tuple(lines))
+
+
+def _retirement_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> Line:
+    name = service.meta.name
+    if (service.skipped or job_lines.is_job(service)) and not all(map(ended, tasks)):
+        return Line(name, "done", f"stays until its run has ended; `fairway cancel {service.app}/{name}` ends it")
+    if service.skipped:
+        return Line(name, "done", "not run again")
+    return Line(name, "going", "stays until the release has worked")
 
 
 def _stop_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> Line:
@@ -172,7 +190,7 @@ def job_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task], number
         why = _reasons(task for task in its if task.status.state != objects_pb2.TASK_STATE_RUNNING)
     older = (task for task in tasks if task.generation != service.generation and task.node_id and not ended(task))
     if mark == "going" and not (why or number) and (at_work := next(older, None)) is not None:
-        why = (f"waits for the run at work; `fairway task stop {service.app}/{at_work.meta.name}` ends it",)
+        why = (f"waits for the run at work; `fairway cancel {service.app}/{at_work.service}` ends it",)
     return Line(service.meta.name, mark, text, why)
 
 

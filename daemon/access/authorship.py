@@ -8,6 +8,7 @@ from daemon.access.leftovers import COMMANDS
 from daemon.node.identity.certificates import PeerIdentity
 from proto.objects_pb2 import Service
 from proto.releases_pb2 import Release
+from proto.rollouts_pb2 import Author
 from raft.schema import kind_of_message
 from raft.store import Store
 from raft.transaction import TransactionBuilder
@@ -17,15 +18,19 @@ _WITH_CREATOR = frozenset(kind_of_message(kind).table for kind in COMMANDS)
 
 def set_actor(builder: TransactionBuilder, store: Store, actor: str, peer: PeerIdentity | None) -> None:
     """Sets the actor of each new service version, for `service history`, and of what `auth revoke` lists."""
+    author = Author(kind=peer.kind.value, name=peer.name, on_behalf=peer.on_behalf) if peer is not None else None
     for change in builder.changes(store.get, ("services",)):
         before, after = cast(Service | None, change.before), cast(Service | None, change.after)
         if after is not None and (before is None or before.generation != after.generation):
             (after.rollout if after.rollout.generation == after.generation else after).actor = actor
+            may_revert = after.spec.update.failure_action or after.spec.rollout.HasField("check")
+            if author is not None and may_revert and after.rollout.generation == after.generation:
+                after.rollout.author.CopyFrom(author)
             builder.amend(after)
     for change in builder.changes(store.get, ("releases",)):
         release = cast(Release, change.after)
-        if change.before is None and release.roll_back_on_failure and peer is not None:
-            release.author.CopyFrom(Release.Author(kind=peer.kind.value, name=peer.name, on_behalf=peer.on_behalf))
+        if change.before is None and release.roll_back_on_failure and author is not None:
+            release.author.CopyFrom(author)
             builder.amend(release)
     for change in builder.changes(store.get, _WITH_CREATOR):
         old, new = cast(Any, change.before), cast(Any, change.after)

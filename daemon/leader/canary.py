@@ -8,10 +8,7 @@ from dataclasses import dataclass, field
 from daemon.leader.load_weights.controller import Loads
 from daemon.leader.orchestration.services.autoscale_loads import LoadSmoother
 from daemon.leader.orchestration.services.canary import CanaryVerdict, evaluate_canary
-from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.leader.writer import Writer
-from daemon.node.errors import Refused
-from daemon.state.allocator import LeasePool
 from daemon.state.draft import Draft
 from daemon.state.services import has_active_canary_check
 from proto import objects_pb2 as objects
@@ -56,18 +53,10 @@ class CanaryHistory:
 
 
 def _roll_back(draft: Draft, service: objects.Service, words: str) -> None:
-    """Rolls back to the previous revision, or fails the rollout if that is refused."""
-    try:
-        revision = find_revision(service)
-        _, changes = plan_revert(draft.store, LeasePool(draft.store), service, revision, draft.now_unix_ms, words)
-    except Refused as refused:
-        if service.rollout.state == objects.Rollout.STATE_FAILED:
-            return
-        after = draft.edit(service)
-        after.rollout.state = objects.Rollout.STATE_FAILED
-        after.rollout.message = f"{words}; {refused.message}"
-    else:
-        changes.into(draft)
+    """Asks for the rollback, which daemon/workloads/releases/reverts.py makes, unless that was refused already."""
+    if not (service.rollout.revert_refused and service.rollout.state == objects.Rollout.STATE_FAILED):
+        rollout = draft.edit(service).rollout
+        rollout.reverting, rollout.message = True, words
 
 
 class CanaryController:

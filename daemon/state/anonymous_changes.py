@@ -13,6 +13,7 @@ from daemon.state.images import image_of_digest, scopes_for
 from daemon.state.services import has_own_volumes, is_job
 from daemon.state.task_spec import named_mounts
 from daemon.state.tasks import alive, wanted
+from daemon.state.transitions import is_leaving
 from daemon.state.trash import entries_of_app, has_trash, removal_of
 from proto.objects_pb2 import App, Image, Mount, Service, Volume
 from proto.releases_pb2 import Loss
@@ -40,7 +41,7 @@ def anonymous_losses(draft: Draft) -> Iterator[Loss]:
         name, before = after.meta.name, draft.store.get(Service, after.meta.id)
         if before is None or before.removing:
             continue
-        if after.removing:
+        if is_leaving(after):
             targets = {each.anonymous.target for each in ending_with(draft, after) if not each.anonymous.blank}
             yield from (data_loss(name, target, _REMOVED) for target in sorted(targets))
         elif before.generation != after.generation:
@@ -63,7 +64,7 @@ def _successors(draft: Draft, volume: Volume, services: Iterable[Service]) -> It
     owner = deepcopy(volume.anonymous)
     for service in sorted(services, key=lambda each: each.meta.name):
         targets = anonymous_targets(service.spec.container.mounts, image_of(draft, service).volumes)
-        if owner.target in targets and not (owner.blank or service.removing or is_job(service.spec)):
+        if owner.target in targets and not (owner.blank or is_leaving(service) or is_job(service.spec)):
             owner.service = service.meta.name
             yield owner.service, f"{volume.app}/{anonymous_name(owner)}"
 
@@ -75,7 +76,7 @@ def image_of(draft: Draft, service: Service) -> Image:
 def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterator[str]:
     if before is not None and not has_trash(draft.store):
         yield from _before_upgrade(draft, before, after)
-    if after.removing:
+    if is_leaving(after):
         if volumes := ending_with(draft, after):
             yield _REMOVED
             yield from itertools.islice(_if_renamed(draft, after, volumes), ADVISED_MAX)

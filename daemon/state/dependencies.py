@@ -6,12 +6,14 @@ depends on it, the new web service waits for the new migration, and the old one 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 
 from daemon.state.draft import Draft
+from daemon.state.migrations import earlier_migration, is_cancelled, migration_wait
 from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import assigned, done_well, kept, serving, succeeded, wanted
+from daemon.state.tasks import assigned, done_well, ended, kept, serving, succeeded, wanted
 from proto import objects_pb2 as objects
 from proto.rules.primary import has_primary_probe, is_ready_for_clients
 
@@ -21,14 +23,53 @@ FindService = Callable[[str], objects.Service | None]
 TasksOf = Callable[[str], Sequence[objects.Task]]
 
 
+def sibling(draft: Draft, service: objects.Service, name: str) -> objects.Service | None:
+    stored = draft.store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
+    return draft.get(objects.Service, stored.meta.id) if stored is not None else None
+
+
 def dependency_wait(draft: Draft, service: objects.Service) -> str | None:
-    """Returns a message naming the dependency that the service's current version waits for, or None."""
+    """Returns a message naming what the service's current version waits for, or None."""
+    if (task := earlier_migration(draft, service)) is not None:
+        return migration_wait(task)
+    if waiting := waits_for(service, partial(sibling, draft, service), draft.tasks_of):
+        return waiting
+    for other in filter(None, (sibling(draft, service, name) for name in service.transition.predecessors)):
+        if not (other.removing and all(map(ended, draft.tasks_of(other.meta.id)))):
+            return f"waits until service {other.meta.name} has stopped"
+    return None
 
-    def find(name: str) -> objects.Service | None:
-        stored = draft.store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
-        return draft.get(objects.Service, stored.meta.id) if stored is not None else None
 
-    return waits_for(service, find, draft.tasks_of)
+def all_dependencies(service: objects.Service) -> list[objects.Dependency]:
+    return [*service.spec.depends_on, *service.transition.depends_on]
+
+
+def migrations_of(services: Mapping[str, objects.Service]) -> set[str]:
+    """Returns the names of those of an app's services for whose completion another one waits."""
+    dependencies = (each for service in services.values() for each in service.spec.depends_on)
+    return {each.service for each in dependencies if each.condition == each.CONDITION_COMPLETED} & services.keys()
+
+
+def has_completed(service: objects.Service, tasks: Sequence[objects.Task]) -> bool:
+    """Returns whether the service's current version has run to its end."""
+    if is_job(service.spec):
+        fresh = (run for run in service.runs if run.generation == service.generation)
+        return any(run.outcome == objects.JobRun.OUTCOME_SUCCEEDED for run in fresh)
+    # A service that runs again and again has completed once one of its past runs has.
+    whole = (task for task in tasks if not (task.interrupted and task.by_service_stop))
+    slots = {task.slot for task in whole if succeeded(task) and task.generation == service.generation}
+    return len(slots) >= max(service.spec.replicas, 1) and not is_cancelled(service)
+
+
+def unfinished_migrations(services: Mapping[str, objects.Service], tasks_of: TasksOf) -> set[str]:
+    """Returns the names of an app's migrations that have yet to work."""
+
+    def is_due(service: objects.Service) -> bool:
+        tasks = tasks_of(service.meta.id)
+        is_idle = service.skipped or service.spec.HasField("schedule") or _is_inactive(service, tasks)
+        return not (is_idle or has_completed(service, tasks))
+
+    return {name for name in migrations_of(services) if is_due(services[name])}
 
 
 def is_awaited(name: str, specs: Iterable[objects.ServiceSpec]) -> bool:
@@ -41,7 +82,10 @@ def started_generations(service: objects.Service, tasks: Iterable[objects.Task])
     """Returns the generations of which a task has been assigned a host. Replacements of these wait for no
     dependency; a generation that never began waits like the current one. After a stop, the current one begins anew."""
     anew = service.generation if service.stopped_generation else 0
-    return frozenset(task.generation for task in tasks if assigned(task) and (wanted(task) or task.generation != anew))
+    started = {task.generation for task in tasks if assigned(task) and (wanted(task) or task.generation != anew)}
+    if is_job(service.spec) and service.transition.kept_generation:
+        started.add(service.transition.kept_generation)
+    return frozenset(started)
 
 
 def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) -> str | None:
@@ -51,7 +95,7 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
     task on a host is never held back again: when a dependency fails later, its dependents stay up. Only a stop
     of the service makes it wait again.
     """
-    if not service.spec.depends_on:
+    if not (dependencies := all_dependencies(service)):
         return None
     there = [task for task in tasks_of(service.meta.id) if assigned(task)]
     is_approved = any(task.generation == service.generation for task in there) or (
@@ -59,7 +103,9 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
     )
     if is_approved and (not service.stopped_generation or any(map(wanted, there))):
         return None
-    for dependency in _through_migrations(service, find) if is_approved else service.spec.depends_on:
+    if service.transition.retiring and not is_approved:
+        return None if is_job(service.spec) else "is not started, since the app no longer has this service"
+    for dependency in _through_migrations(service, find) if is_approved else dependencies:
         other = find(dependency.service)
         if other is None or other.removing or other.skipped:
             continue  # nothing to wait for
@@ -128,16 +174,13 @@ def _reason(
     """Returns why the service waits for this dependency; empty if the condition is met."""
     current = [task for task in tasks if wanted(task) and task.generation == other.generation]
     failed = ""
-    if dependency.condition == objects.Dependency.CONDITION_COMPLETED and is_job(other.spec):
+    if dependency.condition == objects.Dependency.CONDITION_COMPLETED:
+        done, state = has_completed(other, tasks), "completed"
         fresh = [run for run in other.runs if run.generation == other.generation]
-        done, state = any(run.outcome == objects.JobRun.OUTCOME_SUCCEEDED for run in fresh), "completed"
         if fresh and fresh[-1].outcome == objects.JobRun.OUTCOME_FAILED:
             failed = f", which has failed: {fresh[-1].message}"
-    elif dependency.condition == objects.Dependency.CONDITION_COMPLETED:
-        # A dependency that runs again and again has completed once one of its past runs has.
-        whole = (task for task in tasks if not (task.interrupted and task.by_service_stop))
-        slots = {task.slot for task in whole if succeeded(task) and task.generation == other.generation}
-        done, state = len(slots) >= max(other.spec.replicas, 1), "completed"
+        elif is_cancelled(other):
+            failed = ", which was cancelled"
     elif dependency.condition == objects.Dependency.CONDITION_HEALTHY:
         # An update takes the primary last, so that may still be of the version before.
         has_primary = any(serving(task) and is_ready_for_clients(task.status, spec_of(task)) for task in tasks)

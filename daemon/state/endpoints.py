@@ -21,6 +21,7 @@ from daemon.state.services import gets_traffic, is_job, is_scaled_to_zero, metri
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, ended, kept, wanted
 from daemon.state.templates import render_hostname
+from daemon.state.transitions import as_published
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from proto.http_pb2 import Canary
@@ -137,7 +138,7 @@ def frontend_of(store: Store, service: objects.Service) -> objects.Frontend | No
         name: network_of(store, service.meta.tenant, service.app, service.spec, name) for name in service.spec.networks
     }
     network_ids = {name: network.meta.id for name, network in found.items() if network is not None}
-    frontend = frontend_with(service, network_ids, export_of(store, service))
+    frontend = frontend_with(as_published(service), network_ids, export_of(store, service))
     if service.removing:
         _unpublish(frontend)
     if service.spec.HasField("stateful"):

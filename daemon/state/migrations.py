@@ -2,29 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterator
 
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
+from daemon.state.stop_order import dependencies_of, needs_of
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import alive, assigned
+from daemon.state.tasks import age_key, assigned, ended
+from daemon.state.transitions import is_leaving
 from proto.objects_pb2 import TASK_STATE_RUNNING, RestartPolicy, Service, Task
+from raft.store import Store
 
 START_MS_MAX = 30_000  # without progress; a task that cannot start holds up nothing
+CANCELLED = "an operator has cancelled it"
 
 
-def is_migration(draft: Draft, service: Service) -> bool:
+def is_migration(store: Store, service: Service) -> bool:
     """Returns whether another service waits for this one to complete."""
-    return bool(draft.store.table(Service).grouped(_awaited, (service.meta.tenant, service.app, service.meta.name)))
+    return bool(store.table(Service).grouped(_awaited, (service.meta.tenant, service.app, service.meta.name)))
 
 
 def is_migrating(draft: Draft, task: Task) -> bool:
-    """Returns whether the task is a migration's, may have begun, and is to end by itself."""
-    if not (alive(task) and assigned(task)):
+    """Returns whether the task is a migration's, may have begun, and has not ended."""
+    if ended(task) or not assigned(task):
         return False
     if spec_of(task).restart.condition == RestartPolicy.CONDITION_ANY and not is_job(spec_of(task)):
         return False
-    if not is_migration(draft, draft.get(Service, task.service_id) or Service()):
+    service = draft.get(Service, task.service_id) or Service()
+    if task.generation > service.migration_generation and not is_migration(draft.store, service):
         return False
     until_unix_ms = task.meta.updated_unix_ms + START_MS_MAX
     if may_start := task.status.state < TASK_STATE_RUNNING and draft.now_unix_ms < until_unix_ms:
@@ -32,9 +37,50 @@ def is_migrating(draft: Draft, task: Task) -> bool:
     return may_start or task.status.state >= TASK_STATE_RUNNING
 
 
-def earlier_migration(draft: Draft, service: Service, tasks: Iterable[Task]) -> Task | None:
-    """Returns a task of an earlier version that must end before the service's present version starts."""
-    return next((each for each in tasks if each.generation != service.generation and is_migrating(draft, each)), None)
+def migrations_at_work(draft: Draft, tenant: str, app: str) -> Iterator[tuple[Service, Task]]:
+    for service in sorted(draft.store.table(Service).grouped(_app_if_finite, (tenant, app)), key=_name):
+        if service.migration_generation or is_migration(draft.store, service):
+            tasks = sorted(draft.tasks_of(service.meta.id), key=age_key)
+            yield from ((service, task) for task in tasks if is_migrating(draft, task))
+
+
+def earlier_migration(draft: Draft, service: Service) -> Task | None:
+    """Returns a task that must end before this migration starts: one of its earlier version, or of another migration
+    that a deploy has replaced or removed."""
+    is_awaited = is_migration(draft.store, service)
+    if is_awaited or service.migration_generation:
+        for other, task in migrations_at_work(draft, service.meta.tenant, service.app):
+            is_outdated = task.generation != other.generation or is_leaving(other)
+            if is_outdated and (is_awaited or other.meta.id == service.meta.id):
+                return task
+    return None
+
+
+def dependent_migration(draft: Draft, service: Service) -> Task | None:
+    """Returns a migration at work that depends on this service, as on its database."""
+    for _, task in migrations_at_work(draft, service.meta.tenant, service.app):
+        services = draft.store.table(Service).by("app", (service.meta.tenant, service.app))
+        needs = needs_of([(task.service, spec_of(task)), *((each.meta.name, each.spec) for each in services)])
+        if service.meta.name in dependencies_of(task.service, needs):
+            return task
+    return None
+
+
+def migration_wait(task: Task) -> str:
+    return f"waits for the migration at work; `fairway cancel {task.app}/{task.service}` ends it"
+
+
+def is_cancelled(service: Service) -> bool:
+    return 0 < service.cancelled_generation == service.generation
+
+
+def _name(service: Service) -> str:
+    return service.meta.name
+
+
+def _app_if_finite(service: Service) -> list[tuple[str, str]]:
+    may_end = is_job(service.spec) or service.spec.restart.condition != RestartPolicy.CONDITION_ANY
+    return [(service.meta.tenant, service.app)] if may_end or service.migration_generation else []
 
 
 def _awaited(service: Service) -> list[tuple[str, str, str]]:

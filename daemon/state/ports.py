@@ -25,6 +25,7 @@ from daemon.state.allocator import (
 )
 from daemon.state.network_grants import PortGrants
 from daemon.state.quota import check_ports, ports_of_tenant, quota_of
+from daemon.state.transitions import in_transition
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import caller_view, unfiltered
@@ -119,13 +120,19 @@ class PortLeases:
             ):
                 continue
             held.setdefault(port.port[:2], []).append((lease.holder_id, port))
+        app = self._services[0].meta.tenant, self._services[0].app
+        for other in unfiltered(self._store).table(objects.Service).where(in_transition):
+            if (other.meta.tenant, other.app) != app:  # a kept port may have passed its lease on
+                for kept in map(host_port, other.transition.kept_ports):
+                    held.setdefault(kept[:2], []).append((other.meta.id, PortLease(kept, "")))
         return held
 
     def _releases_port(self, holder_id: str, leaving: Set[str]) -> bool:
         holder = self._store.get(objects.Service, holder_id)
         if holder is None:  # another tenant's service keeps its lease until it is gone
             return holder_id not in unfiltered(self._store).table(objects.Service)
-        return holder.removing or holder_id in leaving
+        retires_here = holder.transition.retiring and holder.app == self._services[0].app
+        return holder.removing or retires_here or holder_id in leaving
 
     def _taken(self, service: objects.Service, port: HostPort, holder_id: str) -> Refused:
         holder = caller_view(self._store).get(objects.Service, holder_id)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.transitions import is_leaving
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from raft.store import Store
@@ -26,7 +27,7 @@ def services_of(store: Store, app: objects.App) -> dict[str, objects.Service]:
 
 
 def is_released(service: objects.Service) -> bool:
-    return not service.removing and not service.spec.job.once
+    return not is_leaving(service) and not service.spec.job.once
 
 
 def find_release(store: Store, app: objects.App, number: int = 0) -> Release:
@@ -86,3 +87,8 @@ def release_number_of(releases: Sequence[Release], service: objects.Service, gen
     while generation > min(numbers, default=generation) and generation not in numbers:
         generation = min(back_to.get(generation) or generation, generation - 1)
     return numbers.get(generation, 0)
+
+
+def current_release(store: Store, app: objects.App) -> Release:
+    """Returns an empty release if the app has none."""
+    return store.table(Release).unique("name", (*key_of(app), str(app.release))) or Release()

@@ -9,6 +9,7 @@ from daemon.state.domains import Domains
 from daemon.state.host_listeners import listener_at, program_of
 from daemon.state.route_ca import route_ca_problem
 from daemon.state.tenants import grant_hint, isolated_tenant, isolated_tenants
+from daemon.state.transitions import as_published, in_transition
 from net.proxy.web_page import page_frontends
 from proto import objects_pb2 as objects
 from proto.http_pb2 import Http, Issuer, Route
@@ -39,8 +40,16 @@ def serves_ingress(node: objects.Node) -> bool:
 
 
 def routed_services(store: Store) -> list[objects.Service]:
-    """Returns the services that have routes, and Fairway's web page in the form of a service."""
-    return store.table(objects.Service).where(has_routes) + _page_services(store)
+    """Returns the services with the routes that are in force, and Fairway's web page in the form of a service."""
+    return [*published_routes(store), *_page_services(store)]
+
+
+def published_routes(store: Store) -> Iterator[objects.Service]:
+    return filter(has_routes, map(as_published, store.table(objects.Service).where(_may_have_routes)))
+
+
+def _may_have_routes(service: objects.Service) -> bool:
+    return has_routes(service) or in_transition(service)
 
 
 def wildcards_with_tls(services: Iterable[objects.Service]) -> set[tuple[str, str]]:
@@ -102,7 +111,10 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
         for each in everybody
         if not each.removing
         and not ((each.meta.tenant, each.app) == (tenant, app) and (whole_app or each.meta.name in specs))
+        and not each.transition.retiring
     ]
+    changing = unfiltered(store).table(objects.Service).where(in_transition)
+    others += (as_published(each) for each in changing if (each.meta.tenant, each.app) != (tenant, app))
     routed = [each for each in others if each.spec.http.routes]
     if publishing and routed:
         whose = next((f"app {each.app}" for each in routed if _is_named(store, each)), "another app")

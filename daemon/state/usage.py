@@ -13,6 +13,7 @@ from daemon.state.disk_use import written_bytes
 from daemon.state.quota import disk_bytes, excess, ports_of_tenant, quota_of, used_by_tasks
 from daemon.state.stored_bytes import added_bytes, stored_bytes
 from daemon.state.tenants import isolated_tenant, tenant_of
+from daemon.state.transitions import is_leaving
 from proto import objects_pb2 as objects
 from raft.schema import meta_of
 from raft.store import Change, Store
@@ -52,7 +53,7 @@ class TenantObjects:
 
 
 def _routes(held: TenantObjects) -> int:
-    services = (each for each in held.all(objects.Service) if not each.removing)
+    services = (each for each in held.all(objects.Service) if not is_leaving(each))
     return sum(len(hosts_of(route)) for service in services for route in service.spec.http.routes)
 
 
@@ -79,7 +80,7 @@ def disk_refusal(store: Store, tenant: str, more_bytes: int) -> str:
 
 
 def _tasks_asked_for(held: TenantObjects) -> int:
-    specs = (each.spec for each in held.all(objects.Service) if not each.removing)
+    specs = (each.spec for each in held.all(objects.Service) if not is_leaving(each))
     return sum(min(tasks_max(spec), spec.job.parallelism or REPLICAS_MAX) for spec in specs)
 
 
@@ -87,7 +88,7 @@ def _tasks_asked_for(held: TenantObjects) -> int:
 _COUNTED: dict[str, tuple[Any, Callable[[TenantObjects], int]]] = {
     "disk_bytes": ((objects.Volume, objects.Service), _disk_bytes),
     "networks": (objects.Network, lambda held: len(held.all(objects.Network))),
-    "services": (objects.Service, lambda held: sum(not each.removing for each in held.all(objects.Service))),
+    "services": (objects.Service, lambda held: sum(not is_leaving(each) for each in held.all(objects.Service))),
     "routes": (objects.Service, _routes),
     "files": (
         objects.TaskFile,

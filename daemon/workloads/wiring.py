@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from daemon.access.on_behalf import admit_rollback
+from daemon.access.on_behalf import admit
 from daemon.agent import project_file_access
 from daemon.leader.loops import Loop, changes_to
 from daemon.server.api.control.apps import ControlApps
@@ -30,7 +30,7 @@ from daemon.workloads.images.blob_sending import BlobSender
 from daemon.workloads.images.missing.controller import MissingImageController
 from daemon.workloads.images.unused.controller import remove_unused_images
 from daemon.workloads.previews.controller import expiry_loop
-from daemon.workloads.releases.controller import release_loop
+from daemon.workloads.releases.controller import release_loop, revert_loop
 from daemon.workloads.trash.controller import refill_loop, trash_loop
 from daemon.workloads.variables.controller import sealing_loop
 
@@ -44,7 +44,11 @@ def apps(parts: Parts) -> Iterator[Feature]:
 def releases(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is not None:
         yield Feature(
-            leader_loops=lambda leading: [release_loop(voter, admit_rollback), expiry_loop(leading.writer)],
+            leader_loops=lambda leading: [
+                release_loop(voter, admit),
+                revert_loop(leading.writer, admit),
+                expiry_loop(leading.writer),
+            ],
             control_handlers=[ControlReleases()],
         )
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from daemon.leader.liveness.plan import LivenessSignals
+from daemon.leader.orchestration.services.rollout import is_reverting
 from daemon.leader.orchestration.work_queue import WorkQueue
 from daemon.leader.reports.plan import plan_reports
 from daemon.leader.reports.task_status import StatusMerge
@@ -18,6 +19,7 @@ from daemon.state.draft import Draft
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, ended, gone, serving
 from daemon.workloads.deploy.plan import plan_deploy
+from daemon.workloads.releases.reverts import plan_automatic_revert
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport, TaskReport
@@ -117,6 +119,9 @@ class ClusterModel:
         self.work_queue.committed(planned)
         if len(planned.builder):
             self.apply(planned.builder)
+        for service in self.store.table(objects.Service).where(is_reverting):
+            draft = Draft(self.store, self.now_unix_ms, self.new_id)
+            self.apply(transaction_of(plan_automatic_revert, draft, service.meta.id, lambda into, _, plan: plan(into)))
         return planned
 
     def host_step(self, only: Iterable[str] | None = None) -> int:

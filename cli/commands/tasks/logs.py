@@ -10,6 +10,7 @@ import time
 import zlib
 from collections.abc import Iterator
 
+from cli.commands.runs import task_ids_of_run
 from cli.connection import Cluster, connect
 from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
@@ -30,6 +31,8 @@ Lines = tuple[host_pb2.LogChunk, list[host_pb2.LogLine]]  # a chunk, and those o
 def logs(options: argparse.Namespace) -> int:
     _search(options)
     cluster = connect(options)
+    if options.run_number and len(options.targets) != 1:
+        raise CommandFailed("--run", "name one job or migration", EXIT_USAGE)
     here = None if options.targets else deployed_app_here(cluster, "logs")
     options.targets = [here.name] if here else resolve_all(cluster, "logs", options.targets)
     printer, request = Printer(options), log_request(options)
@@ -58,6 +61,8 @@ def log_request(options: argparse.Namespace) -> control_pb2.LogsRequest:
 
 
 def read_lines(options: argparse.Namespace, cluster: Cluster, request: control_pb2.LogsRequest) -> Iterator[Lines]:
+    if options.run_number:
+        request.target, *request.targets[:] = task_ids_of_run(cluster, options.targets[0], options.run_number)
     since = request.since_unix_ms
     places: dict[str, LogPlace] = {}  # by task
 

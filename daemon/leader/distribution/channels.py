@@ -16,6 +16,7 @@ from daemon.node.host.policies import policy_of_service, policy_value
 from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
 from daemon.state.routes import serves_ingress
 from daemon.state.task_spec import spec_of
+from daemon.state.transitions import is_balanced
 from net.firewall.policy import matches
 from net.model import Frontend
 from net.policy import Policy, Selector
@@ -193,7 +194,7 @@ def _with_sides(service: objects.Service | None) -> tuple[_Service | None, _Side
 def _service(service: objects.Service | None) -> _Service | None:
     if service is None:
         return None
-    meta, routes = service.meta, service.spec.http.routes
+    meta, routes = service.meta, [*service.spec.http.routes, *service.transition.kept_http.routes]
     named = Frontend(
         service_id=meta.id,
         service=meta.name,
@@ -203,7 +204,7 @@ def _service(service: objects.Service | None) -> _Service | None:
         labels=tuple(sorted(meta.labels.items())),
     )
     targets = {name for route in routes for _, name, _ in targets_of(route, meta.name)}
-    published = any(port.published and port.mode != objects.PortSpec.MODE_HOST for port in service.spec.ports)
+    published = any(map(is_balanced, (*service.spec.ports, *service.transition.kept_ports)))
     proxied = routes or service.spec.HasField("export")  # the hosts that serve routes are the gateways too
     return _Service(named, published, frozenset(targets | {meta.name} if proxied else ()))
 

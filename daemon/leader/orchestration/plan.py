@@ -30,6 +30,7 @@ from daemon.leader.orchestration.services.steady_state import PendingWork, can_p
 from daemon.leader.orchestration.services.stopping import finish_start, stop_service
 from daemon.state.companions import is_companion
 from daemon.state.draft import Draft
+from daemon.state.migrations import is_cancelled
 from daemon.state.services import is_job
 from proto import objects_pb2 as objects
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
@@ -122,7 +123,7 @@ def _plan_one_service(
         remove_orphans(draft, service_id, nodes)
     elif service.removing:
         remove_service(draft, service, nodes)
-    elif service.stopped:
+    elif service.stopped or is_cancelled(service):
         stop_service(draft, service, nodes)
     elif is_job(service.spec):
         plan_job(draft, resolve_image(draft, finish_start(draft, service)), nodes)

@@ -21,7 +21,8 @@ from daemon.monitoring.health.volumes import volume_problems
 from daemon.node.host import conditions
 from daemon.state import constraints
 from daemon.state.constraints import misfit
-from daemon.state.dependencies import waits_for
+from daemon.state.dependencies import all_dependencies, waits_for
+from daemon.state.migrations import CANCELLED, is_cancelled, is_migration
 from daemon.state.primaries import primaries, why_without_primary
 from daemon.state.releases import failed_and_taken_back
 from daemon.state.routes import has_routes
@@ -72,7 +73,7 @@ def _health_of(service: objects.Service, context: HealthContext) -> ServiceHealt
 
 def _dependencies(service: objects.Service, context: HealthContext) -> Iterator[ServiceHealth]:
     """Yields the health of each service in `depends_on` that exists and was not skipped by a rollback."""
-    found = (context.sibling(service, each.service) for each in service.spec.depends_on)
+    found = (context.sibling(service, each.service) for each in all_dependencies(service))
     return (_health_of(each, context) for each in found if each is not None and not each.skipped)
 
 
@@ -106,12 +107,16 @@ def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[
 
 def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     service, own = health.service, health.service.meta.id
+    is_down = health.is_down and not is_migration(context.store, service)  # its dependants are, if they cannot start
 
-    def problem(name: str, trouble: ServiceProblem, critical: bool = health.is_down, **more: Any) -> Problem:
+    def problem(name: str, trouble: ServiceProblem, critical: bool = is_down, **more: Any) -> Problem:
         node = context.name_of(trouble.task.node_id) if trouble.task is not None else ""
         found = Problem(name, service, trouble.message, trouble.advice, critical, task=trouble.task, node=node, **more)
         return replace(found, since_unix_ms=trouble.since_unix_ms)
 
+    if is_cancelled(service):
+        yield problem(names.JOB_FAILED, ServiceProblem(CANCELLED, "deploy again, or roll the app back"), critical=False)
+        return
     planned, causes = _outside_causes(health, context) if health.unready or health.crashes else (False, [])
     if oom := health.oom_kill():
         yield problem(names.OOM_KILL, oom)
@@ -273,10 +278,14 @@ def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | No
     """Reports a new version that waits for a dependency while the old one runs. If that fails, it is stuck."""
     store, service = context.store, health.service
     find, tasks_of = partial(context.sibling, service), partial(store.table(objects.Task).by, "service")
-    if not health.ready or not (why := waits_for(service, find, tasks_of)):
+    if not health.ready or service.transition.retiring or not (why := waits_for(service, find, tasks_of)):
         return None
     healths = _dependencies(service, context)
-    failed = [each.service for each in healths if each.failed_run() or (each.is_down and not _is_starting(each))]
+    failed = [
+        each.service
+        for each in healths
+        if each.failed_run() or is_cancelled(each.service) or (each.is_down and not _is_starting(each))
+    ]
     return Problem(
         names.ROLLOUT_STUCK,
         service,

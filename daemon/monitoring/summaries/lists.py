@@ -17,6 +17,7 @@ from daemon.monitoring.summaries.yielding import Yielder
 from daemon.network.ingress.listing import list_routes
 from daemon.network.ingress.route_names import RouteNames
 from daemon.state import lookup
+from daemon.state.releases import current_release
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, ended, is_history
@@ -237,6 +238,8 @@ class ListBuilder:
         found = filter(None, map(self.problems.worst, parts))
         worst = min(found, key=lambda each: (-each.state, each.subject.meta.name), default=None)
         problem = f"{worst.subject.meta.name}: {worst.one_line_reason}" if worst else ""
+        if (release := current_release(self.store, app)).state == release.STATE_FAILED and worst:
+            problem = f"release {release.number} has failed; {problem}"
         return _row(app, problem, state=self.problems.state(parts), app_summary=details)
 
     def _service_row(self, service: objects.Service) -> Summary:

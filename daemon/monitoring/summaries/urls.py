@@ -7,6 +7,7 @@ from functools import cached_property
 
 from daemon.state.routes import has_routes, wildcards_with_tls
 from daemon.state.tasks import serving
+from daemon.state.transitions import is_leaving
 from proto import objects_pb2 as objects
 from proto.summaries_pb2 import ServiceUrl
 from raft.store import Store
@@ -29,7 +30,7 @@ class Urls:
     def of(self, services: Iterable[objects.Service]) -> list[ServiceUrl]:
         """Returns routes that lead to tasks, then published ports, then routes that the proxy answers itself."""
         found: dict[str, tuple[int, str]] = {}
-        for service in sorted((each for each in services if not each.removing), key=lambda each: each.meta.name):
+        for service in sorted((each for each in services if not is_leaving(each)), key=lambda each: each.meta.name):
             for rank, url in (*self._of_routes(service), *((1, url) for url in self._of_ports(service))):
                 found.setdefault(url, (rank, service.meta.name))
         first = sorted(found, key=lambda url: found[url][0])[:URLS_MAX]

@@ -11,7 +11,7 @@ from daemon.state.level import require_level
 from daemon.state.tenants import isolated_tenant, tenant_of
 from daemon.state.webhooks import tenant_host_problem
 from proto import objects_pb2 as objects
-from proto.http_pb2 import Http, JwtAuth
+from proto.http_pb2 import Http, JwtAuth, Route
 from proto.key_sets_pb2 import KeySet
 from proto.rules.levels import MONITORING_LEVEL
 from raft.store import Store
@@ -45,8 +45,12 @@ def check_auth(store: Store, tenant: str, app: str, https: Mapping[str, Http], c
         raise Refused(f"the routes of a tenant can fetch keys from {TENANT_KEY_SETS_MAX} URLs", Kind.EXHAUSTED)
 
 
+def _routes_of(service: objects.Service) -> list[Route]:
+    return [*service.spec.http.routes, *service.transition.kept_http.routes]
+
+
 def _fetches_keys(service: objects.Service) -> bool:
-    return any(route.jwt_auth.url for route in service.spec.http.routes)
+    return any(route.jwt_auth.url for route in _routes_of(service))
 
 
 def wanted_key_sets(store: Store, without: tuple[str, str] | None = None) -> dict[Key, JwtAuth]:
@@ -54,7 +58,7 @@ def wanted_key_sets(store: Store, without: tuple[str, str] | None = None) -> dic
     found = [
         ((tenant_of(service), key_set_name(route.jwt_auth)), route.jwt_auth)
         for service in store.table(objects.Service).where(_fetches_keys)
-        for route in service.spec.http.routes
+        for route in _routes_of(service)
         if route.jwt_auth.url and (tenant_of(service), service.app) != without
     ]
     return dict(sorted(found, key=lambda each: -(each[1].refresh_ms or REFRESH_MS)))

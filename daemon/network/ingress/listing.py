@@ -5,6 +5,7 @@ from __future__ import annotations
 from daemon.network.ingress.auth import key_set_problem
 from daemon.network.ingress.route_names import RouteNames
 from daemon.state.endpoints import endpoint_of, frontend_of
+from daemon.state.transitions import as_published
 from net.proxy.table import Entry, certified_as, route_table, tls_of, withheld_names
 from net.proxy.web_page import WEB_PAGE, page_endpoints, page_frontends
 from proto import http_pb2 as http
@@ -62,7 +63,7 @@ def is_served_by_others(store: Store, host: str) -> bool:
 
 
 def _table(store: Store) -> dict[str, list[Entry]]:
-    routed = (frontend_of(store, each) for each in store.table(objects.Service) if each.spec.http.routes)
+    routed = (frontend_of(store, each) for each in store.table(objects.Service) if as_published(each).spec.http.routes)
     clusters = store.table(objects.Cluster) if store is unfiltered(store) else ()  # the page belongs to no tenant
     return route_table([*filter(None, routed), *(each for one in clusters for each in page_frontends(one))])
 

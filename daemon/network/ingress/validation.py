@@ -22,6 +22,7 @@ from daemon.node.config.settings import proxy_settings
 from daemon.node.errors import Kind, Refused, about
 from daemon.node.identity.file_sealing import content_of
 from daemon.state.tenants import isolated_tenant
+from daemon.state.transitions import is_leaving
 from daemon.workloads.commands.network_checks import check_network, has_rules
 from daemon.workloads.deploy.checks import check_app
 from net.proxy.model import DesiredProxy, ProxySettings
@@ -78,7 +79,7 @@ async def validate_app(context: VoterContext, app: control.AppSpec, only: Collec
     tenant, services = app.tenant or DEFAULT_TENANT, dict(app.services)
     if chosen := with_dependencies(services, only):
         stored = context.store.table(objects.Service).by("app", (tenant, app.name))
-        services |= {each.meta.name: each.spec for each in stored if not (each.removing or each.meta.name in chosen)}
+        services |= {each.meta.name: each.spec for each in stored if not (is_leaving(each) or each.meta.name in chosen)}
     used, contents = await _validate(context, tenant, app.name, services, given)
     return certificate_warnings(context.store, used, contents.get, clock.unix_ms())
 
@@ -89,7 +90,7 @@ async def validate_version(context: VoterContext, file: objects.TaskFile, conten
     table, tenant, key = context.store.table(objects.Service), file.meta.tenant, (file.kind, file.meta.name)
     users = (each for each in table if any((one.kind, one.name) == key for one in proxy_files(each.spec.http)))
     for app in sorted({each.app for each in users if each.meta.tenant == tenant}):
-        specs = {each.meta.name: each.spec for each in table.by("app", (tenant, app)) if not each.removing}
+        specs = {each.meta.name: each.spec for each in table.by("app", (tenant, app)) if not is_leaving(each)}
         used, contents = await _validate(context, tenant, app, specs, {key: content})
         changed = (tls for tls in used if key in ((each.kind, each.name) for each in (tls.certificate, tls.key)))
         warnings += certificate_warnings(context.store, changed, contents.get, clock.unix_ms())

@@ -8,10 +8,14 @@ from daemon.leader.orchestration.services.job_runs import begin_run, going
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.variable_sealing import NO_CIPHER, VariableCipher
 from daemon.node.ids import id_of
+from daemon.state.dependencies import unfinished_migrations
 from daemon.state.disk_use import is_disk_stopped
 from daemon.state.draft import Draft
+from daemon.state.migrations import is_cancelled
+from daemon.state.releases import is_released
 from daemon.state.services import ONCE_SUFFIX, has_own_volumes, is_job
 from daemon.state.tasks import ended, named_volumes, next_restart, succeeded, wanted
+from daemon.state.transitions import drop_kept_version, kept_version
 from daemon.state.variables import owner_of_variables
 from daemon.state.volumes import spec_of_slot
 from proto import control_pb2 as control
@@ -33,6 +37,7 @@ def settle_runs(before: objects.Service, after: objects.Service) -> None:
     """Resets the times of a changed schedule, and clears the runs of a non-job. Changes `after` in place."""
     if not is_job(after.spec):
         after.ClearField("runs")
+    after.schedule_paused &= after.spec.HasField("schedule") and not before.removing
     if before.spec.schedule != after.spec.schedule or before.removing or not after.spec.HasField("schedule"):
         after.scheduled_to_unix_ms = after.next_run_unix_ms = 0
 
@@ -43,6 +48,8 @@ def rerun_reasons(service: objects.Service, tasks: Iterable[objects.Task]) -> li
         runs = [run for run in service.runs if run.generation == service.generation]
         failed = bool(runs) and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED
         return ["its last run has failed"] if failed and not service.spec.HasField("schedule") else []
+    if is_cancelled(service):
+        return ["its last run was cancelled"]
     over = (task for task in tasks if wanted(task) and ended(task) and task.generation == service.generation)
     given_up = any(not succeeded(task) and next_restart(task, 0) is None for task in over)
     return ["its last task has failed"] if given_up else []
@@ -63,8 +70,28 @@ def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
             f"job {name} is running (run {runs[-1].number}); wait for its end: fairway ps {name}", Kind.NOT_POSSIBLE
         )
     after = draft.edit(service)
-    begin_run(after, draft.now_unix_ms)
+    version = _version_to_run(draft, service)
+    if version is service and not service.transition.retiring:
+        if (
+            service.transition.HasField("kept_generation")
+            and not service.spec.depends_on
+            and _is_migrating(draft, service)
+        ):
+            raise Refused(f"job {name} is new, and the migration of its release has not worked yet", Kind.NOT_POSSIBLE)
+        drop_kept_version(after)
+    begin_run(after, draft.now_unix_ms).generation = version.generation
     return after
+
+
+def _version_to_run(draft: Draft, service: objects.Service) -> objects.Service:
+    """Returns the service as it was before its release, until the migrations of that have worked."""
+    kept = kept_version(draft.store, service)
+    return kept if kept is not None and (service.transition.retiring or _is_migrating(draft, service)) else service
+
+
+def _is_migrating(draft: Draft, service: objects.Service) -> bool:
+    services = draft.store.table(objects.Service).by("app", (service.meta.tenant, service.app))
+    return bool(unfinished_migrations({each.meta.name: each for each in services if is_released(each)}, draft.tasks_of))
 
 
 def plan_run_once(
@@ -78,6 +105,7 @@ def plan_run_once(
     name = f"{service.app}/{service.meta.name}"
     if service.removing:
         raise Refused(f"service {name} is being removed", Kind.NOT_POSSIBLE)
+    service = _version_to_run(draft, service)
     # No task uses the volumes of a slot that was stopped for filling them, and they may have to be cleaned up.
     tasks = draft.store.table(objects.Task).by("service", service.meta.id)
     stopped = {task.slot for task in tasks if wanted(task) and is_disk_stopped(task)}

@@ -38,6 +38,8 @@ def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects
             if is_global(service.spec)
             else f"{how} set in the Compose file: change it there and deploy"
         )
+        if service.spec.HasField("schedule") and not replicas:
+            why = f"to hold its schedule, run `fairway service pause {service.app}/{service.meta.name}`"
         raise Refused(f"service {service.app}/{service.meta.name} cannot be scaled: {why}", Kind.NOT_POSSIBLE)
     if service.spec.HasField("autoscale"):
         low, high = service.spec.autoscale.replicas_min, service.spec.autoscale.replicas_max
@@ -130,6 +132,7 @@ def mark_removing(draft: Draft, services: Sequence[objects.Service]) -> list[obj
     marked = [draft.edit(service) for service in services if not service.removing]
     for service in marked:
         service.removing = True
+        service.ClearField("transition")
         service.removed_in_order = service.meta.name in needed or not needs[service.meta.name].isdisjoint(needs)
     return marked
 

@@ -15,6 +15,7 @@ from daemon.state.backups import policy_of
 from daemon.state.data_changes import data_warnings, renamed_app, renamed_volumes
 from daemon.state.draft import Draft
 from daemon.state.quota import check_volumes
+from daemon.state.releases import is_released
 from daemon.state.routes import check_routes
 from daemon.state.storage_changes import change_storage
 from daemon.workloads.commands.quotas import quota_warnings
@@ -232,7 +233,7 @@ class _Deploy:
 
     def _settle_origin(self, given: objects.Origin) -> None:
         services = self.store.table(objects.Service).by("app", self.key)
-        running = {each.meta.name: each.spec for each in services if not each.removing and not each.spec.job.once}
+        running = {each.meta.name: each.spec for each in services if is_released(each)}
         known = self.stored_app.origin
         self.other_project = not same_project(known, given, running, self.whole.services)
         self.stored_app.origin.CopyFrom(given if self.other_project else remembered(known, given))

@@ -2,7 +2,7 @@
 
 Unchanged services are left untouched. A change that needs new tasks increments the service's generation; changes of
 replicas, labels, balancing and floating addresses do not. Services that are no longer in the app are marked as being
-removed; the orchestrator stops their tasks and deletes them.
+removed when order.py allows it; the orchestrator then stops their tasks and deletes them.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
+from itertools import filterfalse
 
 from daemon.leader.orchestration.services.revisions import start_rollout
 from daemon.node.identity.variable_sealing import VariableCipher, is_sealed
@@ -19,6 +20,7 @@ from daemon.state.host_listeners import check_listeners
 from daemon.state.ports import PortLeases, settle_vip
 from daemon.state.releases import key_of
 from daemon.state.services import is_global, is_job, slots_of
+from daemon.state.transitions import is_leaving
 from daemon.state.variables import owner_of_variables, variable_changes, without_variables
 from daemon.workloads.commands.jobs import completion_changes, rerun_reasons, settle_runs
 from daemon.workloads.commands.restart import dependencies_first, restarted_with, with_restart
@@ -26,9 +28,11 @@ from daemon.workloads.commands.services import mark_removing
 from daemon.workloads.commands.stopping import mark_started
 from daemon.workloads.deploy.diff import image_change, outline_of, spec_changes
 from daemon.workloads.deploy.networks import new_meta, set_labels
+from daemon.workloads.deploy.order import Order
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.rules.levels import WORKLOADS_LEVEL
+from proto.rules.levels import ORDER_LEVEL, WORKLOADS_LEVEL
+from raft.cluster_level import feature_level_of
 from spec.kinds import Pairs
 from spec.levels import levels_needed
 
@@ -50,6 +54,7 @@ class ServiceChanges:
     recreated: Container[str] = ()  # names of services that start from their images again
     starts_stopped: bool = False
     keeps_others: bool = False  # those that `app` lacks
+    is_rollback: bool = False
 
     def __post_init__(self) -> None:
         self.store = self.draft.store
@@ -69,8 +74,13 @@ class ServiceChanges:
             else:
                 self._create(name)
         self.reply.changes.sort(key=lambda change: change.service)
-        for service in mark_removing(self.draft, removed):
-            service.deployed = self.stored_app.generation
+        if self.stored_app.release and feature_level_of(self.store) >= ORDER_LEVEL:
+            dropped = {service.meta.name for service in removed}
+            Order(self.draft, self.stored_app, self.app.services, dropped, self.is_rollback).plan()
+        else:
+            mark_removing(self.draft, removed)
+        for service in filterfalse(is_leaving, removed):
+            self.draft.edit(service).deployed = self.stored_app.generation
             self.reply.changes.add(
                 action=Change.REMOVE, service=service.meta.name, replicas_before=self._count(service.spec)
             )
@@ -133,6 +143,9 @@ class ServiceChanges:
         after.removing = after.removed_in_order = False
         after.skipped = self.is_skipped(name)
         of_spec, quiet_reasons = spec_changes(before.spec, spec)
+        if before.transition.retiring:
+            after.transition.retiring = False
+            quiet_reasons.append("it was about to be removed")
         if (labels := self._labels(name)) or before.meta.labels:
             set_labels(after.meta, labels)
             quiet_reasons[:0] = Pairs().changes("label", before.meta.labels, labels)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from copy import deepcopy
 
-from daemon.state.releases import previous_release, release_number_of, releases_of, services_of
+from daemon.state.releases import key_of, previous_release, release_number_of, releases_of, services_of
 from daemon.state.services import is_job
 from daemon.state.tasks import alive, assigned
 from daemon.workloads.deploy.diff import image_change, spec_changes
@@ -19,18 +19,25 @@ from spec.kinds import Pairs
 Change = control.ServiceChange
 
 
-def list_releases(store: Store, app: objects.App, now_unix_ms: int) -> ListReleasesReply:
+def list_releases(store: Store, app: objects.App) -> ListReleasesReply:
     releases = releases_of(store, app)
     reply = ListReleasesReply(app=app, releases=map(_summary, releases))
     if not releases:
         return reply
-    current = reply.releases[0]
-    if current.state == Release.STATE_GOING and (outcome := outcome_of(store, app, releases[0], now_unix_ms)) != GOING:
-        current.state, current.message = outcome.state, outcome.message  # the leader stores it in a moment
     reply.previous = (previous_release(releases) or Release()).number
-    for name, service in sorted(services_of(store, app).items()):
+    stored = store.table(objects.Service).by("app", key_of(app))
+    retiring = {each.meta.name: each for each in stored if each.transition.retiring and not each.skipped}
+    for name, service in sorted((services_of(store, app) | retiring).items()):
         reply.services.add(service=name, numbers=_running(store, releases, service))
     return reply
+
+
+def verdict_on(store: Store, app: objects.App, number: int) -> Release:
+    """Returns the stored outcome of a release. One that is no longer kept counts as unfinished."""
+    found = store.table(Release).unique("name", (*key_of(app), str(number))) or Release(state=Release.STATE_UNFINISHED)
+    return Release(
+        number=number, state=found.state, message=found.message, changed=found.changed, rolled_back=found.rolled_back
+    )
 
 
 def unproven_services(store: Store, app: objects.App, now_unix_ms: int) -> Sequence[str]:
@@ -52,7 +59,8 @@ def _summary(release: Release) -> Release:
 def _running(store: Store, releases: Sequence[Release], service: objects.Service) -> list[int]:
     """Returns the releases of the service's tasks that have a host, or that of its next task if there is none."""
     tasks = () if is_job(service.spec) else store.table(objects.Task).by("service", service.meta.id)
-    generations = {task.generation for task in tasks if alive(task) and assigned(task)} or {service.generation}
+    generations = {task.generation for task in tasks if alive(task) and assigned(task)}
+    generations = generations or {service.transition.kept_generation or service.generation}
     return sorted({release_number_of(releases, service, each) for each in generations}, reverse=True)
 
 

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
-from daemon.state.dependencies import is_awaited, waits_for
+from daemon.state.dependencies import all_dependencies, is_awaited, migrations_of, waits_for
 from daemon.state.draft import Draft
+from daemon.state.migrations import CANCELLED, is_cancelled
 from daemon.state.releases import services_of
-from daemon.state.services import is_global, is_job
+from daemon.state.services import gets_traffic, is_global, is_job
 from daemon.state.tasks import age_key, done_well, end_reason, ended, kept, next_restart, serving, wanted
+from daemon.state.transitions import in_transition
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from proto.rules.deploy_outcome import settle_s, tries_max
@@ -38,6 +40,8 @@ def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: in
     services = services_of(store, app)
     if not services:
         return UNFINISHED
+    if removed := set(app.starting) - services.keys():
+        return _failed(f"{min(removed)} was removed before it took over")
     judge = _Judge(store, services, release, now_unix_ms, settle)
     found = {name: judge.service(services[name]) for name in sorted(release.changed) if name in services}
     for name, outcome in found.items():
@@ -46,7 +50,24 @@ def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: in
     if GOING in found.values():  # which may be what the others wait for
         return GOING
     stalled = (_failed(f"{name} {outcome.message}") for name, outcome in found.items() if outcome != DONE)
-    return next(stalled, DONE)
+    outcome = next(stalled, DONE)
+    return GOING if outcome == DONE and _awaits_switch(services) else outcome
+
+
+def unstarted_services(store: Store, app: objects.App, release: Release, now_unix_ms: int) -> set[str]:
+    """Returns the names of the services that the switch still waits for, or that are gone."""
+    services = services_of(store, app)
+    judge = _Judge(store, services, release, now_unix_ms, True)
+    return {name for name in app.starting if name not in services or not judge.can_take_over(services[name])}
+
+
+def _awaits_switch(services: Mapping[str, objects.Service]) -> bool:
+    for service in filter(in_transition, services.values()):
+        transition = service.transition
+        holds_schedule = transition.HasField("kept_generation") and service.spec.HasField("schedule")
+        if holds_schedule or transition.HasField("kept_http") or transition.awaited_ports:
+            return True
+    return False
 
 
 def record_outcome(draft: Draft, app: objects.App, before: Release, outcome: Outcome) -> Release:
@@ -94,6 +115,8 @@ class _Judge:
     def service(self, service: objects.Service) -> Outcome:
         if service.skipped or service.spec.HasField("schedule"):
             return DONE
+        if is_cancelled(service):
+            return _failed(CANCELLED)
         if service.stopped:  # it neither holds up a later release, nor mends one that has failed
             return GOING if self.release.state == Release.STATE_FAILED else DONE
         tasks_of = partial(self.store.table(objects.Task).by, "service")
@@ -101,6 +124,8 @@ class _Judge:
         released = self.release.services.get(service.meta.name)
         if rollout.back_to and released is not None and service.generation > released.generation:
             return _failed(f"it was rolled back: {rollout.message or 'by an operator'}")
+        if rollout.reverting:
+            return GOING
         if rollout.state == Rollout.STATE_FAILED:
             return _failed(rollout.message)
         tasks = _current_tasks(self.store, service)
@@ -111,7 +136,10 @@ class _Judge:
         if rollout.state in (Rollout.STATE_PAUSED, Rollout.STATE_WAITING):
             return GOING
         since_unix_ms = self._could_start_at(service)
-        if waiting := waits_for(service, self.services.get, tasks_of):
+        has_no_host = is_global(service.spec) and not (
+            is_job(service.spec) or any(map(wanted, tasks_of(service.meta.id)))
+        )
+        if waiting := "has no host" if has_no_host else waits_for(service, self.services.get, tasks_of):
             return (
                 Outcome(Release.STATE_GOING, waiting) if self.now_unix_ms - since_unix_ms > PROGRESS_MS_MAX else GOING
             )
@@ -129,14 +157,45 @@ class _Judge:
         missing = not is_global(service.spec) and not rollout.generation and len(slots) < service.spec.replicas
         return GOING if rollout_unfinished(service) or missing or slots != {task.slot for task in tasks} else DONE
 
+    def can_take_over(self, service: objects.Service) -> bool:
+        """A new service must have worked. An updated one counts from its first new task, since the old ones go then."""
+        if self.service(service) == DONE:
+            return True
+        if (
+            service.generation == 1
+            or service.rollout.back_to
+            or is_job(service.spec)
+            or service.meta.name in migrations_of(self.services)
+        ):
+            return False
+        return any(
+            serving(task) and gets_traffic(service, task) and not task.attempt
+            for task in _current_tasks(self.store, service)
+        )
+
+    @cached_property
+    def _migrated_unix_ms(self) -> int:
+        """Returns until when a migration was at work that a deploy has overtaken."""
+        services = self.store.table(objects.Service).by("app", (self.release.meta.tenant, self.release.app))
+        return max(
+            (
+                self.now_unix_ms if task.status.state == objects.TASK_STATE_RUNNING else task.meta.updated_unix_ms
+                for service in services
+                if service.migration_generation
+                for task in self.store.table(objects.Task).by("service", service.meta.id)
+                if task.generation <= service.migration_generation
+            ),
+            default=0,
+        )
+
     def _could_start_at(self, service: objects.Service) -> int:
         """Returns when the release was made, or when the last dependency completed or became ready."""
-        others = filter(None, (self.services.get(each.service) for each in service.spec.depends_on))
+        others = filter(None, (self.services.get(each.service) for each in all_dependencies(service)))
         met = (
             task for other in others for task in _current_tasks(self.store, other) if done_well(task) or serving(task)
         )
         made_unix_ms = self.release.meta.created_unix_ms or self.now_unix_ms
-        return max([made_unix_ms, *(task.meta.updated_unix_ms for task in met)])
+        return max([made_unix_ms, self._migrated_unix_ms, *(task.meta.updated_unix_ms for task in met)])
 
     def _is_late(self, service: objects.Service, since_unix_ms: int, task: objects.Task) -> bool:
         """A task that runs to its end may take as long as it needs, once it runs."""
@@ -154,7 +213,8 @@ class _Judge:
             if task.status.spared and not ended(task):
                 return f"{task.meta.name}: {task.status.message}"
             given_up = ended(task) and next_restart(task, 0) is None
-            if given_up or task.attempt >= tries_max(service.spec, task.slot in unhealthy):
+            is_earlier = task.meta.created_unix_ms < self.release.meta.created_unix_ms  # it gets one more try
+            if given_up or (not is_earlier and task.attempt >= tries_max(service.spec, task.slot in unhealthy)):
                 last = max((each for each in over if each.slot == task.slot), key=age_key, default=task)
                 return f"{task.meta.name}: {end_reason(last)}"
         return ""
@@ -166,7 +226,7 @@ class _Judge:
             return False
         is_adopted = task.meta.created_unix_ms < self.release.meta.created_unix_ms  # as by a rollback
         needed_ms = 1000 * settle_s(task, service.spec) if (self.settle and not is_adopted) or task.attempt else 0
-        if task.attempt >= tries_max(service.spec):
+        if task.attempt >= tries_max(service.spec) and self.release.state == Release.STATE_FAILED:
             needed_ms = RECOVERY_MS
         return self.now_unix_ms - task.meta.updated_unix_ms >= needed_ms
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import partial
 
 from daemon.node.errors import Refused
 from daemon.node.identity.variable_sealing import VariableCipher
+from daemon.state.causes import Admit, Cause
 from daemon.state.draft import Draft
 from daemon.state.releases import find_release
 from daemon.workloads.releases.outcome import MESSAGE_CHARACTERS_MAX, Outcome, outcome_of, record_outcome
@@ -14,8 +15,6 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from raft.store import Store
-
-AdmitRollback = Callable[[Draft, Release], None]  # see daemon/access/on_behalf.py
 
 
 def is_undecided(release: Release) -> bool:
@@ -32,24 +31,24 @@ def undecided_releases(store: Store) -> list[tuple[objects.App, Release]]:
     return [(app, each) for app, each in found if app is not None and app.release == each.number]
 
 
-def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: AdmitRollback) -> None:
+def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: Admit) -> None:
     """Judges one release. A rollback is tried once, when the release fails."""
     release = draft.store.get(Release, release_id) or Release()
     app = draft.store.table(objects.App).unique("name", (release.meta.tenant, release.app))
-    if app is None or app.release != release.number:
+    if app is None or app.release != release.number or not is_undecided(release):
         return
     outcome = outcome_of(draft.store, app, release, draft.now_unix_ms)
     fails = outcome.state == Release.STATE_FAILED and release.state == Release.STATE_GOING
     if fails and release.roll_back_on_failure:
-        asked = Rollback()
+        details = {"failed_release": str(release.number)}
+        cause = Cause("roll-back-app", release.meta.tenant, release.app, release.actor, release.author, details)
         try:
-            plan_failure(trial := draft.scratch(), app, outcome.message, asked, cipher)
-            admit(trial, release)
+            admit(
+                draft, cause, partial(plan_failure, app=app, message=outcome.message, asked=Rollback(), cipher=cipher)
+            )
         except Refused as refused:
             outcome = Outcome(outcome.state, f"{outcome.message}; it was not rolled back: {refused.message}")
         else:
-            plan_failure(draft, app, outcome.message, asked, cipher)
-            admit(draft, release)
             return
     record_outcome(draft, app, release, outcome)
 

@@ -38,18 +38,17 @@ from daemon.workloads.deploy.networks import plan_networks
 from daemon.workloads.deploy.permission_checks import check_earlier_versions
 from daemon.workloads.deploy.services import ServiceChanges
 from daemon.workloads.deploy.spec_resolution import resolve_replicas
+from daemon.workloads.deploy.switch import protections_of
 from daemon.workloads.deploy.zones import settle_slots
 from daemon.workloads.images.allowed_registries import check_origin, origin_of
 from daemon.workloads.releases.record import plan_release
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.http_pb2 import Route
 from proto.releases_pb2 import Release, ReleasedService
 from raft.store import Store
 from spec.http.files import all_files
 
 WARNINGS_KEPT_MAX = 20
-_PROTECTIONS = ("tls", "allow_from", "basic_auth", "jwt_auth", "external_auth")  # of a route
 
 
 @dataclass(frozen=True)
@@ -95,10 +94,9 @@ def plan_rollback(
         )
         if name in skipped and not is_job(spec):
             spec.replicas = 0
-    reply.warnings.extend(_interrupted(store, app, running))
     plan_networks(draft, app, reply)
-    _WayBack(draft, app, after, reply, cipher, target=target, skipped=skipped).plan()
-    reply.warnings.extend(anonymous_warnings(draft))
+    _WayBack(draft, app, after, reply, cipher, is_rollback=True, target=target, skipped=skipped).plan()
+    reply.warnings.extend([*_interrupted(draft, running), *anonymous_warnings(draft)])
     reply.services_skipped.extend(sorted(skipped))
     reply.warnings[:] = dict.fromkeys(reply.warnings)
     release.warnings.extend(reply.warnings[:WARNINGS_KEPT_MAX])
@@ -176,21 +174,19 @@ def _settle_replicas(
 
 
 def _lost_protections(name: str, spec: objects.ServiceSpec, running: objects.Service | None) -> Iterator[str]:
-    def protections(route: Route) -> set[str]:
-        return {each.name for each, _ in route.ListFields()}.intersection(_PROTECTIONS)
-
     for now in running.spec.http.routes if running is not None else ():
         for earlier in spec.http.routes:
             same_requests = (earlier.hosts, earlier.path) == (now.hosts, now.path)
-            if same_requests and protections(now) - protections(earlier):
+            if same_requests and protections_of(now) - protections_of(earlier):
                 where = ", ".join(now.hosts) + now.path or "all names"
                 yield f"the route of {name} for {where} loses the TLS, login or address limit that it has now"
 
 
-def _interrupted(store: Store, app: control.AppSpec, running: Mapping[str, objects.Service]) -> Iterator[str]:
-    for name in sorted(running.keys() - app.services.keys()):
+def _interrupted(draft: Draft, running: Mapping[str, objects.Service]) -> Iterator[str]:
+    removed = {each.meta.name for each in draft.changed(objects.Service).values() if each and each.removing}
+    for name in sorted(running.keys() & removed):
         runs_once = is_job(running[name].spec) or is_awaited(name, (each.spec for each in running.values()))
-        tasks = store.table(objects.Task).by("service", running[name].meta.id)
+        tasks = draft.tasks_of(running[name].meta.id)
         if runs_once and any(each.status.state == objects.TASK_STATE_RUNNING for each in tasks):
             yield f"{name} is stopped before its end, since the earlier release does not have it"
 

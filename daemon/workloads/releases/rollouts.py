@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from copy import deepcopy
-
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert, same_tasks
 from daemon.node.errors import Kind, Refused
 from daemon.state.allocator import LeasePool
 from daemon.state.draft import Draft
 from daemon.state.images import digests_of, image_of_digest, project_file_digests, scopes_for
+from daemon.state.transitions import with_present_secrets
+from daemon.workloads.commands.runs import plan_cancel, plan_pause
 from daemon.workloads.deploy.permission_checks import check_earlier_versions
 from daemon.workloads.images.allowed_registries import check_origin, origin_of
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
 from raft.store import Store
-from spec.http.files import all_files
 
 Rollout = objects.Rollout
 Request = control.SteerRolloutRequest
@@ -29,6 +28,10 @@ def plan_steer(
     if service.removing:
         raise Refused(f"{name} is being removed; deploy its app again to have it back", Kind.NOT_POSSIBLE)
     draft.require_feature_level(WORKLOADS_LEVEL)
+    if request.action == Request.CANCEL:
+        return plan_cancel(draft, service, request.run)
+    if request.action in (Request.PAUSE, Request.RESUME) and service.spec.HasField("schedule"):
+        return plan_pause(draft, service, request.action == Request.PAUSE)
     if request.action in (Request.ROLL_BACK, Request.ABORT):
         if request.action == Request.ABORT and (not _under_way(service) or service.rollout.back_to):
             raise Refused(
@@ -36,7 +39,7 @@ def plan_steer(
                 Kind.NOT_POSSIBLE,
             )
         revision = find_revision(service, request.to_revision)
-        _check_origins(draft.store, service, revision)
+        check_origins(draft.store, service, revision)
         if request.action == Request.ROLL_BACK:
             is_abort = _under_way(service) and not request.to_revision
             revision = revision if is_abort else _with_present_secrets(draft.store, service, revision)
@@ -66,15 +69,8 @@ def promotion_warnings(store: Store, service: objects.Service, request: control.
 
 
 def _with_present_secrets(store: Store, service: objects.Service, revision: objects.Revision) -> objects.Revision:
-    """Returns the revision without undoing rotations, since an old password has leaked or no longer works. Raises
-    Refused if it differs in nothing else."""
-    present = {each.name: each for each in all_files(service.spec) if each.kind == objects.FILE_KIND_SECRET}
-    settled, rotated = deepcopy(revision), ""
-    for mount in all_files(settled.spec):
-        now = present.get(mount.name, mount) if mount.kind == objects.FILE_KIND_SECRET else mount
-        file = store.get(objects.TaskFile, now.file_id)
-        if now.file_id != mount.file_id and file is not None and (file.generated or file.app != service.app):
-            mount.file_id, mount.version, rotated = now.file_id, now.version, mount.name
+    """Raises Refused if the revision differs in nothing but rotated secrets."""
+    settled, rotated = with_present_secrets(store, service, revision)
     if rotated and same_tasks(settled, service):
         raise Refused(
             f"revision {revision.generation} differs only by an earlier value of secret {rotated}; set a value with "
@@ -84,7 +80,7 @@ def _with_present_secrets(store: Store, service: objects.Service, revision: obje
     return settled
 
 
-def _check_origins(store: Store, service: objects.Service, revision: objects.Revision) -> None:
+def check_origins(store: Store, service: objects.Service, revision: objects.Revision) -> None:
     """Checks a revision's images against the tenant's current registry limits. Images that run now are exempt."""
     new = digests_of(revision) - digests_of(service) - set(project_file_digests(revision.spec.container))
     for digest in sorted(new):

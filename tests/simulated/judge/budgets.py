@@ -12,6 +12,7 @@ from collections import defaultdict
 
 from daemon.state import constraints
 from daemon.state.allocator import host_ports
+from daemon.state.migrations import CANCELLED
 from daemon.state.services import gets_traffic, is_global, is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, assigned, done_well, ended, has_local_data, named_volumes, serving, wanted
@@ -177,7 +178,7 @@ class Budgets:
                 record.check(Rule.ORDER, not overlaps, f"{name_of(task)} is created before the old task has stopped")
             return
         for task in decision.stopped:
-            if task.desired_message == RESTARTED:  # the operator has asked to stop this slot at once
+            if task.desired_message in (RESTARTED, CANCELLED):  # the operator has asked to stop this slot at once
                 continue
             if decision.is_old(task) and not decision.is_moved(task) and not _may_stop_first(task, decision):
                 problem = f"{name_of(task)} is told to stop before its replacement is ready"

@@ -141,6 +141,8 @@ class Commands:
         rollout, lives = service.rollout, self._record.lives
         if service.removing:
             return "is being removed"
+        if service.transition.retiring:  # a run may finish
+            return "" if service.skipped or is_job(service.spec) else "is not removed yet"
         if is_job(service.spec):
             runs = [run for run in service.runs if run.generation == service.generation]
             own = [life for life in lives.values() if life.task.service_id == service.meta.id]

@@ -58,3 +58,14 @@ def test_a_rotation_takes_no_canary_steps(cluster):
     cluster.deploy(compose({"web": service(1, deploy={"replicas": 2}, **{"x-fairway": own})}, secrets=EXTERNAL))
     set_key(cluster, "rotate", "new")
     assert keys(cluster) == ["new", "new"]
+
+
+@pytest.mark.parametrize("is_granted", [True, False])
+def test_a_failure_action_has_them_too(cluster, is_granted):
+    set_key(cluster, "create", "old")
+    cluster.deploy(compose({"web": service(1, **{"x-fairway": USES_KEY})}, secrets=EXTERNAL))
+    anna = add_account(cluster, "anna", grant("deployer", "default", "shop", ("secret/key",) * is_granted))
+    update = {"update_config": {"failure_action": "rollback", "order": "stop-first"}}
+    done = anna.deploy(compose({"web": service(2, "exit 1", deploy=update)}), ok=False)
+    assert (done.returncode, keys(cluster)) == ((8, ["old"]) if is_granted else (7, []))
+    assert ("roll-back-service" in cluster.fairway("audit").stdout) is is_granted

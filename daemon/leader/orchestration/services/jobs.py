@@ -12,6 +12,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
+from google.protobuf.field_mask_pb2 import FieldMask
+
 from daemon.leader.orchestration.services import job_runs
 from daemon.leader.orchestration.services.clean_slots import partition_job
 from daemon.state import tasks as restart_plan
@@ -22,11 +24,13 @@ from daemon.state.rehearsal import is_rehearsal
 from daemon.state.services import has_own_volumes, is_global, slots_of
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX, create_task, mark_lost_tasks, stop_task
 from daemon.state.tasks import age_key, alive, ended, gone, resumable, wanted
+from daemon.state.transitions import kept_version
 from proto import objects_pb2 as objects
 from spec.formatting import duration_text
 
 REPLACED = "another run takes its place"
 ONCE_KEPT_MS = 600_000  # a job of `fairway run` is removed so long after its end, if nobody has done so
+_RUN_FIELDS = FieldMask(paths=["runs", "run_count", "scheduled_to_unix_ms", "next_run_unix_ms"])
 
 
 @dataclass
@@ -55,14 +59,22 @@ class Run:
 def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
     """Plans all steps for one job that is not being removed."""
     service = draft.edit(stored)
+    if not service.spec.HasField("schedule") or (kept := kept_version(draft.store, service)) is None:
+        _plan_version(draft, service, nodes)
+        return
+    _plan_version(draft, kept, nodes)
+    _RUN_FIELDS.MergeMessage(kept, service, replace_repeated_field=True)
+
+
+def _plan_version(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
     if service.spec.HasField("schedule"):
-        held = is_rehearsal(draft.store) or _is_held(draft, service)
+        held = is_rehearsal(draft.store) or service.schedule_paused or _is_off(service) or _is_held(draft, service)
         if service.runs and not held and _is_superseded(draft, service, service.runs[-1]):
             job_runs.begin_run(service, draft.now_unix_ms, service.runs[-1].moment_unix_ms)
         job_runs.begin_scheduled(service, draft.now_unix_ms, held)
         if service.next_run_unix_ms:
             draft.wake_at(service.next_run_unix_ms)
-    elif job_runs.due(service) and not earlier_migration(draft, service, draft.tasks_of(service.meta.id)):
+    elif job_runs.due(service) and not earlier_migration(draft, service):
         job_runs.begin_run(service, draft.now_unix_ms)
     slots = partition_job(draft, service)
     planned = slots.others if slots is not None else None
@@ -94,6 +106,14 @@ def _is_superseded(draft: Draft, service: objects.Service, run: objects.JobRun) 
     return bool(tasks) and not any(task.node_id or task.attempt for task in tasks)
 
 
+def _is_off(service: objects.Service) -> bool:
+    """Returns whether the job is new and its release has not switched yet, or retires and has switched."""
+    transition = service.transition
+    if transition.HasField("kept_generation"):
+        return transition.kept_generation != service.generation
+    return transition.retiring
+
+
 def _is_held(draft: Draft, service: objects.Service) -> bool:
     """Returns whether the last run was stopped for filling a disk, which suspends the schedule until a new version
     or a manual run."""
@@ -118,7 +138,7 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
     if len(done) == len(slots) and (slots or not is_global(service.spec)):
         _end(draft, run, objects.JobRun.OUTCOME_SUCCEEDED, "")
         return
-    if _is_rolled_back(service, run):
+    if _is_rolled_back(draft, service, run):
         _end(draft, run, objects.JobRun.OUTCOME_STOPPED, "its release was rolled back")
         return
     for task in run.tasks:
@@ -149,9 +169,12 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
         room -= _plan_slot(draft, service, run, slot, retries.get(slot), room, nodes)
 
 
-def _is_rolled_back(service: objects.Service, run: Run) -> bool:
+def _is_rolled_back(draft: Draft, service: objects.Service, run: Run) -> bool:
     """Returns whether a rollback has left the run's version. A task at work may finish, since it may be a migration."""
-    at_work = (alive(task) and task.status.state == objects.TASK_STATE_RUNNING for task in run.tasks)
+    at_work = (
+        task.status.state == objects.TASK_STATE_RUNNING or is_migrating(draft, task)
+        for task in filter(alive, run.tasks)
+    )
     return service.skipped and run.of.generation != service.generation and not any(at_work)
 
 

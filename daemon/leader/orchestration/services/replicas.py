@@ -228,7 +228,7 @@ def plan_service(
 
 def _may_remove(draft: Draft, service: objects.Service, task: objects.Task) -> bool:
     """A rollback does not cut a migration short, and a primary hands its role over first."""
-    migrates = service.skipped and task.status.state == objects.TASK_STATE_RUNNING
+    migrates = service.skipped and (task.status.state == objects.TASK_STATE_RUNNING or is_migrating(draft, task))
     return not migrates and not hand_over_first(draft, task)
 
 
@@ -410,6 +410,8 @@ def _kept(
 def _template_task(slots: Slots, slot: int) -> objects.Task | None:
     """Returns the old-version task to copy into an empty slot while the new version may not spread, else None."""
     spec = slots.service.spec
+    if slot in slots.last_started and slots.last_started[slot].generation <= slots.service.migration_generation:
+        return None
     if (older := older_task_at_stop(slots.service, slots.tasks, slot)) is not None:
         return older
     # A task of a version that is held back would leave the slot empty.

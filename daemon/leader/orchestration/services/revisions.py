@@ -19,7 +19,7 @@ from daemon.state.layers import created_generation, keeps_container
 from daemon.state.network_grants import check_address_grants
 from daemon.state.ports import Changes, PortLeases, settle_vip
 from daemon.state.routes import check_routes
-from daemon.state.services import network_of, task_relevant_spec, volume_of
+from daemon.state.services import is_job, network_of, task_relevant_spec, volume_of
 from daemon.state.task_spec import spec_of_any
 from daemon.state.tasks import named_volumes
 from daemon.state.volumes import spec_of_slot
@@ -108,7 +108,8 @@ def keep_revision(before: objects.Service, after: objects.Service, bytes_max: in
     )
     if before.spec.http.routes:
         after.revisions[-1].spec.http.ClearField("routes")  # a rollback keeps those of the present
-    del after.revisions[:-REVISIONS_MAX]
+    while len(after.revisions) > REVISIONS_MAX:
+        del after.revisions[int(after.revisions[0].generation == after.transition.kept_generation)]
     if after.ByteSize() > bytes_max:  # one call, and seldom true
         while len(after.revisions) > 1 and sum(each.ByteSize() for each in after.revisions) > bytes_max:
             del after.revisions[0]
@@ -117,6 +118,8 @@ def keep_revision(before: objects.Service, after: objects.Service, bytes_max: in
 def find_revision(service: objects.Service, number: int = 0) -> objects.Revision:
     """Returns the revision with this number, or else the last good one that differs from now. Raises Refused."""
     name = f"{service.app}/{service.meta.name}"
+    if is_job(service.spec) and service.transition.kept_generation:
+        raise Refused(f"{name} still runs its earlier version; use `fairway rollback {service.app}`", Kind.NOT_POSSIBLE)
     if number:
         for revision in service.revisions:
             if revision.generation == number:

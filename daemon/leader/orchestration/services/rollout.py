@@ -10,12 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from daemon.leader.orchestration.services.revisions import find_revision, plan_revert, same_tasks
-from daemon.node.errors import Refused
+from daemon.leader.orchestration.services.revisions import same_tasks
 from daemon.state import tasks as restart_plan
-from daemon.state.dependencies import dependency_wait, started_generations
+from daemon.state.dependencies import all_dependencies, dependency_wait, started_generations
 from daemon.state.draft import Draft
-from daemon.state.migrations import earlier_migration, is_migration
+from daemon.state.migrations import dependent_migration, earlier_migration, migration_wait
 from daemon.state.services import gets_traffic, has_own_volumes, kept_until_unix_ms
 from daemon.state.task_spec import spec_of
 from daemon.state.task_steps import stop_task
@@ -77,13 +76,14 @@ def _comparer(service: objects.Service) -> Callable[[objects.Task], bool]:
 
 
 def waits_for_migration(draft: Draft, service: objects.Service) -> bool:
-    """Returns whether an earlier version's migration is at work, and says so in the rollout's message."""
-    if not is_migration(draft, service):
-        return False
-    task = earlier_migration(draft, service, draft.tasks_of(service.meta.id))
+    """Returns whether the rollout would disturb a migration at work, and says so in the rollout's message."""
+    task = earlier_migration(draft, service)
+    if task is None and (task := dependent_migration(draft, service)) is not None:
+        older = (each for each in draft.tasks_of(service.meta.id) if each.generation != service.generation)
+        if not any(map(serving, older)):
+            return False  # the migration may be waiting for this very update
     if task is not None:
-        name = f"{task.app}/{task.meta.name}"
-        set_waiting_message(draft, service, f"waits for the migration at work; `fairway task stop {name}` ends it")
+        set_waiting_message(draft, service, migration_wait(task))
     return task is not None
 
 
@@ -91,12 +91,12 @@ def waits_for_dependencies(draft: Draft, service: objects.Service) -> bool:
     """Returns whether the rollout must wait for services that the new version depends on, and names them in its
     message. `service` must be the draft's editable copy."""
     rollout = service.rollout
-    if rollout.released or rollout.back_to:
+    if rollout.released or rollout.back_to or rollout.reverting:
         return False
     held = dependency_wait(draft, service)
     if rollout.state == objects.Rollout.STATE_GOING:
         rollout.message = held or ""
-    rollout.released = held is None and bool(service.spec.depends_on)
+    rollout.released = held is None and bool(all_dependencies(service))
     if 0 < service.stopped_generation < service.generation:
         return False  # it was changed while no version ran
     # If no version has ever run, there is none to keep running: tasks of the new one wait in their slots.
@@ -151,6 +151,10 @@ def rollout_unfinished(service: objects.Service) -> bool:
     )
 
 
+def is_reverting(service: objects.Service) -> bool:
+    return service.rollout.reverting and rollout_unfinished(service) and not service.removing
+
+
 def limits_of_rollout(service: objects.Service, slot_count: int) -> RolloutLimits:
     """Returns the limits that follow from the service's settings and the state of its rollout."""
     rollout = service.rollout
@@ -176,8 +180,10 @@ def _limit(service: objects.Service, slot_count: int) -> int:
 def handle_failures(
     draft: Draft, service: objects.Service, limits: RolloutLimits, slots: int, failed: Iterable[objects.Task]
 ) -> bool:
-    """Records failed new tasks and applies the failure action. Returns True if that started a rollback, which makes
-    the caller's view of the service stale."""
+    """Records failed new tasks and applies the failure action. Returns True if that asks for a rollback, which
+    daemon/workloads/releases/reverts.py makes."""
+    if is_reverting(service):
+        return True
     if not rollout_unfinished(service) or limits.stopped or not limits.has_failure_action:
         return False
     found = {task.slot: task for task in failed}
@@ -192,15 +198,8 @@ def handle_failures(
         return False
     words = f"{count} of {slots} new tasks failed: {restart_plan.end_reason(found[news[0]])}"
     if action == objects.FAILURE_ACTION_ROLLBACK and not edited.rollout.back_to:
-        try:
-            revision = find_revision(edited)
-            _, changes = plan_revert(draft.store, draft.leases, edited, revision, draft.now_unix_ms, words)
-        except Refused as refused:
-            words += f"; {refused.message}"
-        else:
-            changes.into(draft)
-            draft.wake_at(draft.now_unix_ms)
-            return True
+        edited.rollout.reverting, edited.rollout.message = True, words
+        return True
     edited.rollout.state = Rollout.STATE_FAILED
     edited.rollout.message = words
     return False
@@ -209,7 +208,8 @@ def handle_failures(
 def set_waiting_message(draft: Draft, service: objects.Service, words: str) -> None:
     """Sets the rollout's message to say why it keeps an old task for now."""
     rollout = service.rollout
-    if rollout_unfinished(service) and rollout.state == objects.Rollout.STATE_GOING and not rollout.back_to:
+    is_going = rollout_unfinished(service) and rollout.state == objects.Rollout.STATE_GOING
+    if is_going and not (rollout.back_to or rollout.reverting):
         draft.edit(service).rollout.message = words
 
 

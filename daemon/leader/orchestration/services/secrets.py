@@ -16,7 +16,7 @@ from proto.releases_pb2 import Release
 from proto.rules.levels import TRASH_LEVEL
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
-from spec.http.files import all_files
+from spec.http.files import all_files, proxy_files
 from spec.volumes.trash import is_listed
 
 
@@ -74,7 +74,8 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
 
 def files_of(service: objects.Service) -> set[str]:
     """Returns the ids of the file versions that the service uses or could roll back to."""
-    return _ids(all_files(service.spec)).union(*(_ids(each.spec.container.files) for each in service.revisions))
+    present = (*all_files(service.spec), *proxy_files(service.transition.kept_http))
+    return _ids(present).union(*(_ids(each.spec.container.files) for each in service.revisions))
 
 
 def files_of_release(release: Release) -> set[str]:

@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
-from daemon.leader.orchestration.services.job_runs import going
+from daemon.leader.orchestration.services.job_runs import due, going
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
 from daemon.state.constraint_violations import misplaced
 from daemon.state.draft import Draft
+from daemon.state.migrations import is_cancelled
 from daemon.state.services import is_job, is_ordered
 from daemon.state.tasks import ended, serving, settled, wanted
 from proto import objects_pb2 as objects
@@ -54,10 +55,11 @@ def pending_work_of(
     service = draft.get(objects.Service, service_id)
     if service is None:
         return PendingWork(frozenset(), wake_at_unix_ms)
-    if service.stopped and not service.removing:
+    if (service.stopped or is_cancelled(service)) and not service.removing:
         is_over = all(ended(task) and not task.HasField("absence") for task in draft.tasks_of(service_id))
         return PendingWork(frozenset() if is_over else None, wake_at_unix_ms)
-    if _is_busy(service) or going(service):
+    waits_to_run = is_job(service.spec) and not service.spec.HasField("schedule") and due(service)
+    if _is_busy(service) or going(service) or waits_to_run:
         return PendingWork(None, wake_at_unix_ms)
     tasks, job = draft.tasks_of(service_id, slots), is_job(service.spec)
     unsteady = {task.slot for task, _ in misplaced(tasks, nodes)}

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+from functools import partial
 
+from daemon.access.on_behalf import admit
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.jobs import hooks_of, mounts_of
 from daemon.operations.backup.data.room_plan import need_of_dump
 from daemon.state.backups import find_target
+from daemon.state.causes import Cause
 from daemon.state.claims import MESSAGE_CHARACTERS_MAX
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
@@ -87,7 +90,13 @@ def _plan_first_drill(draft: Draft, volume: Volume) -> None:
     if (recipe := RECIPES.get(service.spec.backup.recipe)) is not None and _has_room(draft, volume, service):
         starts_alone = bool(recipe.ready) and not has_primary_probe(service.spec)
         with contextlib.suppress(Refused):
-            plan_drill(draft, volume, with_service=starts_alone)
+            _admit_drill(draft, volume, with_service=starts_alone)
+
+
+def _admit_drill(draft: Draft, volume: Volume, with_service: bool = True) -> None:
+    """A drill gets nothing that its service lacks, so only the tenant's limits apply. Raises Refused."""
+    cause = Cause("drill-backup", tenant_of(volume), volume.app)
+    admit(draft, cause, partial(plan_drill, volume=volume, with_service=with_service))
 
 
 def _has_room(draft: Draft, volume: Volume, service: Service) -> bool:
@@ -117,7 +126,7 @@ def _plan_schedule(draft: Draft, volume: Volume) -> bool:
     if not status.drill_due_unix_ms or not status.HasField("good") or volume.removing or drill_of(draft.store, volume):
         return False
     try:
-        plan_drill(draft, volume)
+        _admit_drill(draft, volume)
     except Refused as refused:
         result = BackupResult(error=refused.message[:MESSAGE_CHARACTERS_MAX], finished_unix_ms=draft.now_unix_ms)
         draft.edit(volume).backup_status.drill.CopyFrom(BackupRun(restore=status.good.snapshot, result=result))

@@ -13,6 +13,7 @@ from daemon.state import lookup
 from daemon.state.anonymous_changes import anonymous_warnings
 from daemon.state.data_changes import service_data_warnings
 from daemon.state.draft import Draft
+from daemon.state.releases import current_release
 from daemon.state.services import is_job
 from daemon.workloads.commands.services import (
     app_trash_id,
@@ -25,7 +26,7 @@ from daemon.workloads.commands.services import (
 from daemon.workloads.commands.stopping import plan_start, plan_stop
 from daemon.workloads.deploy.project_files import check_held
 from daemon.workloads.deploy.repeated import original_reply
-from daemon.workloads.releases.listing import unproven_services
+from daemon.workloads.releases.listing import unproven_services, verdict_on
 from daemon.workloads.releases.record import close_before_stop
 from daemon.workloads.releases.request import Deployer, plan_request
 from daemon.workloads.releases.rollouts import plan_steer, promotion_warnings
@@ -98,6 +99,8 @@ class ControlApps:
         reply.app.generation, reply.app.release = generation, app.release
         reply.urls.extend(urls_of(call.store, app))
         reply.unproven.extend(unproven_services(call.store, app, clock.unix_ms()))
+        if app.release:
+            reply.verdict.CopyFrom(verdict_on(call.store, app, app.release))
         return reply
 
     async def list_apps(self, _request: control.ListAppsRequest, call: Call) -> control.ListAppsReply:
@@ -116,6 +119,7 @@ class ControlApps:
                 task_running_count=running,
                 task_unready_count=unready,
                 task_wanted_count=wanted,
+                release_state=current_release(store, app).state,
                 job_count=sum(is_job(service.spec) for service in services),
                 job_done_count=sum(last_run_succeeded(service) for service in services),
             )

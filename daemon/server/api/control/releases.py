@@ -10,13 +10,12 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_app
 from daemon.state.releases import find_release, require_specs, services_of
-from daemon.workloads.releases.listing import list_releases, release_changes
+from daemon.workloads.releases.listing import list_releases, release_changes, verdict_on
 from daemon.workloads.releases.plan import plan_failure
 from daemon.workloads.releases.rollback import Rollback, plan_rollback
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto import releases_pb2 as releases
-from proto.process import clock
 from raft.store import Store
 from raft.view import caller_view
 
@@ -27,7 +26,7 @@ class ControlReleases:
     async def list_releases(self, request: releases.ListReleasesRequest, call: Call) -> releases.ListReleasesReply:
         store = await call.current_store()
         app = _find_app(store, request.app, "history")
-        reply = list_releases(store, app, clock.unix_ms())
+        reply = list_releases(store, app)
         reply.urls.extend(urls_of(store, app))
         return reply
 
@@ -56,6 +55,7 @@ class ControlReleases:
             (changes, app), revision = await call.commit_with_revision(plan, request.request_id)
         reply = control.DeployAppReply(plan=changes, app=app, revision=revision, urls=urls_of(call.store, app))
         reply.back_to = find_release(call.store, app).back_to
+        reply.verdict.CopyFrom(verdict_on(call.store, app, app.release))
         return reply
 
 

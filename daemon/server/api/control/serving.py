@@ -1,4 +1,4 @@
-"""Implements the control API's method that tells a deploy whether the hosts serve its app."""
+"""Implements the control API's method that tells a deploy whether its release has worked and is served."""
 
 from __future__ import annotations
 
@@ -7,10 +7,13 @@ from collections.abc import Callable
 import trio
 
 from daemon.access.call import Call
+from daemon.access.on_behalf import admit
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
 from daemon.state.primaries import why_without_primary
 from daemon.workloads.deploy.serving import awaits_own_certificate, check_app_serving, concerns, needs_other_hosts
+from daemon.workloads.releases.controller import advance_release
+from daemon.workloads.releases.listing import verdict_on
 from proto.faults_pb2 import CheckServingReply, CheckServingRequest, PlannerFault
 
 WAIT_S_MAX = 5.0  # for each step
@@ -22,6 +25,10 @@ class ControlServing:
 
     async def check_serving(self, request: CheckServingRequest, call: Call) -> CheckServingReply:
         store, leading = await call.current_store(), call.leading()
+        if request.release:
+            app = lookup.find_app(store, request.app)
+            await advance_release(call, app.meta.id, admit)
+            return CheckServingReply(verdict=verdict_on(call.store, app, request.release), revision=call.store.revision)
         services = [each for each in lookup.find_services(store, "", request.app) if not each.removing]
         if not services:
             raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)

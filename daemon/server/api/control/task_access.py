@@ -187,8 +187,9 @@ def stop_message(task: objects.Task, service: objects.Service | None, now_unix_m
     wait_ms = max(restart.not_before_unix_ms - now_unix_ms, 0)
     soon = f" in {duration_text(wait_ms)}" if wait_ms else ""
     if is_job(service.spec):
-        return f"{how}; by its restart policy another one follows{soon}"
-    fewer = f"`fairway service stop {task.app}/{task.service}` stops the service"
+        fewer = f"`fairway cancel {task.app}/{task.service}` ends the run"
+    else:
+        fewer = f"`fairway service stop {task.app}/{task.service}` stops the service"
     return f"{how}; by its restart policy another one follows{soon} ({fewer})"
 
 

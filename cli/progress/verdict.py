@@ -1,0 +1,55 @@
+"""Asks the leader for its verdict on a release."""
+
+from __future__ import annotations
+
+import math
+import time
+
+from cli.connection import Cluster
+from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from cli.regions import is_not_found
+from proto.faults_pb2 import CheckServingRequest
+from proto.releases_pb2 import Release
+
+POLL_S = 2.0  # while the tasks do not suggest an end
+
+
+class Verdict:
+    """Holds the newest verdict. It has no state if the leader gives none, so that the client must judge."""
+
+    def __init__(self, cluster: Cluster, app: str, first: Release) -> None:
+        self.release = first
+        self.revision = 0  # of the store, when the state last changed
+        self._cluster = cluster
+        self._request = CheckServingRequest(app=app, release=first.number)
+        self._was_going = first.state == Release.STATE_GOING  # else the deploy has changed nothing
+        self._polled_s = -math.inf
+
+    @property
+    def has_worked(self) -> bool:
+        return self._was_going and self.release.state == Release.STATE_DONE
+
+    @property
+    def has_failed(self) -> bool:
+        return self._was_going and self.release.state == Release.STATE_FAILED
+
+    @property
+    def allows_success(self) -> bool:
+        return self.release.state not in (Release.STATE_GOING, Release.STATE_FAILED)
+
+    def decides(self, service: str) -> bool:
+        """Returns whether the leader, rather than the client, says when this service has failed."""
+        return self.release.state == Release.STATE_GOING and service in self.release.changed
+
+    def poll(self, *, now: bool) -> None:
+        if self.allows_success or self.has_failed or not (now or time.monotonic() >= self._polled_s + POLL_S):
+            return
+        self._polled_s = time.monotonic()
+        try:
+            reply = self._cluster.read(f"check {self._request.app}").CheckServing(self._request)
+        except CommandFailed as failure:
+            if failure.exit_code in (EXIT_UNREACHABLE, EXIT_TIMED_OUT) or is_not_found(failure):
+                return  # the watch of the tasks limits an outage, and notices a removal
+            raise
+        self.release = reply.verdict
+        self.revision = reply.revision

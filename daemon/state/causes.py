@@ -1,0 +1,22 @@
+"""Says who has caused a change that the leader makes by itself. daemon/access/on_behalf.py admits such changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from daemon.state.draft import Draft, Plan
+from proto.rollouts_pb2 import Author
+
+
+@dataclass(frozen=True)
+class Cause:
+    action: str  # as in the audit log
+    tenant: str
+    app: str
+    actor: str = "leader"
+    author: Author | None = None  # None: the cluster acts in its own right
+    details: Mapping[str, str] = field(default_factory=dict)
+
+
+Admit = Callable[[Draft, Cause, Plan[object]], None]

@@ -1,0 +1,92 @@
+"""Derives what is in force while a release takes its steps: migrate, start, switch routes and jobs, remove. Pure.
+
+A service's spec is always that of the newest release, so that every check sees where the app is going. Its `Transition`
+holds what stays of the release before. daemon/workloads/deploy/order.py sets it, and releases/steps.py clears it.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from daemon.state.allocator import host_port
+from daemon.state.services import is_job
+from proto.objects_pb2 import FILE_KIND_SECRET, PortSpec, Revision, Service, TaskFile
+from raft.store import Store
+from spec.http.files import all_files
+
+
+def in_transition(service: Service) -> bool:
+    return service.HasField("transition")
+
+
+def is_leaving(service: Service) -> bool:
+    """Returns whether the service is being removed, or will be when its app's release has worked."""
+    return service.removing or service.transition.retiring
+
+
+def drop_empty_transition(service: Service) -> None:
+    if not service.transition.ListFields():
+        service.ClearField("transition")
+
+
+def is_balanced(port: PortSpec) -> bool:
+    """Returns whether all hosts publish the port, whichever have tasks."""
+    return bool(port.published) and port.mode != PortSpec.MODE_HOST
+
+
+def as_published(service: Service) -> Service:
+    """Returns the service with the routes and published ports that are in force."""
+    if not in_transition(service):
+        return service
+    service = deepcopy(service)
+    spec, transition = service.spec, service.transition
+    if spec.http.routes and (transition.retiring or transition.HasField("kept_http")):
+        spec.http.ClearField("routes")
+    if spec.http.port:
+        spec.http.routes.extend(transition.kept_http.routes)
+    elif transition.kept_http.routes:
+        spec.http.CopyFrom(transition.kept_http)
+    awaited = {host_port(port) for port in transition.awaited_ports}
+    kept = {(*host_port(port), port.target): port for port in transition.kept_ports}
+    for port in filter(is_balanced, spec.ports):
+        is_kept = kept.pop((*host_port(port), port.target), None) is not None
+        if not is_kept and (transition.retiring or host_port(port) in awaited):
+            port.published = 0
+    spec.ports.extend(kept.values())
+    return service
+
+
+def kept_version(store: Store, service: Service) -> Service | None:
+    """Returns a copy of the service with the earlier version that its runs keep, if there is one."""
+    for revision in service.revisions:
+        if revision.generation == service.transition.kept_generation:
+            kept = deepcopy(service)
+            kept.spec.CopyFrom(with_present_secrets(store, service, revision)[0].spec)
+            kept.generation = revision.generation
+            kept.image_digest = revision.image_digest
+            return kept
+    return None
+
+
+def drop_kept_version(service: Service) -> None:
+    """Lets the service's runs have its present version, in place."""
+    for revision in list(service.revisions):
+        if is_job(revision.spec):  # it was kept for nothing else
+            if revision.spec.schedule != service.spec.schedule:
+                service.scheduled_to_unix_ms = service.next_run_unix_ms = 0
+            service.revisions.remove(revision)
+    service.transition.ClearField("kept_generation")
+    drop_empty_transition(service)
+
+
+def with_present_secrets(store: Store, service: Service, revision: Revision) -> tuple[Revision, str]:
+    """Returns the revision without undoing rotations, since an old password has leaked or no longer works, and the
+    name of a secret that was rotated."""
+    present = {each.name: each for each in all_files(service.spec) if each.kind == FILE_KIND_SECRET}
+    settled, rotated = deepcopy(revision), ""
+    for mount in all_files(settled.spec):
+        now = present.get(mount.name, mount) if mount.kind == FILE_KIND_SECRET else mount
+        file = store.get(TaskFile, now.file_id)
+        if now.file_id != mount.file_id and file is not None and (file.generated or file.app != service.app):
+            mount.file_id, mount.version, rotated = now.file_id, now.version, mount.name
+    return settled, rotated

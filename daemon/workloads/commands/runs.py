@@ -1,0 +1,58 @@
+"""Cancels the runs of jobs and migrations, and holds schedules. Pure; raises Refused.
+
+Each function returns the service, and a message for the operator.
+"""
+
+from __future__ import annotations
+
+from daemon.leader.orchestration.services.job_runs import end_run, going
+from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
+from daemon.state.migrations import CANCELLED, is_migration
+from daemon.state.services import is_job
+from daemon.state.task_steps import stop_task
+from daemon.state.tasks import alive
+from proto.objects_pb2 import JobRun, RestartPolicy, Service
+from proto.rules.levels import ORDER_LEVEL
+from proto.rules.runs import run_number
+
+
+def plan_cancel(draft: Draft, service: Service, number: int) -> tuple[Service, str]:
+    """Ends one run, or all that go on. They are not tried again, and count as failed unless they have a schedule."""
+    draft.require_feature_level(ORDER_LEVEL)
+    name, after = f"{service.app}/{service.meta.name}", draft.edit(service)
+    tasks = [*filter(alive, draft.tasks_of(service.meta.id))]
+    if is_job(service.spec):
+        numbers = {run.number for run in going(service)}
+    elif is_migration(draft.store, service) or service.spec.restart.condition != RestartPolicy.CONDITION_ANY:
+        numbers = set(sorted(map(run_number, tasks))[:1])  # a later one waits for it
+    else:
+        raise Refused(
+            f"{name} is no job or migration; to stop it, run `fairway service stop {name}`", Kind.NOT_POSSIBLE
+        )
+    if not (numbers := numbers & {number} if number else numbers):
+        raise Refused(f"{name} has no {f'run {number}' if number else 'run'} in progress", Kind.NOT_POSSIBLE)
+    outcome = JobRun.OUTCOME_STOPPED if service.spec.HasField("schedule") else JobRun.OUTCOME_FAILED
+    for run in going(after):
+        if run.number in numbers:
+            end_run(run, outcome, CANCELLED, draft.now_unix_ms)
+    if not is_job(service.spec):
+        after.cancelled_generation = max(numbers)
+        after.migration_generation = max(after.migration_generation, *numbers)
+    for task in tasks:
+        if run_number(task) in numbers and not draft.full:  # the orchestrator stops the rest
+            stop_task(draft, task, CANCELLED)
+    return after, f"{name}: cancelled run {', '.join(map(str, sorted(numbers)))}"
+
+
+def plan_pause(draft: Draft, service: Service, paused: bool) -> tuple[Service, str]:
+    """Holds or resumes a schedule. The times that pass meanwhile are skipped."""
+    draft.require_feature_level(ORDER_LEVEL)
+    name, after = f"{service.app}/{service.meta.name}", draft.edit(service)
+    after.schedule_paused = paused
+    if not paused:
+        return after, f"{name}: its schedule is resumed"
+    message = f"{name}: its schedule is paused until `fairway service resume {name}`"
+    if going(service):
+        message += f"; a run is still in progress, which `fairway cancel {name}` ends"
+    return after, message

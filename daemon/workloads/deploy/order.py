@@ -1,0 +1,234 @@
+"""Gives the drafted changes of an app their order, by setting the `Transition` of its services. Pure.
+
+Only what has something to wait for is held back. A deploy that overtakes another one keeps what is in force then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from daemon.leader.orchestration.services.revisions import keep_revision
+from daemon.state.allocator import host_port
+from daemon.state.dependencies import migrations_of, unfinished_migrations
+from daemon.state.draft import Draft
+from daemon.state.migrations import dependent_migration, is_migration
+from daemon.state.releases import current_release, is_released, key_of, releases_of
+from daemon.state.services import is_job
+from daemon.state.stop_order import dependencies_of, needs_of
+from daemon.state.task_spec import named_mounts, spec_of
+from daemon.state.tasks import assigned, data_mounts, done_well, ended, serving, wanted
+from daemon.state.transitions import as_published, drop_empty_transition, drop_kept_version, in_transition, is_balanced
+from daemon.workloads.commands.services import mark_removing
+from daemon.workloads.deploy.switch import hold_ports, hold_routes
+from proto.objects_pb2 import UPDATE_ORDER_STOP_FIRST, App, Dependency, RestartPolicy, Service, ServiceSpec
+from proto.releases_pb2 import Release
+from spec.http.service import INGRESS_PORTS
+
+
+@dataclass
+class Order:
+    """`app` is the draft's own. `named` are the services that the deploy has, and `dropped` those that it removes."""
+
+    draft: Draft
+    app: App
+    named: Collection[str]
+    dropped: Collection[str]
+    is_rollback: bool
+
+    def __post_init__(self) -> None:
+        stored = self.draft.store.table(Service).by("app", key_of(self.app))
+        self._before = {each.meta.name: each for each in stored if not (each.removing or each.spec.job.once)}
+        drafted = self._before | {each.meta.name: each for each in filter(None, self.draft.changed(Service).values())}
+        self._staying = {name: each for name, each in drafted.items() if is_released(each) and name not in self.dropped}
+        self._leaving = {name: each for name, each in self._before.items() if name not in self._staying}
+        self._needs = needs_of((name, each.spec) for name, each in self._staying.items())
+        self._migrations = migrations_of(self._staying)
+        self._unfinished = unfinished_migrations(self._staying, self.draft.tasks_of).intersection(self.named)
+        self._needed_to_migrate = self._migrations.union(
+            *(dependencies_of(each, self._needs) for each in self._migrations)
+        )
+        self._starting = {name for name, each in self._staying.items() if self._is_starting(each)}
+
+    def plan(self) -> None:
+        draft = self.draft
+        for before in self._before.values():
+            self._let_finish(before)
+        retiring = {name: self._retire(each) for name, each in self._leaving.items() if self._must_stay(each)}
+        mark_removing(draft, [each for name, each in self._leaving.items() if name not in retiring])
+        staying = {name: draft.edit(each) for name, each in sorted(self._staying.items())}
+        for name, service in staying.items():
+            if name in self.named:
+                self._keep_version(service)
+                self._wait_for_migrations(service)
+                self._wait_for_predecessors(service)
+        published = {name: as_published(each) for name, each in self._before.items()}
+        hold_ports(published, staying | retiring, self._starting)
+        for giver, taker in hold_routes(published, staying | retiring, self._starting):
+            self._start_after(staying[giver], taker)
+        for service in staying.values():
+            drop_empty_transition(service)
+            draft.forget_unchanged(Service, service.meta.id)
+        self.app.starting[:] = sorted(self._starting) if retiring or any(map(in_transition, staying.values())) else ()
+
+    def _has_new_version(self, service: Service) -> bool:
+        before = self._before.get(service.meta.name)
+        return before is None or before.generation != service.generation
+
+    def _is_starting(self, service: Service) -> bool:
+        """Returns whether the service has a version that has yet to run, from this deploy or one that it follows."""
+        name = service.meta.name
+        if service.spec.HasField("schedule") or service.skipped:
+            return False
+        if self._has_new_version(service) or name in self.app.starting:
+            return True
+        release = current_release(self.draft.store, self.app)
+        if release.state == Release.STATE_DONE or name not in self.named or name not in release.changed:
+            return False
+        current = (task for task in self.draft.tasks_of(service.meta.id) if task.generation == service.generation)
+        return name in self._unfinished or not any(serving(task) or done_well(task) for task in current)
+
+    def _is_at_work(self, service: Service) -> bool:
+        return any(assigned(task) and not ended(task) for task in self.draft.tasks_of(service.meta.id))
+
+    def _runs_once(self, service: Service) -> bool:
+        """Returns whether a stored service is a migration, or may be one for which nothing waits."""
+        spec = service.spec
+        if is_job(spec):
+            return not spec.HasField("schedule") and (spec.replicas == 1 or is_migration(self.draft.store, service))
+        if spec.restart.condition == RestartPolicy.CONDITION_ANY:
+            return False
+        if is_migration(self.draft.store, service) or service.migration_generation == service.generation:
+            return True
+        tasks = self.draft.tasks_of(service.meta.id)
+        return any(
+            done_well(task) and not task.interrupted and spec_of(task).container.command == spec.container.command
+            for task in tasks
+            if not spec.ports and not spec.HasField("http") and task.generation < service.generation
+        )
+
+    def _let_finish(self, before: Service) -> None:
+        after = self._staying.get(before.meta.name)
+        if (after is None or self._has_new_version(after)) and self._is_at_work(before) and self._runs_once(before):
+            self.draft.edit(before).migration_generation = before.generation
+
+    def _must_stay(self, service: Service) -> bool:
+        """Returns whether a service that the release lacks is still needed."""
+        if service.stopped or any(_excludes(service.spec, each.spec) for each in self._staying.values()):
+            return False
+        tasks = self.draft.tasks_of(service.meta.id)
+        if self._runs_once(service) or service.skipped:
+            has_failed = any(wanted(task) and ended(task) and not done_well(task) for task in tasks)
+            return self._is_at_work(service) or (self.is_rollback and has_failed)  # for its log
+        if service.spec.HasField("schedule"):
+            return self._is_at_work(service) or bool(self._starting)
+        spec = as_published(service).spec
+        is_in_use = any(map(serving, tasks)) or bool(spec.http.routes) or any(map(is_balanced, spec.ports))
+        return (is_in_use and bool(self._starting)) or dependent_migration(self.draft, service) is not None
+
+    def _retire(self, before: Service) -> Service:
+        service = self.draft.edit(before)
+        transition = service.transition
+        if service.spec.HasField("schedule"):
+            if self.is_rollback or not self._starting:
+                transition.ClearField("kept_generation")
+            elif not (transition.retiring or transition.HasField("kept_generation")):
+                transition.kept_generation = service.generation
+        elif self._runs_once(before) and not service.skipped:  # it finishes, and is not tried again
+            service.skipped = True
+            if is_job(service.spec):
+                service.generation += 1
+            else:
+                service.spec.replicas = 0
+        transition.retiring = True
+        return service
+
+    def _keep_version(self, service: Service) -> None:
+        """Keeps a schedule on its version until the switch, and one-off tasks until the migrations have worked."""
+        name, transition = service.meta.name, service.transition
+        before = self._before.get(name, Service())
+        is_scheduled = service.spec.HasField("schedule")
+        waits = self._starting if is_scheduled else self._unfinished and not is_job(service.spec)
+        if self.is_rollback or not waits or name in self._needed_to_migrate:
+            drop_kept_version(service)
+        elif before.generation and before.spec.HasField("schedule") != is_scheduled:
+            drop_kept_version(service)
+            transition.kept_generation = 0
+        elif self._has_new_version(service):
+            if not transition.HasField("kept_generation"):
+                transition.kept_generation = before.generation
+            if is_scheduled and 0 < transition.kept_generation == before.generation:
+                keep_revision(before, service)
+
+    def _wait_for_migrations(self, service: Service) -> None:
+        """Holds back a service that has the image of a migration, even without `depends_on`. A new service beside a
+        new migration is not held, since that may be waiting for it."""
+        name, transition = service.meta.name, service.transition
+        transition.ClearField("depends_on")
+        if self.is_rollback or name not in self._starting or name in self._needed_to_migrate:
+            return
+        is_new = transition.HasField("kept_generation") and not transition.kept_generation
+        for migration in (self._staying[each] for each in sorted(self._unfinished - self._needs[name])):
+            if _has_same_image(service, migration) and (not is_new or self._had_image(migration)):
+                transition.depends_on.add(service=migration.meta.name, condition=Dependency.CONDITION_COMPLETED)
+                self._needs[name].add(migration.meta.name)
+
+    def _had_image(self, migration: Service) -> bool:
+        """Returns whether a migration of an earlier release has worked with an image of that repository."""
+        releases = releases_of(self.draft.store, self.app)
+        earlier = (each for release in releases for each in release.services.values() if each.completed)
+        return any(_repository(each.spec) == _repository(migration.spec) for each in earlier)
+
+    def _wait_for_predecessors(self, service: Service) -> None:
+        """Never lets a renamed service run beside itself on the same data."""
+        name, known = service.meta.name, service.transition.predecessors
+        before = self._before.get(name, Service())
+        gained = _held_alone(service.spec) - _held_alone(before.spec)
+        if is_job(service.spec) or name in self._migrations:
+            gained = set()
+        servers = (each for each in self._leaving.values() if not (is_job(each.spec) or self._runs_once(each)))
+        found = {each.meta.name for each in servers if gained & _held_alone(each.spec)}
+        known[:] = sorted(found.union(known) - self._staying.keys())
+
+    def _start_after(self, giver: Service, taker: str) -> None:
+        """Keeps the version that serves a route until another service can take the route over."""
+        name = giver.meta.name
+        if not self.is_rollback and name not in {taker, *dependencies_of(taker, self._needs)}:
+            giver.transition.depends_on.add(service=taker, condition=Dependency.CONDITION_HEALTHY)
+            self._needs[name].add(taker)
+
+
+def _has_same_image(one: Service, other: Service) -> bool:
+    return one.spec.container.image == other.spec.container.image or "" != one.image_digest == other.image_digest
+
+
+def _repository(spec: ServiceSpec) -> str:
+    return spec.container.image.partition("@")[0].rpartition("/")[2].partition(":")[0]
+
+
+def _held_alone(spec: ServiceSpec) -> set[tuple[str, str]]:
+    """Returns what a task may be unable to share with a second copy of its program."""
+    container = spec.container
+    held = {("volume", mount.source) for mount in named_mounts(spec) if not mount.read_only}
+    held.update(("path", path) for path in data_mounts(spec))
+    if container.host_network or container.network_of:
+        held.add(("network", container.network_of))
+    if spec.update.order == UPDATE_ORDER_STOP_FIRST or container.devices:
+        held.add(("program", _repository(spec)))
+    return held
+
+
+def _excludes(old: ServiceSpec, new: ServiceSpec) -> bool:
+    """Returns whether both claim an address, name or port that cannot be switched from one to the other."""
+    if _addresses(old) & _addresses(new) or (old.HasField("export") and new.HasField("export")):
+        return True
+    for one, other in ((old, new), (new, old)):
+        if one.http.routes and any((port.protocol, port.published) in INGRESS_PORTS for port in other.ports):
+            return True
+    wanted_ports = {host_port(port)[:2]: port for port in new.ports if port.published}
+    pairs = ((port, wanted_ports[key]) for port in old.ports if (key := host_port(port)[:2]) in wanted_ports)
+    return any(is_balanced(mine) != is_balanced(theirs) for mine, theirs in pairs)
+
+
+def _addresses(spec: ServiceSpec) -> set[str]:
+    return {*spec.floating_addresses, *(each for fixed in spec.fixed_addresses.values() for each in fixed.values)}

@@ -1,0 +1,81 @@
+"""Keeps an app's routes and published ports where they are until the services that get them have started. Pure.
+
+`published` has the stored services with what is in force. `services` are the draft's own, and are changed in place.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Set
+
+from daemon.state.allocator import host_port
+from daemon.state.transitions import is_balanced
+from proto.http_pb2 import Http, Route
+from proto.objects_pb2 import Service
+from spec.http.routes import forwards, match_of
+from spec.http.service import INGRESS_PORTS, hosts_of, targets_of
+
+PROTECTIONS = ("tls", "allow_from", "basic_auth", "jwt_auth", "external_auth")  # of a route
+
+Services = Mapping[str, Service]
+
+
+def hold_ports(published: Services, services: Services, starting: Set[str]) -> None:
+    """Holds the ports that pass to another service or target. Those that are opened or closed change at once."""
+    for service in services.values():
+        service.transition.ClearField("kept_ports")
+        service.transition.ClearField("awaited_ports")
+    staying = (each for each in services.values() if not each.transition.retiring)
+    wanted = {host_port(port): (each, port) for each in staying for port in each.spec.ports if is_balanced(port)}
+    numbers = {key[:2] for key in wanted}
+    for name in sorted(published.keys() & services.keys()):
+        transition = services[name].transition
+        for port in filter(is_balanced, published[name].spec.ports):
+            if host_port(port) in wanted:
+                taker, new_port = wanted[host_port(port)]
+                if taker.meta.name in starting and (taker.meta.name, new_port.target) != (name, port.target):
+                    transition.kept_ports.append(port)
+                    taker.transition.awaited_ports.append(new_port)
+            elif transition.retiring and host_port(port)[:2] not in numbers:
+                transition.kept_ports.append(port)
+
+
+def hold_routes(published: Services, services: Services, starting: Set[str]) -> list[tuple[str, str]]:
+    """Holds all routes of the app together, so that no two take the same requests. Returns the names of each starting
+    service that gives routes away, and of a starting one that gets new routes."""
+    old = {name: published[name].spec.http if name in published else Http() for name in services}
+    new = {name: Http() if each.transition.retiring else each.spec.http for name, each in services.items()}
+    for service in services.values():
+        service.transition.ClearField("kept_http")
+    changed = sorted(name for name in services if old[name].routes != new[name].routes)
+    if not any(http.routes for http in old.values()) or not awaited_by_routes(services.values(), starting):
+        return []
+    if any(_guards(new[name]) - _guards(old[name]) for name in changed if old[name].routes):
+        return []  # new code must not be reached without its protection
+    if any((port.protocol, port.published) in INGRESS_PORTS for each in services.values() for port in each.spec.ports):
+        return []
+    for name in changed:
+        services[name].transition.kept_http.CopyFrom(old[name])
+    movers = [name for name in changed if name in starting]
+    takers = {key: name for name in movers if services[name].spec.replicas for key in _requests(new[name])}
+    return sorted({(name, takers[key]) for name in movers for key in _requests(old[name]) if key in takers})
+
+
+def awaited_by_routes(services: Iterable[Service], starting: Set[str]) -> Set[str]:
+    """Returns the starting services that the new routes lead to, or all if the app will have no routes."""
+    staying = [each for each in services if each.spec.http.routes and not each.transition.retiring]
+    targets = (targets_of(route, each.meta.name) for each in staying for route in each.spec.http.routes)
+    return starting & {name for each in targets for _, name, _ in each} if staying else starting
+
+
+def protections_of(route: Route) -> set[str]:
+    return {field.name for field, _ in route.ListFields()}.intersection(PROTECTIONS)
+
+
+def _guards(http: Http) -> set[bytes]:
+    """Returns the routes that keep some requests from the tasks."""
+    guarded = (route for route in http.routes if protections_of(route) - {"tls"} or route.HasField("respond"))
+    return {route.SerializeToString(deterministic=True) for route in guarded}
+
+
+def _requests(http: Http) -> set[tuple[object, ...]]:
+    return {(host, *match_of(route)) for route in filter(forwards, http.routes) for host in hosts_of(route)}

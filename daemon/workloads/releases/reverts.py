@@ -1,0 +1,38 @@
+"""Rolls back a service whose `failure_action` or canary check asks for it, with the rights of its author. Pure."""
+
+from __future__ import annotations
+
+from daemon.leader.orchestration.services.revisions import find_revision, plan_revert, same_tasks
+from daemon.leader.orchestration.services.rollout import is_reverting
+from daemon.node.errors import Refused
+from daemon.state.causes import Admit, Cause
+from daemon.state.draft import Draft
+from daemon.state.transitions import with_present_secrets
+from daemon.workloads.releases.rollouts import check_origins
+from proto.objects_pb2 import Rollout, Service
+
+
+def plan_automatic_revert(draft: Draft, service_id: str, admit: Admit) -> None:
+    """Fails the rollout instead if the rollback is refused."""
+    service = draft.store.get(Service, service_id) or Service()
+    if not is_reverting(service):
+        return
+    rollout = service.rollout
+
+    def revert(into: Draft) -> None:
+        revision = find_revision(service)
+        check_origins(into.store, service, revision)
+        settled, _ = with_present_secrets(into.store, service, revision)
+        if not same_tasks(settled, service):  # else the rotation is what has failed
+            revision = settled
+        plan_revert(into.store, into.leases, service, revision, into.now_unix_ms, rollout.message)[1].into(into)
+
+    try:
+        admit(
+            draft, Cause("roll-back-service", service.meta.tenant, service.app, rollout.actor, rollout.author), revert
+        )
+    except Refused as refused:
+        failed = draft.edit(service).rollout
+        failed.state = Rollout.STATE_FAILED
+        failed.reverting, failed.revert_refused = False, True
+        failed.message += f"; {refused.message}"

@@ -1,0 +1,110 @@
+"""Takes the steps of a release that follow the start of its services: it switches routes, ports and jobs, and then
+removes what the release does not have. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence, Set
+from functools import partial
+
+from daemon.state.allocator import host_port
+from daemon.state.dependencies import sibling, unfinished_migrations, waits_for
+from daemon.state.draft import Draft
+from daemon.state.migrations import dependent_migration, is_migrating
+from daemon.state.releases import current_release, key_of, services_of
+from daemon.state.tasks import age_key, assigned, ended, pending, succeeded
+from daemon.state.transitions import drop_empty_transition, drop_kept_version, in_transition
+from daemon.workloads.commands.services import mark_removing
+from daemon.workloads.deploy.switch import awaited_by_routes
+from daemon.workloads.releases.outcome import unstarted_services
+from proto.objects_pb2 import App, Node, Service, Task
+from proto.releases_pb2 import Release
+
+SWITCH_MS = 2_000  # for the hosts to follow a switch, before the tasks behind the old routes and ports stop
+NO_ROOM_MS = 2_000  # for which a new task is pending before retiring services may make room
+
+
+def plan_steps(draft: Draft, app_id: str) -> None:
+    if (app := draft.store.get(App, app_id)) is None:
+        return
+    services = services_of(draft.store, app)
+    changing = [*filter(in_transition, draft.store.table(Service).by("app", key_of(app)))]
+    if not changing:
+        draft.edit(app).ClearField("starting")
+        return
+    release = current_release(draft.store, app)
+    unstarted = unstarted_services(draft.store, app, release, draft.now_unix_ms)
+    _switch(draft, services, [*map(draft.edit, changing)], unstarted)
+    retiring = [each for each in changing if each.transition.retiring and not _is_needed_by_run(draft, each)]
+    if release.state == Release.STATE_DONE and not unstarted:
+        mark_removing(draft, [each for each in retiring if _is_due(draft, each, release)])
+    elif retiring:
+        mark_removing(
+            draft, _in_the_way(draft, retiring, [services[name] for name in sorted(unstarted & services.keys())])
+        )
+
+
+def _switch(draft: Draft, services: Mapping[str, Service], changing: Sequence[Service], unstarted: Set[str]) -> None:
+    is_whole = unstarted <= services.keys()  # else an operator has removed what was to take over
+    routes_wait = not is_whole or awaited_by_routes(services.values(), unstarted)
+    migrations_wait = unfinished_migrations(services, draft.tasks_of)
+    started = [each for each in changing if each.meta.name not in unstarted and not each.transition.retiring]
+    moved = {host_port(port) for each in started for port in each.transition.awaited_ports}
+    for service in started:
+        for name in ("awaited_ports", "depends_on", "predecessors"):
+            service.transition.ClearField(name)
+    for service in changing:
+        transition = service.transition
+        kept = [port for port in transition.kept_ports if host_port(port) not in moved]
+        transition.ClearField("kept_ports")
+        transition.kept_ports.extend(kept)
+        if not routes_wait:
+            transition.ClearField("kept_http")
+        if not (unstarted if service.spec.HasField("schedule") else migrations_wait):
+            drop_kept_version(service)
+        drop_empty_transition(service)
+
+
+def _is_needed_by_run(draft: Draft, service: Service) -> bool:
+    tasks = draft.tasks_of(service.meta.id)
+    if service.spec.HasField("schedule"):
+        return any(assigned(task) and not ended(task) for task in tasks)
+    return any(is_migrating(draft, task) for task in tasks) or dependent_migration(draft, service) is not None
+
+
+def _is_due(draft: Draft, service: Service, release: Release) -> bool:
+    """A migration that failed before a rollback stays until the next deploy, for its log."""
+    if service.skipped and release.back_to:
+        return all(map(succeeded, sorted(draft.tasks_of(service.meta.id), key=age_key)[-1:]))
+    if service.spec.http.routes or service.spec.ports:
+        switched_unix_ms = service.meta.updated_unix_ms if draft.edit(service) == service else draft.now_unix_ms
+        if 0 <= draft.now_unix_ms - switched_unix_ms < SWITCH_MS:
+            draft.wake_at(switched_unix_ms + SWITCH_MS)
+            return False
+    return True
+
+
+def _in_the_way(draft: Draft, retiring: Sequence[Service], unstarted: Sequence[Service]) -> list[Service]:
+    """Returns the retiring services without whose end a new one cannot start."""
+    free = [each for each in unstarted if each.image_digest and not each.stopped]
+    free = [each for each in free if not waits_for(each, partial(sibling, draft, each), draft.tasks_of)]
+    names = {name for service in free for name in service.transition.predecessors}
+    if predecessors := [each for each in retiring if each.meta.name in names]:
+        return predecessors
+    tasks = (task for service in free for task in draft.tasks_of(service.meta.id) if pending(task))
+    stuck = [task for task in tasks if not task.attempt and draft.now_unix_ms - task.meta.updated_unix_ms >= NO_ROOM_MS]
+    if stuck and _placed_count(draft, stuck, retiring) > (placed_count := _placed_count(draft, stuck, [])):
+        enough = ([each] for each in retiring if _placed_count(draft, stuck, [each]) > placed_count)
+        return next(enough, list(retiring))
+    return []
+
+
+def _placed_count(draft: Draft, tasks: Sequence[Task], without: Sequence[Service]) -> int:
+    """Returns how many of these pending tasks would get a host without those services."""
+    from daemon.leader.orchestration.placement.queue import place_pending  # only a leader loads NumPy
+
+    trial = draft.scratch()
+    for service in without:
+        for task in trial.tasks_of(service.meta.id):
+            trial.delete(task)
+    place_pending(trial, draft.store.table(Node).by_id())
+    return sum(assigned(trial.get(Task, task.meta.id) or task) for task in tasks)

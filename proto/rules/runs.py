@@ -1,0 +1,10 @@
+"""Numbers the runs of jobs, migrations and one-off tasks alike."""
+
+from __future__ import annotations
+
+from proto.objects_pb2 import Task
+
+
+def run_number(task: Task) -> int:
+    """A service that is no job runs once for each revision."""
+    return task.run or task.generation

@@ -1,0 +1,144 @@
+"""A release migrates, starts, switches routes and jobs, and removes. Until a step has worked, the old one serves."""
+
+from __future__ import annotations
+
+import pytest
+
+from cli.failure import EXIT_TASKS_FAILED
+from daemon.state.endpoints import frontend_of
+from proto.objects_pb2 import Service
+from tests.simulated.releases.apps import SERVE, compose, running, service, states, task_ids
+from tests.simulated.releases.witness import AFTER, ROUTE, Witness, scheduled, site
+
+SLOW = f"sleep 15; {SERVE}"
+
+
+def names(cluster):
+    return sorted(each.meta.name for each in cluster.store.table(Service))
+
+
+def routes(cluster, name):
+    return frontend_of(cluster.store, cluster.service(f"shop/{name}")).http.routes
+
+
+def whole(release, migration="true", name="migrate", **job):
+    web = site(release, depends_on={name: AFTER})
+    migrate = service(release, migration, restart="no")
+    return compose({name: migrate, "web": web, "worker": service(release), "cleanup": scheduled(release, **job)})
+
+
+@pytest.fixture
+def witness(cluster):
+    cluster.deploy(compose({"web": site(1)}))
+    yield (made := Witness(cluster, has_migrations=False))
+    assert not made.broken
+
+
+def test_a_renamed_service_serves_until_its_successor_does(cluster, witness):
+    done = cluster.deploy(compose({"app": site(2, SLOW)}))
+    assert names(cluster) == ["app"] and "stays until the release has worked" in done.stdout
+
+
+@pytest.mark.parametrize("remedy", ["rollback", "deploy", "service rm"])
+def test_it_stays_if_its_successor_fails(cluster, witness, remedy):
+    before = task_ids(cluster, "shop/web")
+    assert cluster.deploy(compose({"app": site(2, "exit 1")}), ok=False).returncode == EXIT_TASKS_FAILED
+    if remedy == "deploy":
+        cluster.deploy(compose({"site": site(3)}))
+        assert names(cluster) == ["site"]
+    else:
+        cluster.fairway(*remedy.split(), "shop" if remedy == "rollback" else "shop/app")
+        cluster.sleep(70)
+        assert names(cluster) == ["web"] and task_ids(cluster, "shop/web") == before
+
+
+def test_no_other_app_takes_what_is_kept(cluster, witness):
+    cluster.deploy(compose({"app": service(2, "exit 1")}), ok=False)
+    for claim in ({"ports": ["8080:8000"]}, {"x-fairway": ROUTE}):
+        assert "shop/web" in cluster.deploy(compose({"web": service(1, **claim)}, name="other"), ok=False).stderr
+
+
+def test_a_service_keeps_its_version_until_it_has_passed_its_route_on(cluster, witness):
+    cluster.deploy(compose({"web": service(2), "front": site(2, SLOW)}), "--detach")
+    cluster.sleep(12)
+    assert running(cluster, "web") == ["1"]
+    cluster.wait_released()
+    assert running(cluster, "web", "front") == ["2", "2"] and routes(cluster, "front")
+
+
+@pytest.mark.parametrize(("keys", "is_held"), [({"path": "/new"}, True), ({"allow_from": ["10.0.0.0/8"]}, False)])
+def test_a_failed_release_changes_no_route_except_to_protect_it(cluster, witness, keys, is_held):
+    before, http = routes(cluster, "web"), {"port": 8000, "routes": [{"hosts": "site.test", **keys}]}
+    cluster.deploy(compose({"web": site(2, "exit 1", **{"x-fairway": {"http": http}})}), ok=False)
+    assert (routes(cluster, "web") == before) is is_held
+
+
+def test_a_service_with_a_volume_ends_when_its_successor_may_start(cluster):
+    def app(release, name, script):
+        server = service(release, volumes=["data:/data"], depends_on={"migrate": AFTER})
+        return compose({name: server, "migrate": service(release, script, restart="no")}, volumes={"data": {}})
+
+    cluster.deploy(app(1, "web", "true"))
+    old = cluster.container(cluster.serving("shop/web")[0])
+    began_s = cluster.simulation.now_s
+    cluster.deploy(app(2, "app", "sleep 30"))
+    assert began_s + 30 < old.exited_s <= cluster.container(cluster.serving("shop/app")[0]).started_s
+
+
+@pytest.mark.parametrize("scarce", ["port", "memory", "nothing"])
+def test_a_removed_service_makes_room_only_if_that_helps(cluster, scarce):
+    memory = str(cluster.node(cluster.hosts[0]).description.memory_bytes * 2 // 3)
+    keys = {"deploy": {"resources": {"reservations": {"memory": memory}}}}
+    if scarce == "port":
+        keys = {"ports": [{"target": 8000, "published": 8080, "mode": "host"}]}
+    cluster.deploy(compose({"web": service(1, **keys)}))
+    if scarce == "nothing":
+        keys["deploy"]["placement"] = {"constraints": ["node.labels.typo==1"]}
+    cluster.deploy(compose({"app": service(2, **keys)}), "--timeout", "60s", ok=scarce != "nothing")
+    assert running(cluster, "web", "app") == ["1" if scarce == "nothing" else "2"]
+
+
+@pytest.mark.parametrize("job", [{}, {"depends_on": {"migrate": AFTER}}], ids=["independent", "dependent"])
+def test_nothing_runs_new_code_after_a_failed_migration(cluster, job):
+    cluster.deploy(whole(1, **job))
+    witness = Witness(cluster)
+    for release in (2, 3):
+        assert cluster.deploy(whole(release, "exit 1", **job), ok=False).returncode == EXIT_TASKS_FAILED
+    cluster.sleep(65)
+    assert ("cleanup", "1") in witness.started
+    cluster.fairway("trigger", "shop/cleanup")
+    assert cluster.fairway("run", "shop/web", "--", "sh", "-c", "echo $RELEASE").stdout == "1\n"
+    assert "degraded (release 3 failed)" in cluster.fairway("ls").stdout
+    assert {"service": "cleanup", "numbers": [1]} in cluster.json("history", "shop")["services"]
+    cluster.deploy(whole(4, **job))
+    cluster.sleep(65)
+    assert witness.started[-1] == ("cleanup", "4") and not witness.broken
+
+
+def test_a_renamed_migration_waits_for_the_one_at_work_however_long(cluster):
+    cluster.deploy(whole(1, cron="0 3 1 1 *"))
+    witness = Witness(cluster)
+    cluster.deploy(whole(2, "sleep 700", cron="0 3 1 1 *"), "--detach")
+    cluster.sleep(3)
+    cluster.deploy(whole(3, name="migrate-db", cron="0 3 1 1 *"), "--timeout", "15m")
+    assert states(cluster)[0] == (3, "done", 0) and not witness.broken
+
+
+def test_a_renamed_schedule_finishes_its_run(cluster):
+    cluster.deploy(compose({"web": service(1), "mail": scheduled(1, "sleep 40", "0 3 1 1 *")}))
+    cluster.fairway("trigger", "-d", "shop/mail")
+    cluster.wait_serving("shop/mail", 1)
+    run = cluster.container(cluster.serving("shop/mail")[0])
+    cluster.deploy(compose({"web": service(2), "send": scheduled(2)}))
+    assert run.running
+    cluster.poll(lambda: names(cluster) == ["send", "web"], "the old job is gone")
+    assert not run.signals
+
+
+def test_a_slow_old_task_does_not_fail_a_release_that_has_worked(cluster):
+    def app(release):
+        return compose({"worker": service(release, "exec sleep 100000", init=False, stop_grace_period="10m")})
+
+    cluster.deploy(app(1))
+    assert "still stopping" in cluster.deploy(app(2), "--timeout", "40s").stderr
+    assert states(cluster)[0] == (2, "done", 0)
