@@ -151,9 +151,10 @@ class AppFiles:
         if newest.app and not newest.generated and not any(users):
             return None
         whose = f"of app {newest.app}" if newest.app else "an operator's"
+        advice = "remove it from that app" if newest.app else "make it external: true"
         raise Refused(
             f"{format_file_kind(newest.kind)} {newest.meta.name} is {whose} already: give the app's own another name, "
-            "or make it external: true",
+            f"or {advice}",
             Kind.CONFLICT,
         )
 
@@ -215,14 +216,17 @@ def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str
     """Switches the services that use a file to its new version, and returns the names of those with new tasks."""
     reason = f"{format_file_kind(file.kind)} {file.meta.name}: version {before} -> {file.version}"
     moved = []
+    # The name may have been another app's before, whose services must not get the present owner's value.
+    versions = versions_of(draft.store, file.meta.tenant, file.kind, file.meta.name)
+    foreign = {each.meta.id for each in versions if each.app != file.app}
     users = [
         service
         for service in draft.store.table(objects.Service)
-        if not service.removing and service.meta.tenant == file.meta.tenant and _mounts(service.spec, file)
+        if not service.removing and service.meta.tenant == file.meta.tenant and _mounts(service.spec, file, foreign)
     ]
     for service in users:
         after = draft.edit(service)
-        for mount in _mounts(after.spec, file):
+        for mount in _mounts(after.spec, file, foreign):
             mount.file_id, mount.version = file.meta.id, file.version
         new_tasks = after.spec.container != service.spec.container  # else only its routes use it
         if new_tasks and is_job(after.spec):
@@ -236,8 +240,9 @@ def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str
     return sorted(moved)
 
 
-def _mounts(spec: objects.ServiceSpec, file: objects.TaskFile) -> list[objects.FileMount]:
-    return [mount for mount in all_files(spec) if (mount.kind, mount.name) == (file.kind, file.meta.name)]
+def _mounts(spec: objects.ServiceSpec, file: objects.TaskFile, left_out: set[str]) -> list[objects.FileMount]:
+    named = (mount for mount in all_files(spec) if (mount.kind, mount.name) == (file.kind, file.meta.name))
+    return [mount for mount in named if mount.file_id not in left_out]
 
 
 def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType, name: str) -> objects.TaskFile:
