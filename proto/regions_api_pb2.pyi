@@ -372,18 +372,24 @@ class OnBehalf(_message.Message):
 
     ACTOR_FIELD_NUMBER: _builtins.int
     GRANTS_FIELD_NUMBER: _builtins.int
+    LIMITED_GRANTS_FIELD_NUMBER: _builtins.int
     actor: _builtins.str
     @_builtins.property
     def grants(self) -> _containers.RepeatedCompositeFieldContainer[_accounts_pb2.Grant]: ...
+    @_builtins.property
+    def limited_grants(self) -> _containers.RepeatedCompositeFieldContainer[_accounts_pb2.Grant]:
+        """with `previews` or `domains`; apart, since an older region would ignore those"""
+
     def __init__(
         self,
         *,
         actor: _builtins.str = ...,
         grants: _abc.Iterable[_accounts_pb2.Grant] | None = ...,
+        limited_grants: _abc.Iterable[_accounts_pb2.Grant] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "grants", b"grants"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "grants", b"grants", "limited_grants", b"limited_grants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,12 +12,14 @@ _APP = option("--app", action=OneName, metavar="APP", help="limit the grant to t
 _USE = repeated(
     "--use",
     metavar="KIND/NAME",
-    help="with --app: a secret, config, volume or network that it may use besides its own; may be repeated",
+    help="with --app: a secret, config, volume, network or image that it may use besides its own; may be repeated",
 )
 GRANT = (
     option("--role", choices=list(ROLES), required=True, help="applies to the whole cluster unless --tenant is given"),
     _APP,
     _USE,
+    flag("--previews", help="with --app: it may change only apps that expire"),
+    repeated("--domain", metavar="DOMAIN", help="with --app: it may add routes only in this domain; may be repeated"),
 )
 ADDRESS = repeated(
     "--address",

@@ -19,17 +19,20 @@ from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.lookup import did_you_mean
 from daemon.state.tenants import isolated_tenants
+from daemon.workloads.images.plan import valid_reference
 from proto import accounts_api_pb2 as api
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant, Revocation
 from proto.formats import tickets
 from proto.formats.authorities import ca_fingerprint
 from proto.rules.account_states import State, ends_unix_ms, state_of
-from proto.rules.levels import RELEASES_LEVEL
+from proto.rules.levels import ORDER_LEVEL, RELEASES_LEVEL
 from proto.rules.roles import ROLES, is_pattern, role_name, scope_text
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.app import DEFAULT_TENANT, app_name_problem
 from spec.formatting import names_text
+from spec.tenants import parse_domain
 
 HOUR_MS = 3_600_000
 INVITATION_VALID_MS_DEFAULT = 72 * HOUR_MS
@@ -37,12 +40,13 @@ VALID_MS_MAX = 10 * 365 * 24 * HOUR_MS
 ACCOUNTS_PER_KIND_MAX = 2_000  # so that pipelines cannot crowd out people
 GRANTS_MAX = 64  # of an account
 USES_MAX = 64  # of a grant
+DOMAINS_MAX = 64  # of a grant
 LISTED_AFTER_END_MS = 30 * 24 * HOUR_MS
 PIPELINE_LISTED_AFTER_END_MS = HOUR_MS
 PRUNE_BATCH_MAX = 200
 NAMES_SHOWN_MAX = 10
 
-_USE = re.compile(r"(secret|config|volume|network)/[A-Za-z0-9][A-Za-z0-9_.-]{0,252}")
+_USE = re.compile(r"(secret|config|volume|network)/[A-Za-z0-9][A-Za-z0-9_.-]{0,252}|image/[!-~]{1,512}")
 _HOST = re.compile(r"[A-Za-z0-9_.:-]{1,253}")
 _BY_OIDC = (Account.KIND_LOGIN, Account.KIND_PIPELINE)
 
@@ -137,6 +141,33 @@ def check_grant(store: Store, grant: Grant) -> None:
         raise Refused(f"a grant can use at most {USES_MAX} objects", Kind.EXHAUSTED)
     if wrong := [use for use in grant.uses if not _USE.fullmatch(use)]:
         raise Refused(f"--use takes secret/NAME, config/NAME, volume/NAME or network/NAME, not {wrong[0][:64]!r}")
+    _check_limits(store, grant)
+
+
+def _check_limits(store: Store, grant: Grant) -> None:
+    if grant.previews or grant.domains:
+        require_level(store, ORDER_LEVEL, "grants with --previews or --domain")
+        if not grant.app:
+            raise Refused("--previews and --domain need --app")
+    if not grant.previews and any(use.startswith("image/") for use in grant.uses):
+        raise Refused("--use image/NAME needs --previews: other grants include the tenant's images")
+    if len(grant.domains) > DOMAINS_MAX:
+        raise Refused(f"a grant can have at most {DOMAINS_MAX} domains", Kind.EXHAUSTED)
+
+
+def settled_grant(store: Store, asked: Grant) -> Grant:
+    """Returns the grant that an admin asks for, as it is stored. Raises Refused."""
+    try:
+        domains = dict.fromkeys(parse_domain(each[:256]) for each in asked.domains)
+    except ValueError as error:
+        raise Refused(str(error)) from None
+    uses = (
+        f"image/{valid_reference(each.removeprefix('image/'))}" if each.startswith("image/") else each
+        for each in asked.uses
+    )
+    grant = Grant(role=asked.role, tenant=asked.tenant, app=asked.app, uses=dict.fromkeys(uses), domains=domains)
+    grant.previews, grant.own_names = asked.previews, bool(asked.app) and feature_level_of(store) >= ORDER_LEVEL
+    return grant
 
 
 def grant_warnings(store: Store, grant: Grant) -> list[str]:
@@ -161,7 +192,7 @@ def plan_create(
         )
     if not all(0 <= each <= VALID_MS_MAX for each in (request.valid_ms, request.invitation_valid_ms)):
         raise Refused("an account or invitation can be valid for ten years at most")
-    grant = _manual(request.grant)
+    grant = settled_grant(store, request.grant)
     check_grant(store, grant)
     _plan_free_name(draft, request, revocation_key)
     if not draft.change_count:
@@ -240,7 +271,7 @@ def cluster_ticket(store: Store, given: Iterable[api.VoterAddress] = ()) -> api.
 
 
 def plan_change_grant(draft: Draft, request: api.ChangeGrantRequest) -> api.AccountReply:
-    account, grant = deepcopy(find_account(draft.store, request.name)), _manual(request.grant)
+    account, grant = deepcopy(find_account(draft.store, request.name)), settled_grant(draft.store, request.grant)
     if account.kind == Account.KIND_OPERATOR:
         problem = f"{actor_of(account)} is always an admin; invite its holder with `fairway auth invite` and revoke it"
         raise Refused(problem, Kind.NOT_POSSIBLE)
@@ -267,10 +298,13 @@ def _add_grant(store: Store, account: Account, same: Grant | None, grant: Grant)
     if same is None and len(account.grants) >= GRANTS_MAX:
         raise Refused(f"an account can have at most {GRANTS_MAX} grants", Kind.EXHAUSTED)
     if same is None:
-        same = account.grants.add(tenant=grant.tenant, app=grant.app)
+        same = account.grants.add(tenant=grant.tenant, app=grant.app, own_names=grant.own_names)
     warnings = [f"this lowers the role from {role_name(same.role)}"] if same.role > grant.role > 0 else []
     same.role = grant.role
     same.uses[:] = dict.fromkeys([*same.uses, *grant.uses])
+    same.domains[:] = dict.fromkeys([*same.domains, *grant.domains])
+    same.previews |= grant.previews
+    same.own_names |= same.previews or bool(same.domains)  # an older grant keeps its rights until it gets a limit
     check_grant(store, same)
     return warnings + grant_warnings(store, grant)
 
@@ -287,10 +321,6 @@ def _remove_grant(account: Account, same: Grant | None, grant: Grant) -> None:
         same.uses[:] = [use for use in same.uses if use not in grant.uses]
     else:
         account.grants.remove(same)
-
-
-def _manual(grant: Grant) -> Grant:
-    return Grant(role=grant.role, tenant=grant.tenant, app=grant.app, uses=dict.fromkeys(grant.uses))
 
 
 def _scope(grant: Grant) -> tuple[str, str, str]:

@@ -19,7 +19,7 @@ from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import CheckAccessReply, CheckAccessRequest
 from proto.rules.callers import METHODS, OPERATORS, Rule, Scope
-from proto.rules.roles import SHARED_KINDS, Verb, scope_text
+from proto.rules.roles import SHARED_KINDS, Verb, covers_app, limits_text, reach_text
 from raft.store import Store
 from spec.app import app_name_problem
 
@@ -72,14 +72,20 @@ def _check_within_tenant(store: Store, access: Access, named: str) -> str:
     rights, verb, tenant = access.rights, access.verb, access.tenant
     grants = [grant for grant in rights.with_verb(verb) if grant.tenant in ("", tenant)]
     if not named:
-        return "only in " + " and ".join(scope_text(grant.tenant, grant.app) for grant in grants)
+        return "only in " + " and ".join(map(reach_text, grants))
     if verb in (Verb.VIEW, Verb.DEPLOY) and any(named in grant.uses for grant in grants):
         return ""
     found = _find(reading_view(store, replace(access, verb=Verb.VIEW)), named)
     first = named.partition("/")[0]
     app = app_of(found[0]) if found else "" if first in SHARED_KINDS else first
     if all(may_use(access, each) for each in found) if found else rights.has(verb, tenant, app):
-        return ""
+        covering = [grant for grant in grants if covers_app(grant.app, app)]
+        if verb is Verb.VIEW or not covering or not all(map(limits_text, covering)):
+            return ""
+        stored = store.table(objects.App).unique("name", (tenant, app))
+        if verb is not Verb.EXEC and stored and not stored.lifetime_ms and all(each.previews for each in covering):
+            raise Refused(f"{rights.actor} may change only previews, and app {app} is not one", Kind.DENIED)
+        return " or ".join(map(limits_text, covering))
     raise rights.refusal(verb, tenant, "" if app_name_problem(app) else app)
 
 

@@ -10,6 +10,7 @@ from daemon.access.redaction import HIDDEN
 from daemon.node.errors import Kind, Refused
 from daemon.state.images import SHARED, ImageScope, Importer, scope_of
 from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Grant
 from proto.formats.shipped_files import is_project_files
 from proto.rules.roles import Verb, covers_app, is_pattern
 from raft.store import Change
@@ -42,6 +43,12 @@ def storing_importer(access: Access, app: str) -> Importer:
             raise access.rights.refusal(access.verb, access.tenant, app)
         raise Refused("your grant covers apps by a pattern, so only `fairway deploy` can store images", Kind.DENIED)
     return importer._replace(scopes=tuple(dict.fromkeys(scopes)))
+
+
+def allows_image(grant: Grant, image: objects.Image) -> bool:
+    """Returns False for a grant for previews and an image that was built or loaded for the whole tenant, which may be
+    any app's code, unless the grant names it."""
+    return not grant.previews or bool(image.app or image.pulled_unix_ms) or f"image/{image.meta.name}" in grant.uses
 
 
 def is_hidden(access: Access, stored: Any) -> bool:

@@ -17,6 +17,7 @@ from proto.regions_api_pb2 import OnBehalf
 from proto.rules.metadata import EXPIRED, MISSING_RIGHT, REVOKED
 from proto.rules.roles import Verb, covers_app, least_role, scope_text, verbs_of
 from raft.store import Store
+from spec.http.matching import is_within
 
 ACTOR_CHARACTERS_MAX = 128  # as another region gives it
 
@@ -51,6 +52,9 @@ class Rights:
             verbs_of(other.role) <= verbs_of(grant.role)
             and grant.tenant in ("", other.tenant)
             and (not grant.app or (covers_app(grant.app, other.app) and set(other.uses) <= set(grant.uses)))
+            and grant.previews <= other.previews
+            and grant.own_names <= other.own_names
+            and set(_common_domains(grant, other)) == set(other.domains)
             for grant in self.grants
         )
 
@@ -89,7 +93,7 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
     if 0 < account.expires_unix_ms <= now_unix_ms:
         raise Refused(f"{actor} has expired; ask an admin for new credentials", Kind.DENIED, EXPIRED)
     if (behalf := _on_behalf(account, peer)) is not None:
-        grants = tuple(_common(account.grants, behalf.grants))
+        grants = tuple(_common(account.grants, [*behalf.grants, *behalf.limited_grants]))
         return Rights(actor_in_call(account, peer), grants, account.expires_unix_ms, actor)
     through = actor if account.kind == Account.KIND_REGION else ""
     return Rights(actor, tuple(account.grants), account.expires_unix_ms, through)
@@ -100,6 +104,14 @@ def actor_in_call(account: Account, peer: PeerIdentity) -> str:
     behalf = _on_behalf(account, peer)
     told = "" if behalf is None else ":" + "".join(filter(str.isprintable, behalf.actor[:ACTOR_CHARACTERS_MAX]))
     return actor_of(account) + told
+
+
+def behalf_of(actor: str, grants: Sequence[Grant]) -> OnBehalf:
+    """Describes a caller to another region. A region that does not know a grant's limits does not see the grant."""
+    behalf = OnBehalf(actor=actor)
+    for grant in grants:
+        (behalf.limited_grants if grant.previews or grant.domains else behalf.grants).append(grant)
+    return behalf
 
 
 def _on_behalf(account: Account, peer: PeerIdentity) -> OnBehalf | None:
@@ -125,8 +137,19 @@ def _common(ours: Sequence[Grant], theirs: Sequence[Grant]) -> Iterator[Grant]:
             ):
                 lists = [each.uses for each in (one, other) if each.app]
                 uses = [use for use in (lists[0] if lists else ()) if use in lists[-1]]
-                if tenant or not app:
-                    yield Grant(role=min(one.role, other.role), tenant=tenant, app=app, uses=uses)
+                domains = _common_domains(one, other)
+                if (tenant or not app) and (domains or not one.domains):
+                    both = Grant(role=min(one.role, other.role), tenant=tenant, app=app, uses=uses, domains=domains)
+                    both.previews, both.own_names = one.previews or other.previews, one.own_names or other.own_names
+                    yield both
+
+
+def _common_domains(one: Grant, other: Grant) -> list[str]:
+    return [
+        name
+        for name in dict.fromkeys([*one.domains, *other.domains])
+        if all(not each.domains or any(is_within(name, domain) for domain in each.domains) for each in (one, other))
+    ]
 
 
 def revoked(actor: str) -> Refused:

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from daemon.access.admission import Access
+from daemon.access.grant_limits import check_grant_limits
 from daemon.access.privileged_services import check_privileged_changes
 from daemon.access.views import may_use, use_name
 from daemon.node.errors import Kind, Refused
@@ -35,6 +36,7 @@ def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change])
     limited = not access.rights.is_admin
     for name, its in by_tenant.items():
         tenant = store.table(objects.Tenant).unique("name", name)
+        check_grant_limits(store, access, name, its)
         if tenant is None or any(isinstance(each.after or each.before, objects.Tenant) for each in its):
             continue
         if limited:

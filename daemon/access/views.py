@@ -16,7 +16,7 @@ from raft.schema import Owner, owner_of
 from raft.store import Store
 from raft.view import StoreView, unfiltered
 
-_FOR_ALL_APPS = (objects.Tenant, objects.Image, objects.Registry)  # of a tenant, unless it names one app
+_FOR_ALL_APPS = (objects.Tenant, objects.Registry)  # of a tenant, unless it names one app
 
 
 def reading_view(store: Store, access: Access) -> Store:
@@ -48,6 +48,8 @@ def may_use(access: Access, stored: Any) -> bool:
         return False
     if rights.has(verb, tenant, app_of(stored)):
         return True
+    if isinstance(stored, objects.Image) and not stored.app:
+        return any(each.tenant == tenant and images.allows_image(each, stored) for each in rights.with_verb(verb))
     if isinstance(stored, _FOR_ALL_APPS) and not app_of(stored):
         return rights.has_within(verb, tenant)
     granted = {name for grant in rights.with_verb(verb) if grant.tenant == tenant for name in grant.uses}

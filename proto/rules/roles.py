@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import enum
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from proto.accounts_pb2 import Grant
 
 
 class Verb(enum.Enum):
@@ -52,3 +56,14 @@ def covers_app(granted: str, app: str) -> bool:
 
 def is_pattern(app: str) -> bool:
     return app.endswith("*")
+
+
+def reach_text(grant: Grant) -> str:
+    """Returns where a grant applies, with its limits."""
+    limits = limits_text(grant)
+    return scope_text(grant.tenant, grant.app) + f" ({limits})" * bool(limits)
+
+
+def limits_text(grant: Grant) -> str:
+    domains = [f"routes in {', '.join(grant.domains)}"] if grant.domains else []
+    return "; ".join(["only previews"] * grant.previews + domains)

@@ -17,7 +17,7 @@ from proto import accounts_api_pb2 as api
 from proto.accounts_pb2 import Account, Grant
 from proto.rules.account_states import State, ends_unix_ms, state_of
 from proto.rules.metadata import ALL_TENANTS
-from proto.rules.roles import role_name
+from proto.rules.roles import limits_text, role_name
 
 
 def invite(options: argparse.Namespace) -> int:
@@ -153,7 +153,8 @@ def _plain(account: Account, now_unix_ms: int) -> dict[str, Any]:
 
 
 def _brief(grant: Grant) -> str:
-    return role_name(grant.role) + f":{grant.tenant}" * bool(grant.tenant) + f"/{grant.app}" * bool(grant.app)
+    where = f":{grant.tenant}" * bool(grant.tenant) + f"/{grant.app}" * bool(grant.app)
+    return role_name(grant.role) + where + " (limited)" * bool(limits_text(grant))
 
 
 def _time_left(account: Account, now_unix_ms: int) -> str:

@@ -8,11 +8,13 @@ from collections.abc import Iterable, Sequence
 
 from cli.connection import connect
 from cli.failure import EXIT_USAGE, CommandFailed
+from cli.feature_level import require_level
 from cli.printing import output
 from proto.accounts_api_pb2 import AccountReply, ChangeGrantRequest
 from proto.accounts_pb2 import Grant, Role
 from proto.formats import tickets
-from proto.rules.roles import role_name, scope_text
+from proto.rules.levels import ORDER_LEVEL
+from proto.rules.roles import limits_text, reach_text, role_name
 
 NAME_CHARACTERS_MAX = 63
 
@@ -23,7 +25,7 @@ def grant(options: argparse.Namespace) -> int:
 
 
 def ungrant(options: argparse.Namespace) -> int:
-    request = ChangeGrantRequest(name=account_name(options.name), grant=grant_of(options), remove=True)
+    request = ChangeGrantRequest(name=account_name(options.name), grant=_without_limits(options), remove=True)
     return _changed(options, connect(options).ask(f"take a grant from {request.name}").ChangeGrant(request))
 
 
@@ -43,6 +45,15 @@ def account_name(text: str) -> str:
 
 
 def grant_of(options: argparse.Namespace) -> Grant:
+    """Returns the grant to give. Raises CommandFailed if the cluster would ignore its limits."""
+    asked = _without_limits(options)
+    asked.previews, asked.domains[:] = options.previews, options.domain
+    if asked.previews or asked.domains:
+        require_level(connect(options, all_tenants=True), "limit a grant", ORDER_LEVEL, "--previews and --domain")
+    return asked
+
+
+def _without_limits(options: argparse.Namespace) -> Grant:
     """FAIRWAY_TENANT does not count: a command grants the same in every shell."""
     if options.app and not options.tenant:
         raise CommandFailed("--app", "also name the app's tenant, such as --tenant default", EXIT_USAGE)
@@ -54,12 +65,21 @@ def grant_of(options: argparse.Namespace) -> Grant:
 
 def grants_text(grants: Iterable[Grant]) -> str:
     """ "viewer in the whole cluster, deployer in app web of tenant shop" """
-    return ", ".join(f"{role_name(each.role)} in {scope_text(each.tenant, each.app)}" for each in grants) or "no grants"
+    return ", ".join(f"{role_name(each.role)} in {reach_text(each)}" for each in grants) or "no grants"
 
 
 def grants_table(grants: Sequence[Grant]) -> str:
-    rows = [(role_name(each.role), each.tenant or "*", each.app or "*", ",".join(each.uses) or "-") for each in grants]
-    return "\n".join(output.table(("ROLE", "TENANT", "APP", "USES"), rows)) if rows else "No grants."
+    rows = [
+        (
+            role_name(each.role),
+            each.tenant or "*",
+            each.app or "*",
+            ",".join(each.uses) or "-",
+            limits_text(each) or "-",
+        )
+        for each in grants
+    ]
+    return "\n".join(output.table(("ROLE", "TENANT", "APP", "USES", "LIMITS"), rows)) if rows else "No grants."
 
 
 def _changed(options: argparse.Namespace, reply: AccountReply) -> int:

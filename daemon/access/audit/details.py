@@ -35,6 +35,7 @@ _TEXTS = frozenset(
     {
         *_TARGETS,
         *("nodes", "node_id", "host", "kind", "path", "signal", "user", "working_dir", "reason", "value", "uses"),
+        "domains",
         *("snapshot", "remove_snapshot", "restore", "clone", "move", "from_snapshot", "driver", "pool"),
         *("ids", "into", "into_app", "old_name", "new_name", "names", "only_services"),
         *("remove_labels", "unbound", "credential_helper", "cluster", "cron", "tenants"),

@@ -15,7 +15,7 @@ from daemon.monitoring.doctor.findings.addresses import address_findings
 from daemon.monitoring.doctor.findings.builders import note
 from daemon.monitoring.doctor.findings.cluster import CHECKS, Answer, ClusterFacts, cluster_findings, sort_findings
 from daemon.monitoring.doctor.findings.disks import disk_quota_findings
-from daemon.monitoring.doctor.findings.exposure import exposure_findings
+from daemon.monitoring.doctor.findings.exposure import exposure_findings, grant_findings
 from daemon.monitoring.doctor.findings.host import CHECKS as HOST_CHECKS
 from daemon.monitoring.doctor.findings.regions import region_findings
 from daemon.monitoring.doctor.findings.route_ca import route_ca_findings
@@ -105,6 +105,7 @@ class ClusterCheck:
         found += disk_quota_findings(store.table(objects.Tenant))
         if store.table(objects.Cluster):
             found += exposure_findings(store)
+            found += grant_findings(store, facts.now_unix_ms)
             found = sort_findings([*found, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)])
         return doctor.DoctorReply(
             findings=found,

@@ -13,6 +13,7 @@ import grpc
 import trio
 
 from daemon.access.call import Call
+from daemon.access.rights import behalf_of
 from daemon.network.regions.credentials import tickets_of
 from daemon.network.regions.links import Links, code_of, failure_of
 from daemon.network.regions.pairing import find_region
@@ -24,7 +25,6 @@ from daemon.node.rpc.relay import relay
 from daemon.node.rpc.service import Send
 from daemon.state.rehearsal import refuse_in_rehearsal
 from proto.accounts_pb2 import Account
-from proto.regions_api_pb2 import OnBehalf
 from proto.regions_pb2 import Region
 from proto.rules.callers import Scope
 from proto.rules.metadata import CA_REPLACED, MISSING_RIGHT, REFUSAL_CODE, REFUSED_KEY, REGION_SILENT, TENANT
@@ -105,11 +105,9 @@ async def _forward(links: Links, request: Any, call: Call, send: Send | None = N
 
 def _on_behalf(call: Call) -> str:
     access = call.access
-    behalf = OnBehalf(actor=access.rights.actor, grants=access.rights.grants)
+    behalf = behalf_of(access.rights.actor, access.rights.grants)
     if behalf.ByteSize() > BEHALF_BYTES_MAX and access.tenant_scoped:
-        behalf = OnBehalf(
-            actor=behalf.actor, grants=[each for each in behalf.grants if each.tenant in ("", call.tenant)]
-        )
+        behalf = behalf_of(behalf.actor, [each for each in access.rights.grants if each.tenant in ("", call.tenant)])
     if behalf.ByteSize() > BEHALF_BYTES_MAX:
         raise Refused(f"{behalf.actor} has too many grants to pass on; name one tenant with --tenant", Kind.EXHAUSTED)
     return base64.b64encode(behalf.SerializeToString()).decode()

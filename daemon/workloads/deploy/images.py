@@ -35,9 +35,10 @@ class Pins:
 NO_PINS = Pins()
 
 
-def image_finder(draft: Draft, app: control.AppSpec, pins: Pins) -> FindImage:
+def image_finder(draft: Draft, app: control.AppSpec, pins: Pins, to_build: Collection[str]) -> FindImage:
     """Returns a function that resolves a name. With `pins.renames`, the app gets its own copy of an image that only
-    another app has, if the caller may use that one. Raises Refused."""
+    another app has, if the caller may use that one. A name in `to_build` never stands for an image that the caller
+    cannot see. Raises Refused."""
     store, tenant = draft.store, app.tenant or DEFAULT_TENANT
     scopes, pinned, to_name = app_scopes(store, tenant, app.name), {}, {}
     for name in sorted({image for _, image, _, _ in _images(app)}.intersection(pins.digests)):
@@ -52,7 +53,9 @@ def image_finder(draft: Draft, app: control.AppSpec, pins: Pins) -> FindImage:
             to_name[valid_reference(name)] = image
         pinned[name] = image
     plan_names(draft, Importer(tenant, scopes[:1]), to_name)
-    return cache(lambda name: pinned.get(name) or find_image(store, scopes, name))
+    return cache(
+        lambda name: pinned.get(name) or find_image(caller_view(store) if name in to_build else store, scopes, name)
+    )
 
 
 def note_images(

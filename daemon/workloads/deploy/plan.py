@@ -25,6 +25,7 @@ from daemon.workloads.deploy.checks import check_app
 from daemon.workloads.deploy.exports import check_exports
 from daemon.workloads.deploy.external import check_shared_name, names_external, resolve_external
 from daemon.workloads.deploy.external_addresses import check_fixed_addresses, check_floating
+from daemon.workloads.deploy.foreign_names import foreign_name_warnings
 from daemon.workloads.deploy.images import NO_PINS, FindImage, Pins, check_origins, image_finder, note_images
 from daemon.workloads.deploy.losses import losses_of
 from daemon.workloads.deploy.networks import new_meta, plan_networks
@@ -98,7 +99,7 @@ def plan_deploy(
     check_exports(store, app, app.tenant or DEFAULT_TENANT)
     _check_ipv6(store, app)
     check_hooks(store, app)
-    find_image = image_finder(draft, app, pins)
+    find_image = image_finder(draft, app, pins, images_to_build or ())
     check_origins(store, app, images_to_build, find_image)
     deploy = _Deploy(draft, app, whole, find_image, files, origin)
     check_zones(store, deploy.tenant, deploy.app)
@@ -123,6 +124,7 @@ def plan_deploy(
     deploy.reply.losses.extend(losses_of(draft, deploy.stored_app, deploy.app.services, cipher, whole_app=not only))
     deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services, whole_app=not only))
     deploy.reply.warnings.extend(anonymous_warnings(draft))
+    deploy.reply.warnings.extend(foreign_name_warnings(store, deploy.tenant, deploy.app))
     deploy.reply.warnings.extend(renamed_volumes(store, deploy.tenant, app))
     deploy.reply.warnings.extend(() if is_copy else renamed_app(store, deploy.tenant, app, origin))
     deploy.reply.warnings.extend([*of_networks, *chosen_ports(asked, app)])

@@ -248,6 +248,13 @@ def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest)
     """Tags an image and returns it under the new name. Raises Refused."""
     images = caller_view(draft.store).table(objects.Image)
     image = deepcopy(one_matching(images, request.image, importer.scopes[0].app))
+    shared = {each.manifest_digest for each in matching(images, request.image) if not each.app}
+    if image.app not in {"", *(each.app for each in importer.scopes)} and shared - {image.manifest_digest}:
+        raise Refused(
+            f"{request.image!r} is {min(shared)} for the tenant, and {image.manifest_digest} for app {image.app}: "
+            "name one by its digest",
+            Kind.CONFLICT,
+        )
     image.ClearField("build")  # whoever gives a name asks for this image, whatever it was built from
     if request.HasField("build"):
         image.build.CopyFrom(request.build)

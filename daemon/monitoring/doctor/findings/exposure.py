@@ -4,12 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from daemon.access.rights import actor_of
 from daemon.monitoring.doctor.findings.builders import shown_note
 from daemon.state.exposure import ENCRYPT_ADVICE, hosts_in_the_clear
 from daemon.state.permissions import is_strict
+from daemon.state.tenants import isolated_tenant
+from proto.accounts_pb2 import Account, Grant
 from proto.doctor_pb2 import Finding
+from proto.objects_pb2 import App
+from proto.oidc_pb2 import OidcRule
+from proto.rules.account_states import State, state_of
+from proto.rules.roles import Verb, covers_app, is_pattern, verbs_of
 from raft.store import Store
 from spec.formatting import names_text
+
+GRANTS_SHOWN_MAX = 20
 
 
 def exposure_findings(store: Store) -> Iterator[Finding]:
@@ -22,6 +31,33 @@ def exposure_findings(store: Store) -> Iterator[Finding]:
             "tasks may have any capability",
             "`fairway strict --dry-run` lists what is open, and what would change",
         )
+
+
+def grant_findings(store: Store, now_unix_ms: int) -> Iterator[Finding]:
+    """Names the grants for apps that allow more than they seem to."""
+    accounts = (each for each in store.table(Account) if state_of(each, now_unix_ms) in (State.ACTIVE, State.INVITED))
+    held = [(actor_of(each), grant) for each in accounts if not each.HasField("old_secret") for grant in each.grants]
+    held += [(f"rule {each.meta.name}", each.grant) for each in store.table(OidcRule)]
+    found: dict[tuple[str, str], set[str]] = {}
+    for holder, grant in held:
+        if grant.app and not grant.rule_id and Verb.DEPLOY in verbs_of(grant.role):
+            for gap in _gaps(store, grant):
+                found.setdefault(gap, set()).add(f"{holder} ({grant.app})")
+    for (what, advice), holders in found.items():
+        yield _open(f"{names_text(sorted(holders), 'grants', GRANTS_SHOWN_MAX)} may {what}", advice)
+
+
+def _gaps(store: Store, grant: Grant) -> Iterator[tuple[str, str]]:
+    again = "repeat the grant with `fairway auth grant`, or create the rule again, and add"
+    if is_pattern(grant.app) and not grant.previews:
+        yield "create apps that never expire", f"if they are meant to be previews, {again} --previews"
+    if not grant.domains and not isolated_tenant(store, grant.tenant):
+        yield "take any domain name that is free", f"{again} --domain"
+    if not grant.own_names:
+        yield "give secrets, configs, volumes and networks names that other apps expect", f"{again} --domain"
+    permanent = (each.meta for each in store.table(App) if not each.lifetime_ms)
+    if grant.previews and any(each.tenant == grant.tenant and covers_app(grant.app, each.name) for each in permanent):
+        yield "read apps that are not previews, and stop their tasks", "remove those apps, or grant a narrower --app"
 
 
 def _open(message: str, advice: str) -> Finding:

@@ -1,0 +1,120 @@
+"""Refuses a change that goes beyond the limits of the caller's grants for an app. Pure; raises Refused.
+
+Grants add up, so one that allows all changes to an app is enough. Routes, names and images that the app has may stay.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from daemon.access.admission import Access
+from daemon.access.images import allows_image
+from daemon.access.views import use_name
+from daemon.node.errors import Kind, Refused
+from daemon.state.images import app_scopes, digests_of, scope_of
+from daemon.state.tenants import app_of
+from proto import objects_pb2 as objects
+from proto.accounts_pb2 import Grant
+from proto.rules.roles import covers_app
+from raft.store import Change, Store
+from spec.http.matching import is_within
+from spec.http.routes import match_of
+from spec.http.service import ANY_HOST, hosts_of
+from spec.single_task import tasks_max
+
+PREVIEW_TASKS_MAX = 100  # of one app, since a tenant need not have a quota
+
+
+def check_grant_limits(store: Store, access: Access, tenant: str, changes: Sequence[Change]) -> None:
+    """Checks the changes to one tenant against the unfiltered `store`."""
+    rights = access.rights
+    if rights.has(access.verb, tenant):
+        return
+    by_app: dict[str, list[Change]] = {}
+    for change in changes:
+        by_app.setdefault(app_of(change.after or change.before), []).append(change)
+    for app, its in by_app.items():
+        grants = [each for each in rights.with_verb(access.verb) if each.tenant == tenant and covers_app(each.app, app)]
+        changed = _ChangedApp(store, access, tenant, app, its)
+        if (problems := [next(changed.problems(each), "") for each in grants]) and all(problems):
+            raise Refused(f"{rights.actor} {problems[0]}", Kind.DENIED)
+
+
+class _ChangedApp:
+    def __init__(self, store: Store, access: Access, tenant: str, app: str, changes: Sequence[Change]) -> None:
+        self._store, self._access, self._tenant, self._app, self._changes = store, access, tenant, app, changes
+        self._before = [each for each in store.table(objects.Service).by("app", (tenant, app)) if not each.removing]
+        after = {each.meta.id: each for each in self._before} | {each.id: each.after for each in changes}
+        self._after = [each for each in after.values() if isinstance(each, objects.Service) and not each.removing]
+
+    def problems(self, grant: Grant) -> Iterator[str]:
+        if grant.previews:
+            yield from self._of_lifetime()
+            yield from self._of_images(grant)
+            if (asked := _task_count(self._after)) > max(PREVIEW_TASKS_MAX, _task_count(self._before)):
+                yield f"may give a preview at most {PREVIEW_TASKS_MAX} tasks, and {self._app} would have {asked}"
+        if grant.domains:
+            yield from self._of_routes(grant)
+        yield from self._of_names(grant)
+
+    def _of_lifetime(self) -> Iterator[str]:
+        stored = self._store.table(objects.App).unique("name", (self._tenant, self._app))
+        app = stored or next((each.after for each in self._changes if isinstance(each.after, objects.App)), None)
+        if app is None and all(isinstance(each.after or each.before, objects.Image) for each in self._changes):
+            return  # images arrive before the first deploy
+        if app is None or not app.lifetime_ms:
+            advice = "; deploy it with --expires" if stored is None else ""
+            yield f"may change only previews, and app {self._app} is not one{advice}"
+
+    def _of_images(self, grant: Grant) -> Iterator[str]:
+        scopes, table = app_scopes(self._store, self._tenant, self._app), self._store.table(objects.Image)
+        known = {digest for each in self._before for digest in digests_of(each)}
+        for digest in sorted({digest for each in self._after for digest in digests_of(each)} - known):
+            images = [each for each in table.by("manifest", digest) if scope_of(each) in scopes]
+            if images and not any(allows_image(grant, each) for each in images):
+                name = images[0].meta.name
+                yield (
+                    f"may not use image {name}, which is neither the preview's own nor from a registry; "
+                    f"build it with --build, or ask an admin to add `--use image/{name}` to the grant"
+                )
+
+    def _of_routes(self, grant: Grant) -> Iterator[str]:
+        for host in sorted({host for host, _ in _matches(self._after) - _matches(self._before)}):
+            if not any(is_within(host, domain) for domain in grant.domains):
+                advice = f"for {host}, ask an admin to add `--domain {host.removeprefix('*.')}` to the grant"
+                advice = "give each route `hosts`" if host == ANY_HOST else advice
+                yield f"may add routes only in {', '.join(grant.domains)}; {advice}"
+
+    def _of_names(self, grant: Grant) -> Iterator[str]:
+        for change in self._changes:
+            used = use_name(change.after)
+            kind, _, name = used.partition("/")
+            if used in ("", use_name(change.before), *grant.uses) or name.startswith(f"{self._app}_"):
+                continue
+            if (grant.own_names or self._is_of_other_app(name)) and not self._has_version(change.after):
+                yield (
+                    f"may not name a {kind} {name}, which another app could take for its own; "
+                    f"leave `name` out, or ask an admin to add `--use {used}` to the grant"
+                )
+
+    def _is_of_other_app(self, name: str) -> bool:
+        access, apps = self._access, self._store.table(objects.App)
+        return any(
+            apps.unique("name", (self._tenant, app)) and not access.rights.has(access.verb, self._tenant, app)
+            for app in (name[:index] for index, character in enumerate(name) if character == "_")
+        )
+
+    def _has_version(self, stored: Any) -> bool:
+        if not isinstance(stored, objects.TaskFile):
+            return False
+        versions = self._store.table(objects.TaskFile).by("name", (self._tenant, stored.kind, stored.meta.name))
+        return bool(versions) and max(versions, key=lambda each: each.version).app == self._app
+
+
+def _task_count(services: Sequence[objects.Service]) -> int:
+    return sum(tasks_max(each.spec) for each in services)
+
+
+def _matches(services: Sequence[objects.Service]) -> set[tuple[str, object]]:
+    return {(host, match_of(route)) for each in services for route in each.spec.http.routes for host in hosts_of(route)}

@@ -1,0 +1,55 @@
+"""Warns when an app begins to rely on a name that another app has taken first. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from daemon.state.files import format_file_kind
+from daemon.state.routes import routed_services
+from daemon.state.services import external_name
+from daemon.state.tenants import grants_in
+from proto import control_pb2 as control
+from proto import objects_pb2 as objects
+from proto.rules.roles import covers_app
+from raft.store import Store
+from raft.view import caller_view
+from spec.http.files import all_files
+
+
+def foreign_name_warnings(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
+    """Yields the warnings for an app whose external parts are resolved."""
+    before = (each.spec for each in store.table(objects.Service).by("app", (tenant, app.name)))
+    for word, name, owner in sorted(set(_parts(store, app.services.values())) - set(_parts(store, before))):
+        names_owner = name.startswith(f"{owner}_") and not name.startswith(f"{app.name}_")
+        if owner in ("", app.name) or names_owner:
+            continue
+        if word in ("secret", "config") or _has_own_grant(store, tenant, owner):
+            yield f"the external {word} {name} belongs to app {owner}, so whoever deploys that app controls it"
+    yield from _of_previews(caller_view(store), tenant, app)
+
+
+def _parts(store: Store, specs: Iterable[objects.ServiceSpec]) -> Iterator[tuple[str, str, str]]:
+    """Yields the kind, name and app of each stored file, external volume and external network in use."""
+    for spec in specs:
+        for file in filter(None, (store.get(objects.TaskFile, each.file_id) for each in all_files(spec))):
+            yield format_file_kind(file.kind), file.meta.name, file.app
+        kinds: Any = (objects.Volume, spec.external_volumes), (objects.Network, spec.external_networks)
+        for kind, ids in kinds:
+            for part in filter(None, (store.get(kind, each) for each in ids.values())):
+                yield kind.__name__.lower(), external_name(part), part.app
+
+
+def _has_own_grant(store: Store, tenant: str, app: str) -> bool:
+    grants = (grant for each in grants_in(store) for grant in each)
+    return any(grant.app and grant.tenant == tenant and covers_app(grant.app, app) for grant in grants)
+
+
+def _of_previews(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
+    hosts = {host for spec in app.services.values() for route in spec.http.routes for host in route.hosts}
+    for service in routed_services(store) if hosts else ():
+        other = store.table(objects.App).unique("name", (service.meta.tenant, service.app))
+        if other and other.lifetime_ms and other.meta.tenant == tenant and service.app != app.name:
+            routes = () if service.removing else service.spec.http.routes
+            for host in sorted(hosts.intersection(host for route in routes for host in route.hosts)):
+                yield f"the preview {service.app} also answers for {host}; `fairway rm {service.app}` ends that"
