@@ -53,7 +53,6 @@ class Grant(_message.Message):
     RULE_ID_FIELD_NUMBER: _builtins.int
     PREVIEWS_FIELD_NUMBER: _builtins.int
     DOMAINS_FIELD_NUMBER: _builtins.int
-    OWN_NAMES_FIELD_NUMBER: _builtins.int
     role: Global___Role.ValueType
     tenant: _builtins.str
     """empty: the whole cluster"""
@@ -62,11 +61,9 @@ class Grant(_message.Message):
     rule_id: _builtins.str
     """the OidcRule that gives it; empty: an admin did"""
     previews: _builtins.bool
-    """These limit a grant with `app`, and need feature level 16.
+    """These limit a grant with `app`, and need feature level 16. With either, new fixed names must be in `uses`.
     it changes only apps that expire
     """
-    own_names: _builtins.bool
-    """new fixed names must be in `uses`; the leader sets it in every new grant"""
     @_builtins.property
     def uses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """with `app`: what it may use besides its own, as "secret/NAME", "volume/NAME", ..."""
@@ -85,11 +82,10 @@ class Grant(_message.Message):
         rule_id: _builtins.str = ...,
         previews: _builtins.bool = ...,
         domains: _abc.Iterable[_builtins.str] | None = ...,
-        own_names: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "domains", b"domains", "own_names", b"own_names", "previews", b"previews", "role", b"role", "rule_id", b"rule_id", "tenant", b"tenant", "uses", b"uses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "domains", b"domains", "previews", b"previews", "role", b"role", "rule_id", b"rule_id", "tenant", b"tenant", "uses", b"uses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

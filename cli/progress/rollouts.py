@@ -76,7 +76,7 @@ class Following:
         app = self.request.app
         verdict = Verdict(cluster, app, self.verdict)
         try:
-            self._wait(cluster, started + timeout_ms / 1000, live, verdict)
+            remark = self._wait(cluster, started + timeout_ms / 1000, live, verdict)
             if not verdict.has_worked:
                 self.confirm(started + timeout_ms / 1000)
         except WaitedTooLong:
@@ -92,11 +92,15 @@ class Following:
                 file=sys.stderr,
             )
             return EXIT_INTERRUPTED
-        print(f"{done} in {time.monotonic() - started:.1f}s.", file=live.stream)
+        if remark:
+            print(f"Release {verdict.release.number} has worked, and {remark}.", file=live.stream)
+        else:
+            print(f"{done} in {time.monotonic() - started:.1f}s.", file=live.stream)
         return EXIT_OK
 
-    def _wait(self, cluster: Cluster, deadline_s: float, live: Live, verdict: Verdict) -> None:
-        """Returns when all is done and has settled. Raises WaitedTooLong, CommandFailed."""
+    def _wait(self, cluster: Cluster, deadline_s: float, live: Live, verdict: Verdict) -> str:
+        """Returns when all is done and has settled, or with a remark if only the release is. Raises
+        WaitedTooLong, CommandFailed."""
         unsettled = {*self.changed, *self.unproven}  # and those that are recovering from earlier failures
         settling = Settling(unsettled, self.settle_s)
         failures = _Failures(cluster, live, self.changed)
@@ -111,7 +115,7 @@ class Following:
                     if reply.revision < self.revision:  # a follower that has not heard of it yet
                         continue
                     if self._ends_early(reply, verdict):
-                        return
+                        return "another deploy has followed it"
                     if earlier is None:
                         earlier = self._earlier_tasks(reply)
                         unsettled.update(
@@ -142,7 +146,7 @@ class Following:
                             raise self._failure(cluster, failures, progress, reply)
                         raise CommandFailed(self.operation, harmless(verdict.release.message), EXIT_TASKS_FAILED)
                     if self.stops and progress.done:
-                        return
+                        return ""
                     if is_settled and not verdict.allows_success:
                         settles_s = time.monotonic() + CHECK_AGAIN_S
                     elif is_settled:
@@ -151,16 +155,13 @@ class Following:
                             serving = (line,)
                             live.show(Progress((*shown.lines, line)))
                         if line.mark == "done":
-                            return
+                            return ""
                         settles_s = time.monotonic() + CHECK_AGAIN_S
                     if settles_s != before_s:
                         break  # to look until another time
             except WaitedTooLong:
                 if settles_s is None and only_old_left:
-                    output.warn(
-                        f"the release has worked, but old tasks are still stopping: fairway ps {self.request.app}"
-                    )
-                    return
+                    return "old tasks are still stopping"
                 if settles_s is None or settles_s > deadline_s:
                     raise
                 settles_s = None  # one more listing: this process may have stalled, or lost its watch
@@ -175,7 +176,6 @@ class Following:
                 raise CommandFailed(self.operation, harmless(verdict.release.message), EXIT_TASKS_FAILED) from None
             if not (verdict.has_worked and any(each.deployed > self.generation for each in reply.services)):
                 raise
-            output.warn(failure.message)
             return True
         return False
 

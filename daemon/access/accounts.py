@@ -28,7 +28,6 @@ from proto.formats.authorities import ca_fingerprint
 from proto.rules.account_states import State, ends_unix_ms, state_of
 from proto.rules.levels import ORDER_LEVEL, RELEASES_LEVEL
 from proto.rules.roles import ROLES, is_pattern, role_name, scope_text
-from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.app import DEFAULT_TENANT, app_name_problem
 from spec.formatting import names_text
@@ -166,7 +165,7 @@ def settled_grant(store: Store, asked: Grant) -> Grant:
         for each in asked.uses
     )
     grant = Grant(role=asked.role, tenant=asked.tenant, app=asked.app, uses=dict.fromkeys(uses), domains=domains)
-    grant.previews, grant.own_names = asked.previews, bool(asked.app) and feature_level_of(store) >= ORDER_LEVEL
+    grant.previews = asked.previews
     return grant
 
 
@@ -298,13 +297,12 @@ def _add_grant(store: Store, account: Account, same: Grant | None, grant: Grant)
     if same is None and len(account.grants) >= GRANTS_MAX:
         raise Refused(f"an account can have at most {GRANTS_MAX} grants", Kind.EXHAUSTED)
     if same is None:
-        same = account.grants.add(tenant=grant.tenant, app=grant.app, own_names=grant.own_names)
+        same = account.grants.add(tenant=grant.tenant, app=grant.app)
     warnings = [f"this lowers the role from {role_name(same.role)}"] if same.role > grant.role > 0 else []
     same.role = grant.role
     same.uses[:] = dict.fromkeys([*same.uses, *grant.uses])
     same.domains[:] = dict.fromkeys([*same.domains, *grant.domains])
     same.previews |= grant.previews
-    same.own_names |= same.previews or bool(same.domains)  # an older grant keeps its rights until it gets a limit
     check_grant(store, same)
     return warnings + grant_warnings(store, grant)
 

@@ -92,7 +92,7 @@ class _ChangedApp:
             kind, _, name = used.partition("/")
             if used in ("", use_name(change.before), *grant.uses) or name.startswith(f"{self._app}_"):
                 continue
-            if (grant.own_names or self._is_of_other_app(name)) and not self._has_version(change.after):
+            if (grant.previews or grant.domains or self._is_of_other_app(name)) and not self._has_version(change.after):
                 yield (
                     f"may not name a {kind} {name}, which another app could take for its own; "
                     f"leave `name` out, or ask an admin to add `--use {used}` to the grant"

@@ -53,7 +53,6 @@ class Rights:
             and grant.tenant in ("", other.tenant)
             and (not grant.app or (covers_app(grant.app, other.app) and set(other.uses) <= set(grant.uses)))
             and grant.previews <= other.previews
-            and grant.own_names <= other.own_names
             and set(_common_domains(grant, other)) == set(other.domains)
             for grant in self.grants
         )
@@ -140,7 +139,7 @@ def _common(ours: Sequence[Grant], theirs: Sequence[Grant]) -> Iterator[Grant]:
                 domains = _common_domains(one, other)
                 if (tenant or not app) and (domains or not one.domains):
                     both = Grant(role=min(one.role, other.role), tenant=tenant, app=app, uses=uses, domains=domains)
-                    both.previews, both.own_names = one.previews or other.previews, one.own_names or other.own_names
+                    both.previews = one.previews or other.previews
                     yield both
 
 

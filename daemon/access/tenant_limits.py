@@ -100,14 +100,16 @@ def _check_references(store: Store, access: Access, changes: Sequence[Change]) -
         found = (written.get(each) or store.get(kind, each) for kind, each in _references(service.spec))
         return [each for each in found if each is not None]
 
-    for service in (each for each in written.values() if isinstance(each, objects.Service)):
+    for service in (each for each in written.values() if isinstance(each, objects.Service) and not each.removing):
         tenant = service.meta.tenant
         for stored in used_by(service):
             if tenant_of(stored) == tenant and may_use(access, stored):
                 continue
             if service.app not in known:
                 deployed = store.table(objects.Service).by("app", (tenant, service.app))
-                known[service.app] = {use_name(used) for each in deployed for used in used_by(each)}
+                known[service.app] = {
+                    use_name(used) for each in deployed if not each.removing for used in used_by(each)
+                }
             if use_name(stored) not in known[service.app]:
                 raise _not_granted(access, service, use_name(stored))
 

@@ -140,7 +140,7 @@ def test_limits_hold_in_another_region() -> None:
     def limited(*domains: str, **more: bool) -> Grant:
         return Grant(role=ROLE_DEPLOYER, tenant="default", app="shop", domains=domains, **more)
 
-    narrow = limited("a.test", previews=True, own_names=True)
+    narrow = limited("a.test", previews=True)
     assert not behalf_of("token/ci", [narrow]).grants  # all that an older region reads
     for wide in (grant("admin"), limited(), limited("test")):
         assert [*_common([wide], [narrow]), *_common([narrow], [wide])] == [narrow, narrow]

@@ -140,5 +140,5 @@ def test_a_slow_old_task_does_not_fail_a_release_that_has_worked(cluster):
         return compose({"worker": service(release, "exec sleep 100000", init=False, stop_grace_period="10m")})
 
     cluster.deploy(app(1))
-    assert "still stopping" in cluster.deploy(app(2), "--timeout", "40s").stderr
+    assert "still stopping" in cluster.deploy(app(2), "--timeout", "40s").stdout
     assert states(cluster)[0] == (2, "done", 0)

@@ -53,7 +53,7 @@ def _gaps(store: Store, grant: Grant) -> Iterator[tuple[str, str]]:
         yield "create apps that never expire", f"if they are meant to be previews, {again} --previews"
     if not grant.domains and not isolated_tenant(store, grant.tenant):
         yield "take any domain name that is free", f"{again} --domain"
-    if not grant.own_names:
+    if not (grant.previews or grant.domains):
         yield "give secrets, configs, volumes and networks names that other apps expect", f"{again} --domain"
     permanent = (each.meta for each in store.table(App) if not each.lifetime_ms)
     if grant.previews and any(each.tenant == grant.tenant and covers_app(grant.app, each.name) for each in permanent):
