@@ -48,6 +48,8 @@ def trigger(options: argparse.Namespace) -> int:
         service=resolve(cluster, operation, options.service), request_id=secrets.token_hex(13)
     )
     reply = cluster.ask(operation, repeatable=True).TriggerJob(request)
+    for warning in reply.warnings:
+        output.warn(warning)
     name = f"{reply.service.app}/{reply.service.meta.name}"
     as_json = options.output == "json"
     if as_json:
@@ -107,6 +109,8 @@ def run(options: argparse.Namespace) -> int:
         request.service, request.slot = slot["service"], int(slot["slot"])
     if is_service:
         reply = cluster.ask(operation, repeatable=True).RunOnce(request)
+        for warning in reply.warnings:
+            output.warn(warning)
         app, service, revision = reply.service.app, reply.service.meta.name, reply.revision
     else:
         app, service = f"{APP_PREFIX}{secrets.token_hex(4)}", IMAGE_SERVICE

@@ -8,7 +8,7 @@ from daemon.leader.orchestration.services.job_runs import begin_run, going
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.variable_sealing import NO_CIPHER, VariableCipher
 from daemon.node.ids import id_of
-from daemon.state.dependencies import unfinished_migrations
+from daemon.state.dependencies import all_dependencies, unfinished_migrations
 from daemon.state.disk_use import is_disk_stopped
 from daemon.state.draft import Draft
 from daemon.state.migrations import is_cancelled
@@ -70,28 +70,35 @@ def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
             f"job {name} is running (run {runs[-1].number}); wait for its end: fairway ps {name}", Kind.NOT_POSSIBLE
         )
     after = draft.edit(service)
-    version = _version_to_run(draft, service)
+    version = _version_to_run(draft, service, waits=bool(service.spec.depends_on))
     if version is service and not service.transition.retiring:
-        if (
-            service.transition.HasField("kept_generation")
-            and not service.spec.depends_on
-            and _is_migrating(draft, service)
-        ):
-            raise Refused(f"job {name} is new, and the migration of its release has not worked yet", Kind.NOT_POSSIBLE)
         drop_kept_version(after)
     begin_run(after, draft.now_unix_ms).generation = version.generation
     return after
 
 
-def _version_to_run(draft: Draft, service: objects.Service) -> objects.Service:
-    """Returns the service as it was before its release, until the migrations of that have worked."""
-    kept = kept_version(draft.store, service)
-    return kept if kept is not None and (service.transition.retiring or _is_migrating(draft, service)) else service
+def version_warnings(draft: Draft, service: objects.Service) -> list[str]:
+    if _version_to_run(draft, service, waits=True) is service:
+        return []
+    return [f"this runs the previous version of {service.meta.name}, since the new one's migration has not worked"]
 
 
-def _is_migrating(draft: Draft, service: objects.Service) -> bool:
-    services = draft.store.table(objects.Service).by("app", (service.meta.tenant, service.app))
-    return bool(unfinished_migrations({each.meta.name: each for each in services if is_released(each)}, draft.tasks_of))
+def _version_to_run(draft: Draft, service: objects.Service, *, waits: bool = False) -> objects.Service:
+    """Returns the service as it was before its release, until the migrations of that have worked. Raises Refused if
+    it is new, unless its task `waits` for them."""
+    if not service.transition.HasField("kept_generation"):
+        return service
+    stored = draft.store.table(objects.Service).by("app", (service.meta.tenant, service.app))
+    due = unfinished_migrations({each.meta.name: each for each in stored if is_released(each)}, draft.tasks_of)
+    if (due or service.transition.retiring) and (kept := kept_version(draft.store, service)) is not None:
+        return kept
+    if due and not waits and (is_job(service.spec) or all_dependencies(service)):
+        raise Refused(
+            f"{service.app}/{service.meta.name} is new, and waits for the migration {min(due)}; to run the new code "
+            f"anyway, use `fairway run {service.app}/{min(due)} -- COMMAND`",
+            Kind.NOT_POSSIBLE,
+        )
+    return service
 
 
 def plan_run_once(

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from daemon.leader.orchestration.services.revisions import keep_revision
 from daemon.state.allocator import host_port
-from daemon.state.dependencies import migrations_of, unfinished_migrations
+from daemon.state.dependencies import has_completed, migrations_of, unfinished_migrations
 from daemon.state.draft import Draft
 from daemon.state.migrations import dependent_migration, is_migration
 from daemon.state.releases import current_release, is_released, key_of, releases_of
@@ -48,6 +48,12 @@ class Order:
         self._needed_to_migrate = self._migrations.union(
             *(dependencies_of(each, self._needs) for each in self._migrations)
         )
+        self._releases = releases_of(self.draft.store, self.app)
+        has_served = any(each.state == Release.STATE_DONE for each in self._releases) or any(
+            has_completed(self._before[name], self.draft.tasks_of(self._before[name].meta.id))
+            for name in migrations_of(self._before)
+        )
+        self._holds_code = not self.is_rollback and (has_served or bool(self.app.starting))
         self._starting = {name for name, each in self._staying.items() if self._is_starting(each)}
 
     def plan(self) -> None:
@@ -149,7 +155,7 @@ class Order:
         before = self._before.get(name, Service())
         is_scheduled = service.spec.HasField("schedule")
         waits = self._starting if is_scheduled else self._unfinished and not is_job(service.spec)
-        if self.is_rollback or not waits or name in self._needed_to_migrate:
+        if not (self._holds_code and waits) or name in self._needed_to_migrate:
             drop_kept_version(service)
         elif before.generation and before.spec.HasField("schedule") != is_scheduled:
             drop_kept_version(service)
@@ -165,7 +171,7 @@ class Order:
         new migration is not held, since that may be waiting for it."""
         name, transition = service.meta.name, service.transition
         transition.ClearField("depends_on")
-        if self.is_rollback or name not in self._starting or name in self._needed_to_migrate:
+        if not self._holds_code or name not in self._starting or name in self._needed_to_migrate:
             return
         is_new = transition.HasField("kept_generation") and not transition.kept_generation
         for migration in (self._staying[each] for each in sorted(self._unfinished - self._needs[name])):
@@ -175,8 +181,7 @@ class Order:
 
     def _had_image(self, migration: Service) -> bool:
         """Returns whether a migration of an earlier release has worked with an image of that repository."""
-        releases = releases_of(self.draft.store, self.app)
-        earlier = (each for release in releases for each in release.services.values() if each.completed)
+        earlier = (each for release in self._releases for each in release.services.values() if each.completed)
         return any(_repository(each.spec) == _repository(migration.spec) for each in earlier)
 
     def _wait_for_predecessors(self, service: Service) -> None:

@@ -59,7 +59,7 @@ def _switch(draft: Draft, services: Mapping[str, Service], changing: Sequence[Se
         transition.kept_ports.extend(kept)
         if not routes_wait:
             transition.ClearField("kept_http")
-        if not (unstarted if service.spec.HasField("schedule") else migrations_wait):
+        if not (unstarted if service.spec.HasField("schedule") else migrations_wait or transition.retiring):
             drop_kept_version(service)
         drop_empty_transition(service)
 

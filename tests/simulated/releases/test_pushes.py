@@ -87,8 +87,11 @@ class Team:
         self.cluster.fairway("secret", "rotate", secret, "-", "--detach", stdin=f"value-{self.rotations}")
 
     def run_once(self):
-        self.cluster.fairway("run", "--detach", f"shop/{self.names['worker']}", "--", "sleep", "30", ok=False)
-        self.cluster.fairway("trigger", "--detach", f"shop/{self.names['job']}", ok=False)
+        for name in sorted(each.meta.name for each in self.cluster.store.table(Service) if not each.removing):
+            if name in NAMES["worker"]:
+                self.cluster.fairway("run", "--detach", f"shop/{name}", "--", "sleep", "30", ok=False)
+            elif name in NAMES["job"]:
+                self.cluster.fairway("trigger", "--detach", f"shop/{name}", ok=False)
 
     def roll_back(self):
         self.anna.fairway("rollback", "shop", "--detach", ok=False)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from daemon.state.endpoints import endpoints, frontends
 from tests.simulated.releases.apps import SERVE, service
 
-POLL_S = 0.25
 AFTER = {"condition": "service_completed_successfully"}
 ROUTE = {"http": {"port": 8000, "routes": [{"hosts": "site.test"}]}}
 
@@ -36,7 +35,7 @@ class Witness:
         self._at_work = set()
         for host in cluster.hosts:
             host.containerd.observers.append(self._observe)
-        self._check_entrances()
+        cluster.on_commit.append(self._check_entrances)
 
     def require(self, holds, rule, details):
         if not holds:
@@ -60,12 +59,10 @@ class Witness:
             if not container.exit_code:
                 self._migrated.add(release)
 
-    def _check_entrances(self):
-        store = self.cluster.store
+    def _check_entrances(self, store, _batch):
         ready = {each.service_id for each in endpoints(store) if each.ready}
         found = list(frontends(store))
         routed = [each for each in found if any("site.test" in route.hosts for route in each.http.routes)]
         published = [each for each in found if any(port.published == 8080 for port in each.ports)]
         for owners in (routed, published):
             self.require([each.service_id in ready for each in owners] == [True], "served", [e.service for e in owners])
-        self.cluster.simulation.later(POLL_S, self._check_entrances)

@@ -6,7 +6,7 @@ from daemon.access.call import Call
 from daemon.leader.variable_keys import variable_cipher
 from daemon.state import lookup
 from daemon.state.draft import Draft
-from daemon.workloads.commands.jobs import plan_run_once, plan_trigger
+from daemon.workloads.commands.jobs import plan_run_once, plan_trigger, version_warnings
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 
@@ -15,24 +15,21 @@ class ControlJobs:
     """Runs on the leader."""
 
     async def trigger_job(self, request: control.TriggerJobRequest, call: Call) -> control.TriggerJobReply:
-        def plan(draft: Draft) -> objects.Service:
+        def plan(draft: Draft) -> tuple[objects.Service, list[str]]:
             job = lookup.find_service(draft.store, request.service)
             if call.has_committed(request.request_id):  # a retry: do not refuse it as already running
-                return job
-            return plan_trigger(draft, job)
+                return job, []
+            return plan_trigger(draft, job), version_warnings(draft, job)
 
-        service, revision = await call.commit_with_revision(plan, request.request_id)
+        (service, warnings), revision = await call.commit_with_revision(plan, request.request_id)
         stored = call.store.get(objects.Service, service.meta.id) or service
-        return control.TriggerJobReply(service=stored, run=service.run_count, revision=revision)
+        return control.TriggerJobReply(service=stored, run=service.run_count, revision=revision, warnings=warnings)
 
     async def run_once(self, request: control.RunOnceRequest, call: Call) -> control.RunOnceReply:
-        service, revision = await call.commit_with_revision(
-            lambda draft: plan_run_once(
-                draft,
-                lookup.find_service(draft.store, request.service),
-                request,
-                variable_cipher(draft.store, call.identity),
-            ),
-            request.request_id,
-        )
-        return control.RunOnceReply(service=service, revision=revision)
+        def plan(draft: Draft) -> tuple[objects.Service, list[str]]:
+            named = lookup.find_service(draft.store, request.service)
+            once = plan_run_once(draft, named, request, variable_cipher(draft.store, call.identity))
+            return once, version_warnings(draft, named)
+
+        (service, warnings), revision = await call.commit_with_revision(plan, request.request_id)
+        return control.RunOnceReply(service=service, revision=revision, warnings=warnings)
