@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-import time
 
 from cli import contexts
 from cli.commands.alerts import firing, print_firing
@@ -14,13 +13,14 @@ from cli.commands.encryption import ENCRYPTIONS
 from cli.commands.long_lists import SUMMARY_ROWS_MAX, wants_summary
 from cli.commands.nodes import all_nodes, print_nodes, summarise_nodes
 from cli.connection import Cluster, connect, connect_local
-from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_public_addresses
 from cli.printing import output, words
 from cli.printing.output import details_text
 from cli.printing.plain_text import harmless
 from cli.printing.regions import print_peers
 from cli.problems import problems_if_known, summaries
+from cli.progress.waiting import waiting
 from cli.regions import peers_if_known
 from proto import control_pb2, leaving_pb2, objects_pb2
 from proto.alerts_pb2 import Alert
@@ -31,7 +31,7 @@ from spec.rehearsal import END_COMMAND
 
 # Making keys, joining and the first snapshot take longer than other calls.
 MEMBERSHIP_SECONDS_MAX = 120.0
-SESSION_SECONDS_MAX, SESSION_POLL_SECONDS = 30.0, 0.25
+SESSION_MS_MAX = 30_000
 TOKEN_CHARACTERS_MAX = 4096
 _NO_SESSION = (
     "the host has joined as {0}, but does not reach the leader: {1}.\n"
@@ -178,15 +178,14 @@ def join(options: argparse.Namespace) -> int:
 
 def wait_for_leader(host: Cluster, operation: str) -> None:
     """Waits until a host that has just joined has a session, since the join port may be all that it reaches."""
-    for _ in range(round(SESSION_SECONDS_MAX / SESSION_POLL_SECONDS)):
-        status = host.ask_local(operation).Status(control_pb2.LocalStatusRequest())
-        if status.is_copy or status.phase == "removed":
-            raise CommandFailed(operation, status.message or "the host was removed from the cluster")
-        if status.phase != "starting" and status.PART_LEADER_SESSION not in status.not_working:
-            return
-        time.sleep(SESSION_POLL_SECONDS)
-    problem = _NO_SESSION + _REMOVE_WORKER * (status.raft_role == "none")
-    raise CommandFailed(operation, problem.format(status.node_name, status.message), EXIT_TIMED_OUT)
+    with waiting(host, operation, SESSION_MS_MAX, "The host has joined, and keeps trying to reach the leader.") as wait:
+        for status in wait.poll(lambda: host.ask_local(operation).Status(control_pb2.LocalStatusRequest())):
+            if status.is_copy or status.phase == "removed":
+                raise CommandFailed(operation, status.message or "the host was removed from the cluster")
+            if status.phase != "starting" and status.PART_LEADER_SESSION not in status.not_working:
+                return
+            problem = _NO_SESSION + _REMOVE_WORKER * (status.raft_role == "none")
+            wait.unfinished = problem.format(status.node_name, status.message)
 
 
 def leave(options: argparse.Namespace) -> int:

@@ -10,11 +10,12 @@ from collections.abc import Sequence
 from cli.commands.inspect import fetch
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TASKS_FAILED, EXIT_TIMED_OUT, CommandFailed
-from cli.printing import output, words
+from cli.failure import EXIT_OK, EXIT_TASKS_FAILED, CommandFailed
+from cli.printing import output
 from cli.progress.live import Live
 from cli.progress.stages import Progress, drain_progress, successor_line
 from cli.progress.tasks import WaitedTooLong, watch_tasks
+from cli.progress.waiting import waiting
 from cli.regions import is_not_found
 from proto import control_pb2, objects_pb2
 
@@ -37,24 +38,21 @@ def drain(options: argparse.Namespace) -> int:
         return EXIT_OK
     live = Live(sys.stderr if options.output == "json" else sys.stdout, gone=f"has left {node.meta.name}")
     started_s = time.monotonic()
-    until_s, unfinished = started_s + timeout_ms / 1000, "tasks are left"
-    where = f"--host {node.meta.name}"
-    try:
-        _wait_until_empty(cluster, node, until_s, live)
-        _wait_for_volumes(cluster, node, until_s)
-        unfinished = "replacements are not ready"
-        for app in sorted({each.app for each in reply.drained}):
-            live, where = Live(live.stream), app
-            _wait_for_successors(cluster, node, [each for each in reply.drained if each.app == app], until_s, live)
-    except WaitedTooLong:
-        live.give_up()
-        waited = words.exact_duration(timeout_ms)
-        message = f"{unfinished} after {waited}; it continues: fairway ps {where}"
-        raise CommandFailed(f"drain {node.meta.name}", message, EXIT_TIMED_OUT) from None
-    except KeyboardInterrupt:
-        name = node.meta.name
-        print(f"\nDetached. The drain goes on; 'fairway host activate {name}' stops it.", file=sys.stderr)
-        return EXIT_INTERRUPTED
+    continues = f"The drain goes on; 'fairway host activate {node.meta.name}' stops it."
+    with waiting(cluster, f"drain {node.meta.name}", timeout_ms, continues) as wait:
+        try:
+            wait.unfinished = f"tasks are left, and it continues: fairway ps --host {node.meta.name}"
+            _wait_until_empty(cluster, node, wait.deadline_s, live)
+            if node.description.HasField("storage"):  # an older build moves no volume
+                wait.until(lambda: not _moves_volumes(cluster, node))
+            for app in sorted({each.app for each in reply.drained}):
+                wait.unfinished = f"replacements are not ready, and it continues: fairway ps {app}"
+                live = Live(live.stream)
+                of_app = [each for each in reply.drained if each.app == app]
+                _wait_for_successors(cluster, node, of_app, wait.deadline_s, live)
+        except WaitedTooLong:
+            live.give_up()
+            raise
     print(f"Drained {node.meta.name} in {time.monotonic() - started_s:.1f}s.", file=live.stream)
     return EXIT_OK
 
@@ -92,16 +90,9 @@ def _wait_for_successors(
             raise
 
 
-def _wait_for_volumes(cluster: Cluster, node: objects_pb2.Node, until_s: float) -> None:
-    """Their last changes are sent after their tasks have stopped. Raises WaitedTooLong."""
-    while node.description.HasField("storage"):  # an older build moves none
-        if not any(
-            each.node_id == node.meta.id and each.HasField("move") for each in fetch(cluster, "volume", "").volumes
-        ):
-            return
-        if time.monotonic() > until_s:
-            raise WaitedTooLong
-        time.sleep(0.2)
+def _moves_volumes(cluster: Cluster, node: objects_pb2.Node) -> bool:
+    """Returns whether the host still sends a volume's last changes, which it does after the tasks have stopped."""
+    return any(each.node_id == node.meta.id and each.HasField("move") for each in fetch(cluster, "volume", "").volumes)
 
 
 def _pending_reasons(cluster: Cluster, tasks: Sequence[objects_pb2.Task]) -> dict[str, list[str]]:

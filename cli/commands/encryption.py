@@ -7,12 +7,14 @@ import contextlib
 import sys
 import time
 from collections.abc import Callable
+from itertools import chain
 
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, CommandFailed
+from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import output, words
 from cli.printing.output import print_details
+from cli.progress.waiting import waiting
 from proto import control_pb2, objects_pb2
 from proto.rules.paths import inner_pool_clash
 
@@ -58,11 +60,7 @@ def _update(
         _warn_of_clash(cluster, operation)
     reply = cluster.ask(operation).UpdateEncryption(request)
     if not options.detach:
-        try:
-            reply = _wait(cluster, operation, reply, done, timeout_ms)
-        except KeyboardInterrupt:
-            print("\nDetached. It continues; see: fairway network encryption status", file=sys.stderr)
-            return EXIT_INTERRUPTED
+        reply = _wait(cluster, operation, reply, done, timeout_ms)
     _show(options, reply)
     return EXIT_OK
 
@@ -78,22 +76,20 @@ def _warn_of_clash(cluster: Cluster, operation: str) -> None:
 def _wait(
     cluster: Cluster,
     operation: str,
-    reply: control_pb2.EncryptionReply,
+    first: control_pb2.EncryptionReply,
     done: Callable[[control_pb2.EncryptionReply], bool],
     timeout_ms: int,
 ) -> control_pb2.EncryptionReply:
     """Says every new step on standard error."""
-    deadline = time.monotonic() + timeout_ms / 1000
     said = ""
-    while not done(reply):
-        if reply.summary != said:
-            said = reply.summary
-            print(_sentence(said), file=sys.stderr, flush=True)
-        if time.monotonic() > deadline:
-            waited = words.exact_duration(timeout_ms)
-            raise CommandFailed(operation, f"not done after {waited}; it continues: {reply.summary}", EXIT_TIMED_OUT)
-        time.sleep(POLL_SECONDS)
-        reply = _get(cluster, operation)
+    with waiting(cluster, operation, timeout_ms, "It continues; see: fairway network encryption status") as wait:
+        for reply in chain([first], wait.poll(lambda: _get(cluster, operation), POLL_SECONDS)):
+            if done(reply):
+                break
+            if reply.summary != said:
+                said = reply.summary
+                wait.unfinished = f"it continues: {said}"
+                print(_sentence(said), file=sys.stderr, flush=True)
     return reply
 
 

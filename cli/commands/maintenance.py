@@ -13,9 +13,10 @@ from google.protobuf.message import Message
 
 from cli.commands.inspect import fetch
 from cli.connection import Cluster, connect
-from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_PAUSED, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_PAUSED, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.progress import maintenance as progress
+from cli.progress.waiting import Wait, waiting
 from cli.shipping.package import add_package
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, SteerMaintenanceRequest
@@ -69,11 +70,8 @@ def _print_forecast(hosts: Sequence[maintenance.HostForecast], spec: maintenance
 def _follow(cluster: Cluster, options: argparse.Namespace, started: Maintenance, said: str) -> int:
     stream, name = sys.stderr if options.output == "json" else sys.stdout, started.meta.name
     print(said, file=stream, flush=True)
-    try:
-        last = progress.follow(cluster, started, stream)
-    except KeyboardInterrupt:
-        print(f"\nDetached. The run continues; 'fairway maintenance pause {name}' pauses it.", file=sys.stderr)
-        return EXIT_INTERRUPTED
+    with waiting(cluster, name, None, f"The run continues; 'fairway maintenance pause {name}' pauses it.") as wait:
+        last = progress.follow(wait, started, stream)
     output.print_result(options, last, _summary(last))
     if last.state == Maintenance.STATE_PAUSED:
         return EXIT_PAUSED
@@ -132,7 +130,7 @@ def logs(options: argparse.Namespace) -> int:
     if unknown := sorted(set(options.host) - names):
         raise CommandFailed("maintenance logs", f"{found.meta.name} has no host {unknown[0]!r}")
     names, outputs, code = set(options.host) or names, progress.Outputs(cluster, found), EXIT_OK
-    for now in progress.watch(cluster, found) if options.follow else ():
+    for now in progress.watch(Wait(cluster), found) if options.follow else ():
         found = now
         for line in outputs.available_lines([host for host in found.hosts if host.name in names]):
             print(line, flush=True)

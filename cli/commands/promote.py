@@ -6,11 +6,10 @@ import argparse
 import sys
 import time
 
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_INTERRUPTED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.printing import output, words
-from cli.progress.streams import OUTAGE_SECONDS_MAX
+from cli.progress.waiting import Wait, waiting
 from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
 
 POLL_SECONDS = 0.5
@@ -23,17 +22,10 @@ def promote(options: argparse.Namespace) -> int:
     request = PromoteNodeRequest(node=options.node, force=options.force)
     reply = cluster.ask(operation, repeatable=True).PromoteNode(request)
     name = reply.node.meta.name
-    try:
-        reply = _wait(cluster, operation, reply, time.monotonic() + timeout_ms / 1000)
-    except KeyboardInterrupt:
-        print(f"\nDetached. The promotion goes on; 'fairway host promote {name}' waits for it.", file=sys.stderr)
-        return EXIT_INTERRUPTED
     if reply.state == reply.STATE_PENDING:
-        message = (
-            f"not done after {words.exact_duration(timeout_ms)}: {reply.waiting_for}. The promotion goes on; "
-            f"`fairway host promote {name}` waits for it"
-        )
-        raise CommandFailed(operation, message, EXIT_TIMED_OUT)
+        continues = f"The promotion goes on; `fairway host promote {name}` waits for it"
+        with waiting(cluster, operation, timeout_ms, continues) as wait:
+            reply = _wait(wait, operation, reply.node.meta.id, continues)
     for warning in reply.warnings:
         output.warn(warning)
     voters = words.plural(reply.voter_count, "voter")
@@ -43,24 +35,18 @@ def promote(options: argparse.Namespace) -> int:
     return output.print_result(options, reply, spare)
 
 
-def _wait(cluster: Cluster, operation: str, reply: PromoteNodeReply, until_s: float) -> PromoteNodeReply:
-    """Returns the last reply, which is still pending if the time is up. Outlasts a change of the leader."""
-    request = PromoteNodeRequest(node=reply.node.meta.id, status_only=True)
-    heard_s = since_s = time.monotonic()
-    shown = ""
-    while reply.state == reply.STATE_PENDING and time.monotonic() < until_s:
-        if reply.waiting_for != shown and time.monotonic() - since_s >= QUIET_SECONDS:
-            shown = reply.waiting_for
+def _wait(wait: Wait, operation: str, node_id: str, continues: str) -> PromoteNodeReply:
+    """Returns the first reply that is no longer pending."""
+    request = PromoteNodeRequest(node=node_id, status_only=True)
+    since_s = time.monotonic()
+    reason = shown = ""
+    for reply in wait.poll(lambda: wait.cluster.read(operation).PromoteNode(request), POLL_SECONDS):
+        if reply.state != reply.STATE_PENDING:
+            break
+        if reply.waiting_for != reason:
+            reason, since_s = reply.waiting_for, time.monotonic()
+            wait.unfinished = f"{reason}. {continues}"
+        if reason != shown and time.monotonic() - since_s >= QUIET_SECONDS:
+            shown = reason
             print(f"Waiting: {shown}.", file=sys.stderr, flush=True)
-        time.sleep(POLL_SECONDS)
-        try:
-            before, reply = reply, cluster.read(operation).PromoteNode(request)
-        except CommandFailed as failure:
-            is_outage = failure.exit_code in (EXIT_UNREACHABLE, EXIT_TIMED_OUT)
-            if not is_outage or time.monotonic() - heard_s > OUTAGE_SECONDS_MAX:
-                raise
-            cluster.reconnect()
-            continue
-        heard_s = time.monotonic()
-        since_s = since_s if reply.waiting_for == before.waiting_for else heard_s
     return reply

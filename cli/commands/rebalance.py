@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import argparse
-import sys
 import time
 
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_INTERRUPTED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
+from cli.progress.waiting import waiting
 from cli.targets import resolve
 from proto import control_pb2
 
@@ -42,21 +42,13 @@ def rebalance(options: argparse.Namespace) -> int:
 
 def _follow(cluster: Cluster, timeout_ms: int, planned: int, *, quiet: bool) -> int:
     started, said = time.monotonic(), 0
-    try:
-        while True:
-            state = _status(cluster).state
+    with waiting(cluster, "rebalance", timeout_ms, "It continues; 'fairway rebalance --stop' stops it.") as wait:
+        for state in wait.poll(lambda: _status(cluster).state, POLL_SECONDS):
             if state.moves > said and not quiet:
                 said = state.moves
                 print(f"{said} of {max(planned, said)} begun", flush=True)
             if not state.asked:
                 break
-            if time.monotonic() - started > timeout_ms / 1000:
-                message = "it is not finished and continues; to stop it, run 'fairway rebalance --stop'"
-                raise CommandFailed("rebalance", f"after {words.exact_duration(timeout_ms)} {message}", EXIT_TIMED_OUT)
-            time.sleep(POLL_SECONDS)
-    except KeyboardInterrupt:
-        print("\nDetached. It goes on; 'fairway rebalance --stop' stops it.", file=sys.stderr)
-        return EXIT_INTERRUPTED
     if not quiet:
         print(f"Rebalanced in {time.monotonic() - started:.1f}s.")
     return EXIT_OK

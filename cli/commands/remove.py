@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import sys
+import contextlib
 import time
 from collections.abc import Collection
 
@@ -16,17 +16,15 @@ from cli.connection import Cluster, connect, feature_level_of
 from cli.durations import option_duration_ms
 from cli.failure import (
     EXIT_FAILED,
-    EXIT_INTERRUPTED,
     EXIT_OK,
     EXIT_OTHER_PROJECT,
-    EXIT_TIMED_OUT,
     EXIT_USAGE,
     CommandFailed,
 )
 from cli.origin import origin_of
-from cli.printing import output, words
-from cli.printing.hints import with_tenant
+from cli.printing import output
 from cli.progress.tasks import WaitedTooLong, watch_tasks
+from cli.progress.waiting import Wait, waiting
 from cli.shipping.names import may_be_of_path
 from cli.targets import full_name, list_apps, list_services, resolve_all
 from proto import control_pb2, objects_pb2
@@ -34,7 +32,6 @@ from proto.rules.levels import LAYER_LEVEL
 from spec.formatting import names_text
 from spec.volumes.trash import in_trash, is_meant
 
-VOLUMES_LOOK_S = 0.2
 MEASURED_S_MAX = 2.0
 _ANONYMOUS = "Any data in its anonymous volumes will be"
 
@@ -156,24 +153,13 @@ def down(options: argparse.Namespace) -> int:
     if not (removed or left) or options.detach:
         print_undo(trash_id, "Its data will be" if options.volumes else _ANONYMOUS)
         return EXIT_OK
-    deadline_s = started + timeout_ms / 1000
-    try:
+    with waiting(cluster, operation, timeout_ms, f"The removal continues; see: fairway ps {spec.name}") as wait:
         tasks = control_pb2.ListTasksRequest(app=spec.name)
-        for listing in watch_tasks(cluster, operation, tasks, deadline_s) if removed else ():
+        for listing in watch_tasks(cluster, operation, tasks, wait.deadline_s) if removed else ():
             if not listing.services and not listing.tasks:
                 break
-        while options.volumes and _deletes_volumes(cluster, spec.name):
-            if time.monotonic() > deadline_s:
-                raise WaitedTooLong
-            time.sleep(VOLUMES_LOOK_S)
-    except WaitedTooLong:
-        message = f"not done after {words.exact_duration(timeout_ms)}; it continues: fairway ps {spec.name}"
-        raise CommandFailed(operation, message, EXIT_TIMED_OUT) from None
-    except KeyboardInterrupt:
-        print(
-            with_tenant(f"\nDetached. The removal continues; to watch it, run: fairway ps {spec.name}"), file=sys.stderr
-        )
-        return EXIT_INTERRUPTED
+        if options.volumes:
+            wait.until(lambda: not _deletes_volumes(cluster, spec.name))
     if not as_json:
         print(f"Removed {spec.name} in {time.monotonic() - started:.1f}s.")
     if trash_id and (names := _trashed(cluster, spec.name, trash_id)):
@@ -204,12 +190,12 @@ def _volumes_of_paths(cluster: Cluster, operation: str, project: Project) -> lis
 
 def _trashed(cluster: Cluster, app: str, trash_id: str) -> list[str]:
     """Returns what a removal has put into the trash, once hosts have dropped the volumes that nothing wrote to."""
-    deadline_s = time.monotonic() + MEASURED_S_MAX
-    while True:
-        entries = [each for each in list_trash(cluster, app) if is_meant(each.id, trash_id)]
-        if all(each.HasField("size_bytes") for each in entries) or time.monotonic() > deadline_s:
-            return sorted(f"{app}/{each.volume}" for each in entries)
-        time.sleep(VOLUMES_LOOK_S)
+    with contextlib.suppress(WaitedTooLong):
+        for listed in Wait(cluster, time.monotonic() + MEASURED_S_MAX).poll(lambda: list_trash(cluster, app)):
+            entries = [each for each in listed if is_meant(each.id, trash_id)]
+            if all(each.HasField("size_bytes") for each in entries):
+                break
+    return sorted(f"{app}/{each.volume}" for each in entries)
 
 
 def _volumes_left(cluster: Cluster, operation: str, spec: control_pb2.AppSpec, kept: Collection[str]) -> list[str]:

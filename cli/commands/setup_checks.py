@@ -3,37 +3,35 @@
 from __future__ import annotations
 
 import ipaddress
-import time
 from collections.abc import Iterator, Mapping
 
 from cli.commands.encryption import ENCRYPTIONS
 from cli.commands.tokens import ROLES
 from cli.connection import Cluster
-from cli.failure import EXIT_TIMED_OUT, CommandFailed
 from cli.printing import output
+from cli.progress.waiting import waiting
 from proto import control_pb2, objects_pb2
 from proto.rules.voters import wanted_count
 from spec.formatting import names_text
 
-VOTES_SECONDS_MAX, VOTES_POLL_SECONDS = 60.0, 0.25
+VOTES_MS_MAX = 60_000
 
 
 def wait_for_votes(cluster: Cluster) -> None:
     """Waits until as many hosts vote as should, since a host can join without being reachable for consensus."""
-    operation, deadline_s = "give the new hosts their votes", time.monotonic() + VOTES_SECONDS_MAX
-    while True:
-        state = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
-        up = (node for node in state.nodes if node.state != objects_pb2.NODE_STATE_DOWN)
-        candidates = [node for node in up if node.role == objects_pb2.NODE_ROLE_VOTER]
-        without = [node for node in candidates if node.meta.id not in state.voters]
-        votes = sum(node.meta.id in state.voters for node in state.nodes)
-        if not without or votes >= wanted_count(len(candidates)):
-            break
-        if time.monotonic() > deadline_s:
+    operation = "give the new hosts their votes"
+    continues = "The leader keeps trying; see `fairway raft status`"
+    with waiting(cluster, operation, VOTES_MS_MAX, continues) as wait:
+        for state in wait.poll(lambda: cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())):
+            up = (node for node in state.nodes if node.state != objects_pb2.NODE_STATE_DOWN)
+            candidates = [node for node in up if node.role == objects_pb2.NODE_ROLE_VOTER]
+            without = [node for node in candidates if node.meta.id not in state.voters]
+            votes = sum(node.meta.id in state.voters for node in state.nodes)
+            if not without or votes >= wanted_count(len(candidates)):
+                break
             names = names_text([node.meta.name for node in without], "hosts")
             problem = f"no vote yet for {names}; the leader must reach TCP port {without[0].raft_port} of each"
-            raise CommandFailed(operation, f"{problem}. It keeps trying; see `fairway raft status`", EXIT_TIMED_OUT)
-        time.sleep(VOTES_POLL_SECONDS)
+            wait.unfinished = f"{problem}. {continues}"
     if without and votes == 1:
         output.warn(
             f"of two voters only one votes: {without[0].meta.name} has no current copy of the cluster's state and "

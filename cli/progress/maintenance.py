@@ -8,38 +8,30 @@ from collections.abc import Iterator, Sequence
 from typing import TextIO
 
 from cli.connection import Cluster
-from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from cli.failure import CommandFailed
 from cli.printing import output, words
 from cli.printing.plain_text import harmless
 from cli.progress.live import Live
+from cli.progress.waiting import Wait
 from proto import control_pb2
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
 from spec.maintenance.runs import DEADLINE_MS, has_ended, hosts_in, step_of
 
-LOOK_SECONDS = 0.25
 ANSWER_SECONDS_MAX = 5.0  # the host that is asked may be the one that reboots
 LINE_BYTES_MAX = 64 << 10
 HEADINGS = ("HOST", "STATE", "STEP", "TIME", "MESSAGE")
 
 
-def watch(cluster: Cluster, run: Maintenance) -> Iterator[Maintenance]:
-    """The run, again and again, until it has ended or stands paused. Raises CommandFailed."""
+def watch(wait: Wait, run: Maintenance) -> Iterator[Maintenance]:
+    """Yields the run again and again, until it has ended or stands paused. Raises CommandFailed."""
+    operation = f"follow {run.meta.name}"
     request = control_pb2.InspectRequest(kind="maintenance", name=run.meta.id)
-    heard = time.monotonic()
+    wait.outage_s_max = max(wait.outage_s_max, (run.spec.deadline_ms or DEADLINE_MS) / 1000)
+    replies = wait.poll(lambda: wait.cluster.ask(operation).Inspect(request, timeout=ANSWER_SECONDS_MAX))
     yield run
     while run.state == Maintenance.STATE_RUNNING or hosts_in(run, MaintenanceHost.STATE_RUNNING):
-        time.sleep(LOOK_SECONDS)
-        try:
-            operation = f"follow {run.meta.name}"
-            reply = cluster.ask(operation).Inspect(request, timeout=ANSWER_SECONDS_MAX)
-        except CommandFailed as failure:
-            late = time.monotonic() - heard > max(run.spec.deadline_ms or DEADLINE_MS, 60_000) / 1000
-            if late or failure.exit_code not in (EXIT_UNREACHABLE, EXIT_TIMED_OUT):
-                raise
-            cluster.reconnect()
-            continue
-        heard, run = time.monotonic(), reply.maintenances[0]
+        run = next(replies).maintenances[0]
         yield run
 
 
@@ -88,12 +80,12 @@ class Outputs:
         return self._cluster.ask(operation).ReadMaintenanceLog(request).data
 
 
-def follow(cluster: Cluster, run: Maintenance, stream: TextIO) -> Maintenance:
+def follow(wait: Wait, run: Maintenance, stream: TextIO) -> Maintenance:
     """Shows it until it has ended or stands paused: a table on a terminal, a line for each change in a pipe."""
-    live, outputs, before = Live(stream), Outputs(cluster, run), run
+    live, outputs, before = Live(stream), Outputs(wait.cluster, run), run
     for host in hosts_in(run, MaintenanceHost.STATE_DONE, MaintenanceHost.STATE_SKIPPED):
         outputs.pass_over(host)
-    for now in watch(cluster, run):
+    for now in watch(wait, run):
         if not stream.isatty():
             live.print_above(news(before, now))
         live.print_above(outputs.available_lines(now.hosts))

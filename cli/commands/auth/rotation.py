@@ -6,22 +6,18 @@ import argparse
 import secrets
 import sys
 import time
-from collections.abc import Callable, Iterator
-from typing import TypeVar
+from collections.abc import Iterator
 
 from cli import contexts
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_INTERRUPTED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from cli.failure import CommandFailed
 from cli.printing import output, words
+from cli.progress.waiting import Wait, waiting
 from proto.formats import keys
 from proto.rotation_pb2 import GetRotationReply, GetRotationRequest, Rotation, StartRotationRequest
 
-T = TypeVar("T")
-
-POLL_SECONDS = 0.25
 QUIET_SECONDS = 1.5  # hosts that are ready by then are not named
-UNREACHABLE_SECONDS_MAX = 30.0
 NAMES_SHOWN_MAX = 20
 AFTER_THEFT = "After a theft, run: fairway cluster rotate-ca --stolen"
 PHASES = {
@@ -50,11 +46,8 @@ def _rotate(options: argparse.Namespace, operation: str, request: StartRotationR
     cluster = connect(options)
     number = _start(cluster, operation, request)
     if not options.detach:
-        try:
-            _wait(cluster, operation, number, timeout_ms)
-        except KeyboardInterrupt:
-            _say("\nDetached. It continues; see: fairway cluster rotation")
-            return EXIT_INTERRUPTED
+        with waiting(cluster, operation, timeout_ms, "It continues; see: fairway cluster rotation") as wait:
+            _wait(wait, operation, number)
     return _show(options, cluster, operation)
 
 
@@ -69,7 +62,7 @@ def _start(cluster: Cluster, operation: str, request: StartRotationRequest) -> i
         except CommandFailed as failure:
             if request.stolen:
                 raise CommandFailed(operation, f"context {name} could not take a new key: {failure}") from failure
-    reply = _with_retries(cluster, lambda: cluster.read(operation).StartRotation(request))
+    reply = Wait(cluster).ask(lambda: cluster.read(operation).StartRotation(request))
     if reply.was_running:
         _say("A rotation is running already.")
     if reply.operator_certificate_pem and folder is not None:
@@ -78,40 +71,22 @@ def _start(cluster: Cluster, operation: str, request: StartRotationRequest) -> i
     return reply.rotation.number
 
 
-def _wait(cluster: Cluster, operation: str, number: int, timeout_ms: int) -> None:
-    deadline_s = time.monotonic() + timeout_ms / 1000
+def _wait(wait: Wait, operation: str, number: int) -> None:
+    cluster = wait.cluster
     phase, phase_since_s, said = Rotation.PHASE_UNSPECIFIED, 0.0, ""
-    while True:
-        time.sleep(POLL_SECONDS)
-        reply = _with_retries(cluster, lambda: cluster.read(operation).GetRotation(GetRotationRequest()))
+    for reply in wait.poll(lambda: cluster.read(operation).GetRotation(GetRotationRequest())):
         if reply.rotation.number != number or reply.rotation.phase == Rotation.PHASE_DONE:
             return
         if reply.rotation.phase != phase:
             phase, phase_since_s = reply.rotation.phase, time.monotonic()
             _say(f"{_phase(reply.rotation)}.")
             cluster.reconnect()  # which brings the context up to date
-        waiting = _waiting(reply)
-        if waiting not in ("", said) and time.monotonic() - phase_since_s > QUIET_SECONDS:
-            _say(f"  {waiting}")
-            said = waiting
-        if time.monotonic() > deadline_s:
-            hint = f" {waiting} To go on without a host, repeat the command with --skip HOST." if waiting else ""
-            raise CommandFailed(
-                operation, f"not done after {words.exact_duration(timeout_ms)}; it continues.{hint}", EXIT_TIMED_OUT
-            )
-
-
-def _with_retries(cluster: Cluster, call: Callable[[], T]) -> T:
-    """Retries while a voter or the leader is unreachable."""
-    until_s = time.monotonic() + UNREACHABLE_SECONDS_MAX
-    while True:
-        try:
-            return call()
-        except CommandFailed as failure:
-            if failure.exit_code != EXIT_UNREACHABLE or time.monotonic() > until_s:
-                raise
-        time.sleep(POLL_SECONDS)
-        cluster.reconnect()
+        awaited = _waiting(reply)
+        if awaited not in ("", said) and time.monotonic() - phase_since_s > QUIET_SECONDS:
+            _say(f"  {awaited}")
+            said = awaited
+        hint = f" {awaited} To go on without a host, repeat the command with --skip HOST." if awaited else ""
+        wait.unfinished = f"it continues.{hint}"
 
 
 def _show(options: argparse.Namespace, cluster: Cluster, operation: str) -> int:

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import argparse
-import math
 import sys
 import time
-
-import grpc
 
 from cli.commands.undo import print_undo, warn_unless_kept
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms, since_unix_ms
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output, words
+from cli.progress.waiting import Wait, waiting
 from proto import data_backups_pb2 as messages
 from proto.rules.levels import RECOVERY_LEVEL, SITES_LEVEL
 from spec.formatting import plural
@@ -58,9 +56,7 @@ def restore(options: argparse.Namespace) -> int:
 
         options.timeout = options.timeout or "10m"
         return changes.restore(options)
-    until_s = (
-        time.monotonic() + option_duration_ms("--timeout", options.timeout) / 1000 if options.timeout else math.inf
-    )
+    timeout_ms = option_duration_ms("--timeout", options.timeout) if options.timeout else None
     request = messages.RestoreVolumeRequest(
         volume=options.volume,
         target=options.target,
@@ -83,7 +79,7 @@ def restore(options: argparse.Namespace) -> int:
     started = cluster.ask(operation).RestoreVolume(request, timeout=LIST_SECONDS_MAX)
     if not started.runs and not started.problems and options.output != "json":
         print("No volume waits for a restore. Those of a lost host do once it is removed: fairway host rm --force HOST")
-    return follow(cluster, options, operation, started, until_s)
+    return follow(cluster, options, operation, started, timeout_ms)
 
 
 def remove(options: argparse.Namespace) -> int:
@@ -141,31 +137,33 @@ def follow(
     options: argparse.Namespace,
     operation: str,
     started: messages.StartedBackups,
-    until_s: float = math.inf,
+    timeout_ms: int | None = None,
 ) -> int:
     """Until all runs have ended, unless --detach is given."""
     failed = bool(started.problems)
     for problem in started.problems:
         output.warn(problem)
-    for each in started.runs:
-        for warning in each.warnings:
-            output.warn(warning)
-        if each.run.restore.shrunk:
-            output.warn(
-                f"this backup has shrunk; `fairway backup ls --volume {each.run.restore.volume}` lists larger ones"
-            )
-        if not options.detach:
-            each.run.result.CopyFrom(_wait(cluster, operation, each, until_s))
-        result = each.run.result
-        for warning in result.warnings:
-            output.warn(warning)
-        if result.error and not (getattr(options, "cancel", False) and result.postponed):
-            failed = True
-            if options.output != "json":
-                print(f"fairway: {_doing(each)} failed: {result.error}", file=sys.stderr)
-        elif options.output != "json":
-            print(f"Started {_doing(each)}." if options.detach else _summary(each))
-            print_undo(result.trash_id)
+    continues = "It continues; `fairway volume backup --cancel VOLUME` stops it."
+    with waiting(cluster, operation, timeout_ms, continues, LEADERLESS_SECONDS_MAX) as wait:
+        for each in started.runs:
+            for warning in each.warnings:
+                output.warn(warning)
+            if each.run.restore.shrunk:
+                output.warn(
+                    f"this backup has shrunk; `fairway backup ls --volume {each.run.restore.volume}` lists larger ones"
+                )
+            if not options.detach:
+                each.run.result.CopyFrom(_wait(wait, operation, each))
+            result = each.run.result
+            for warning in result.warnings:
+                output.warn(warning)
+            if result.error and not (getattr(options, "cancel", False) and result.postponed):
+                failed = True
+                if options.output != "json":
+                    print(f"fairway: {_doing(each)} failed: {result.error}", file=sys.stderr)
+            elif options.output != "json":
+                print(f"Started {_doing(each)}." if options.detach else _summary(each))
+                print_undo(result.trash_id)
     if options.output == "json":
         output.print_json(output.plain(started))
     return EXIT_FAILED if failed else EXIT_OK
@@ -197,26 +195,15 @@ def _summary(started: messages.StartedBackups.Started) -> str:
     return line
 
 
-def _wait(
-    cluster: Cluster, operation: str, started: messages.StartedBackups.Started, until_s: float
-) -> messages.BackupResult:
+def _wait(wait: Wait, operation: str, started: messages.StartedBackups.Started) -> messages.BackupResult:
     request = messages.WaitBackupRequest(volume=started.subject_id, run_id=started.run.id)
-    redraws, heard_s = sys.stderr.isatty(), time.monotonic()
-    shown_s = heard_s
+    ways = f"`fairway volume why {started.name}` shows it, and `volume backup --cancel` stops it"
+    wait.unfinished = f"it continues: {ways}"
+    redraws, shown_s = sys.stderr.isatty(), time.monotonic()
     try:
-        while True:
-            try:
-                state = cluster.read(operation).WaitBackup(request)
-            except CommandFailed as failure:
-                if not _is_passing(failure.__cause__) or time.monotonic() > heard_s + LEADERLESS_SECONDS_MAX:
-                    raise
-                time.sleep(1)
-                continue
+        for state in wait.poll(lambda: wait.cluster.read(operation).WaitBackup(request), 0):  # the call itself waits
             if state.HasField("result"):
-                return state.result
-            if time.monotonic() > until_s:
-                ways = f"`fairway volume why {started.name}` shows it, and `volume backup --cancel` stops it"
-                raise CommandFailed(operation, f"it is not done yet and continues: {ways}", EXIT_TIMED_OUT)
+                break
             heard_s, line = time.monotonic(), f"{started.name}: {_progress(state.progress)}"
             if redraws:
                 print(f"\r\x1b[K{line}", end="", file=sys.stderr, flush=True)
@@ -226,14 +213,7 @@ def _wait(
     finally:
         if redraws:
             print("\r\x1b[K", end="", file=sys.stderr, flush=True)
-
-
-def _is_passing(error: object) -> bool:
-    """As when the leader changes."""
-    return isinstance(error, grpc.Call) and error.code() in (
-        grpc.StatusCode.UNAVAILABLE,
-        grpc.StatusCode.DEADLINE_EXCEEDED,
-    )
+    return state.result
 
 
 def _progress(progress: messages.BackupProgress) -> str:

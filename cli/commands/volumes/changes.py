@@ -15,9 +15,10 @@ from cli.commands.undo import announce_removal, print_undo, warn_unless_kept
 from cli.commands.volumes.schedule_options import NEEDS_LEVEL, asked_policy
 from cli.connection import Cluster, connect, feature_level_of
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output
+from cli.progress.waiting import waiting
 from proto.objects_pb2 import Volume
 from proto.rules.levels import DATA_LEVEL, RECOVERY_LEVEL, STORAGE_LEVEL
 from proto.standalone_pb2 import StandalonePart
@@ -35,7 +36,7 @@ from spec.volumes.storage import (
     volume_and_slots,
 )
 
-POLL_S_MIN, POLL_S_MAX = 0.02, 1.0
+POLL_S_MAX = 1.0
 Done = Callable[[Volume], bool]
 
 
@@ -206,19 +207,14 @@ def _change(options: argparse.Namespace, verb: str, done: Done, **change: Any) -
 def wait_for_volume(
     cluster: Cluster, options: argparse.Namespace, operation: str, volume_id: str, done: Done
 ) -> Volume:
-    began_s, timeout_ms = time.monotonic(), option_duration_ms("--timeout", options.timeout)
-    while True:
-        volume = fetch(cluster, "volume", volume_id).volumes[0]
-        if why := volume.failure.message or volume.problem:
-            raise CommandFailed(operation, why)
-        if done(volume):
-            return volume
-        waited_s = time.monotonic() - began_s
-        if waited_s * 1000 > timeout_ms:
-            raise CommandFailed(
-                operation, f"it is not done yet and continues: fairway volume why {volume_id}", EXIT_TIMED_OUT
-            )
-        time.sleep(min(POLL_S_MIN + waited_s / 10, POLL_S_MAX))
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
+    with waiting(cluster, operation, timeout_ms, f"It continues; see: fairway volume why {volume_id}") as wait:
+        for volume in wait.poll(lambda: fetch(cluster, "volume", volume_id).volumes[0], POLL_S_MAX):
+            if why := volume.failure.message or volume.problem:
+                raise CommandFailed(operation, why)
+            if done(volume):
+                break
+    return volume
 
 
 def _tell(options: argparse.Namespace, volume: Volume, text: str) -> int:

@@ -13,7 +13,7 @@ from proto import objects_pb2 as objects
 
 
 def test_hosts_that_get_no_vote_are_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(setup_checks, "VOTES_SECONDS_MAX", -1)
+    monkeypatch.setattr(setup_checks, "VOTES_MS_MAX", 0)
     nodes = [objects.Node(meta={"id": name, "name": name}, role="NODE_ROLE_VOTER", raft_port=7444) for name in "abc"]
     stub = SimpleNamespace(GetCluster=lambda _: control.GetClusterReply(nodes=nodes, voters=["a"]))
     with pytest.raises(CommandFailed, match=r"no vote yet for b and c; .* port 7444") as failed:

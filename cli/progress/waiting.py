@@ -1,0 +1,83 @@
+"""Waits for an operation that the cluster carries out: with a timeout, through outages, and until Ctrl-C."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import sys
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import TypeVar
+
+from cli.connection import Cluster
+from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from cli.printing import words
+from cli.printing.hints import with_tenant
+from cli.progress.streams import OUTAGE_SECONDS_MAX
+from cli.progress.tasks import WaitedTooLong
+
+T = TypeVar("T")
+
+PAUSE_S_MIN = 0.02
+PAUSE_S_MAX = 0.25
+RECONNECT_PAUSE_S = 0.25
+
+
+@dataclass
+class Wait:
+    """Repeats calls until `deadline_s` on the monotonic clock. `unfinished` ends the message of a timeout, and may be
+    replaced as the operation advances."""
+
+    cluster: Cluster
+    deadline_s: float = math.inf
+    unfinished: str = ""
+    outage_s_max: float = OUTAGE_SECONDS_MAX
+
+    def ask(self, call: Callable[[], T]) -> T:
+        """Returns the reply to a call that is safe to repeat, and reconnects while the cluster does not answer.
+        Raises CommandFailed for a refusal, or if the outage lasts too long."""
+        until_s = min(time.monotonic() + self.outage_s_max, self.deadline_s)
+        while True:
+            try:
+                return call()
+            except CommandFailed as failure:
+                if failure.exit_code not in (EXIT_UNREACHABLE, EXIT_TIMED_OUT) or time.monotonic() > until_s:
+                    raise
+            time.sleep(RECONNECT_PAUSE_S)
+            self.cluster.reconnect()
+
+    def poll(self, call: Callable[[], T], pause_s_max: float = PAUSE_S_MAX) -> Iterator[T]:
+        """Yields a reply at once, and further ones after growing pauses. Raises WaitedTooLong, CommandFailed."""
+        began_s = time.monotonic()
+        while True:
+            yield self.ask(call)
+            now_s = time.monotonic()
+            if now_s > self.deadline_s:
+                raise WaitedTooLong
+            time.sleep(min(PAUSE_S_MIN + (now_s - began_s) / 2, pause_s_max))
+
+    def until(self, is_done: Callable[[], bool]) -> None:
+        """Polls until the call returns true."""
+        any(self.poll(is_done))
+
+
+@contextlib.contextmanager
+def waiting(
+    cluster: Cluster, operation: str, timeout_ms: int | None, continues: str, outage_s_max: float = OUTAGE_SECONDS_MAX
+) -> Iterator[Wait]:
+    """Surrounds a command's wait. `continues` is a sentence that says what goes on without the command.
+
+    WaitedTooLong becomes CommandFailed with EXIT_TIMED_OUT. Ctrl-C prints the sentence and is raised again, so that
+    the command ends with EXIT_INTERRUPTED.
+    """
+    deadline_s = math.inf if timeout_ms is None else time.monotonic() + timeout_ms / 1000
+    wait = Wait(cluster, deadline_s, continues[:1].lower() + continues[1:], outage_s_max)
+    try:
+        yield wait
+    except WaitedTooLong:
+        message = f"not done after {words.exact_duration(timeout_ms or 0)}; {wait.unfinished}"
+        raise CommandFailed(operation, message, EXIT_TIMED_OUT) from None
+    except KeyboardInterrupt:
+        print(with_tenant(f"\nDetached. {continues}"), file=sys.stderr)
+        raise
