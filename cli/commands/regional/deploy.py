@@ -15,11 +15,11 @@ from typing import Any, TextIO
 
 from cli.commands import deploy as single
 from cli.commands.regional.images import require_loaded, warn_of_differences
-from cli.commands.regional.rollback import roll_back, services_of
+from cli.commands.regional.rollback import RegionRollback
 from cli.compose.finding import STANDARD_INPUT
 from cli.compose.loading import FILE_BYTES_MAX
 from cli.compose.project import Project
-from cli.connection import Cluster, connect
+from cli.connection import Cluster, connect, feature_level_of
 from cli.durations import option_duration_ms
 from cli.failure import (
     EXIT_FAILED,
@@ -38,7 +38,8 @@ from cli.ownership import confirm_take_over, from_elsewhere, removed
 from cli.printing import output
 from cli.progress.releases import follow_deploy
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
-from proto import control_pb2, objects_pb2
+from proto import control_pb2
+from proto.rules.levels import RELEASES_LEVEL
 
 _LEFT_TO_PEOPLE = (EXIT_PAUSED, EXIT_REMOVED, EXIT_OVERTAKEN, EXIT_INTERRUPTED)  # no rollback follows these
 
@@ -52,7 +53,7 @@ class Wave:
     warnings: Warnings
     state: str = "not started"
     problem: str = ""
-    before: dict[str, objects_pb2.Service] | None = None
+    rollback: RegionRollback | None = None
     reply: control_pb2.DeployAppReply | None = None
 
     @property
@@ -89,7 +90,7 @@ def deploy(options: argparse.Namespace) -> int:
         for wave in waves:
             try:
                 with named_failures(wave.region):
-                    _deploy(wave, timeout_ms, settle_ms, stream, detach=options.detach)
+                    _deploy(options, wave, timeout_ms, settle_ms, stream)
             except CommandFailed as failed:
                 failure, wave.problem = failed, failed.message
                 wave.state = "unfinished" if failed.exit_code in _LEFT_TO_PEOPLE else "failed"
@@ -161,10 +162,14 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
     warn_of_differences([(wave.region, wave.cluster, wave.request.app) for wave in waves])
 
 
-def _deploy(wave: Wave, timeout_ms: int, settle_ms: int | None, stream: TextIO, *, detach: bool) -> None:
+def _deploy(options: argparse.Namespace, wave: Wave, timeout_ms: int, settle_ms: int | None, stream: TextIO) -> None:
     operation = f"deploy {wave.app}"
     try:
-        wave.before = services_of(wave.cluster, wave.app)
+        if options.rollback:
+            rollback = RegionRollback(wave.cluster, wave.region, wave.app, stream)
+            if rollback.before and feature_level_of(wave.cluster, operation) >= RELEASES_LEVEL:
+                wave.request.app.roll_back_on_failure = True  # so that the region needs no client for it
+            wave.rollback = rollback
         reply = single.send(wave.cluster, wave.project, wave.request)
     except KeyboardInterrupt:
         raise CommandFailed(operation, "interrupted", EXIT_INTERRUPTED) from None
@@ -174,7 +179,7 @@ def _deploy(wave: Wave, timeout_ms: int, settle_ms: int | None, stream: TextIO, 
     heading = f"Deploying {wave.app} in {wave.region}: {single.counts(reply.plan)}"
     print("\n".join([heading, *removed(reply.plan)]), file=stream)
     wave.warnings.show(reply.plan)
-    if detach:
+    if options.detach:
         return
     following = single.following_of(wave.request, reply, settle_ms)
     done, rolls_back = f"Deployed {wave.app} in {wave.region}", wave.request.app.roll_back_on_failure
@@ -184,24 +189,30 @@ def _deploy(wave: Wave, timeout_ms: int, settle_ms: int | None, stream: TextIO, 
 
 
 def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: TextIO) -> int:
-    """The latest first. A region that cannot be rolled back does not hold up the others. Returns the exit code."""
-    changed, whole = False, True
+    """Asks all regions, the latest first, before it waits for any, so that the rollback outlasts this command. A
+    region that cannot be rolled back does not hold up the others. Returns the exit code."""
+    failed = next(wave for wave in waves if wave.state == "failed")
+    begun, whole = [], True
     for wave in reversed(waves):
-        if wave.before is None:
+        if wave.rollback is None:
             continue
         if wave.reply is None:
             if exit_code != EXIT_FAILED:  # no refusal, so the request may have arrived
                 whole = False
                 output.warn(f"{wave.region}: it is not known whether the deploy began there; it was not rolled back")
             continue
-        changed = True
-        left = roll_back(wave.cluster, wave.region, wave.before, wave.reply, timeout_ms, stream)
+        reason = wave.problem if wave is failed else f"the same deploy failed in region {failed.region}"
+        wave.rollback.begin(wave.reply, reason)
+        begun.append((wave, wave.rollback))
+    for wave, rollback in begun:
+        rollback.wait(timeout_ms)
+        left = rollback.left
         for each in left:
             output.warn(f"{wave.region}: {each}")
         wave.state = "not fully rolled back" if left else "rolled back"
         wave.problem = "; ".join(filter(None, (wave.problem, *left)))
         whole &= not left
-    if changed and whole:
+    if begun and whole:
         return EXIT_ROLLED_BACK
     return EXIT_TASKS_FAILED if exit_code == EXIT_ROLLED_BACK else exit_code
 

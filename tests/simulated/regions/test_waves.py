@@ -12,11 +12,13 @@ import pytest
 from proto.objects_pb2 import Volume
 from proto.regions_pb2 import Region
 from tests.simulated.judge.record import Rule
+from tests.simulated.releases.apps import states as release_states
 from tests.simulated.world.containerd.images import write_archive
 from tests.simulated.world.regions import World
 
 APP = "name: shop\nservices:\n  web: {{image: 'static-web:1', scale: {}, environment: {{VERSION: '{}'}}}}\n"
 DB = "  db: {image: 'static-web:1', volumes: ['data:/data']}\nvolumes: {data: {}}\n"
+CRASHES = "services:\n  web: {command: [sh, -c, 'exit 3']}\n"
 BROKEN = "services:\n  web: {command: [sh, -c, 'exit 3'], deploy: {update_config: {failure_action: rollback}}}\n"
 
 
@@ -81,8 +83,48 @@ def test_a_failure_stops_the_waves_and_rolls_back(world: World) -> None:
     done = eu.deploy(APP.format(1, 3) + DB, "--regions", "eu,ap,us", "-o", "json", ok=False)
     assert states(done) == ["eu deployed", "ap failed", "us not_started"] and versions(world, "eu") == ["3"]
 
+    eu.fairway("scale", "shop/web=2")
     done = eu.deploy(APP.format(1, 4), "--regions", "eu,ap", "--rollback", ok=False)
-    assert done.returncode == 7 and "eu: shop/db was removed" in done.stderr and versions(world, "eu") == ["3"]
+    assert done.returncode == 8 and eu.serving("shop/db") and versions(world, "eu") == ["3", "3"], done.stderr
+
+
+def test_a_region_takes_back_a_failed_release_without_the_client(world: World) -> None:
+    eu, us = world["eu"], world["us"]
+    load(world, "us")
+    eu.deploy(APP.format(1, 1), "--regions", "us")
+    override(world, "us", CRASHES)
+    command = eu.start("deploy", str(eu.folder / "compose.yaml"), "--regions", "us", "--rollback")
+    world.wait(lambda: "Deploying shop in us" in command.stdout, "the wave begins")
+    command.interrupt()
+    assert command.result().returncode == 130
+    us.poll(lambda: release_states(us) == [(3, "done", 1), (2, "failed", 0), (1, "done", 0)], "us is back", every_s=2)
+
+
+def test_all_regions_are_asked_to_go_back_before_any_is_waited_for(world: World) -> None:
+    eu, path = world["eu"], world["eu"].folder / "compose.yaml"
+    load(world, "all")
+    eu.deploy(APP.format(1, 1), "--regions", "all")
+    override(world, "ap", CRASHES)
+    assert eu.deploy(APP.format(1, 1), "--regions", "eu,ap", "--rollback", ok=False).returncode == 8
+    assert release_states(eu) == [(1, "done", 0)]  # that deploy has changed nothing there
+
+    path.write_text(APP.format(1, 2))
+    command = eu.start("deploy", str(path), "--regions", "eu,us,ap", "--rollback")
+    world.wait(lambda: any(task.generation == 3 for task in world["us"].serving("shop/web")), "us goes back")
+    command.interrupt()
+    assert command.result().returncode == 130
+    world.wait(lambda: all(versions(world, each) == ["1"] for each in world.clusters), "all are back")
+
+
+def test_a_loss_in_a_later_region_stops_the_deploy_before_the_first(world: World) -> None:
+    eu = world["eu"]
+    load(world, "eu,us")
+    override(world, "us", "services:\n" + DB)
+    eu.deploy(APP.format(1, 1), "--regions", "eu,us", "--stop-on-loss")
+    override(world, "us", "services:\n" + DB.replace("data:", "other:"))
+    done = eu.deploy(APP.format(1, 2), "--regions", "eu,us", "--stop-on-loss", ok=False)
+    assert done.returncode == 13 and "region us: " in done.stderr and done.stderr.count("warning: us: ") == 1
+    assert [len(release_states(world[each])) for each in ("eu", "us")] == [1, 1]
 
 
 @pytest.mark.release
