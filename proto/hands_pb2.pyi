@@ -36,17 +36,21 @@ class RestartRequest(_message.Message):
 
     TARGET_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    APP_FIELD_NUMBER: _builtins.int
     target: _builtins.str
     request_id: _builtins.str
+    app: _builtins.str
+    """instead of `target`: all its services, one after the other; needs feature level 16"""
     def __init__(
         self,
         *,
         target: _builtins.str = ...,
         request_id: _builtins.str = ...,
+        app: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "request_id", b"request_id", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -60,6 +64,8 @@ class RestartReply(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     TASK_NAME_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    STARTED_FIELD_NUMBER: _builtins.int
     message: _builtins.str
     revision: _builtins.int
     """of the store"""
@@ -67,6 +73,14 @@ class RestartReply(_message.Message):
     """the one task that is replaced; empty: all of the service, by its rollout"""
     @_builtins.property
     def service(self) -> _objects_pb2.Service: ...
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[_objects_pb2.Service]:
+        """of an app: those that are restarted, in order"""
+
+    @_builtins.property
+    def started(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of an app: names of the stopped services, which start first"""
+
     def __init__(
         self,
         *,
@@ -74,10 +88,12 @@ class RestartReply(_message.Message):
         message: _builtins.str = ...,
         revision: _builtins.int = ...,
         task_name: _builtins.str = ...,
+        services: _abc.Iterable[_objects_pb2.Service] | None = ...,
+        started: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "revision", b"revision", "service", b"service", "task_name", b"task_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "revision", b"revision", "service", b"service", "services", b"services", "started", b"started", "task_name", b"task_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

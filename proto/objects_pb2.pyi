@@ -176,6 +176,7 @@ from proto.registries_pb2 import RemoveRegistryRequest as RemoveRegistryRequest
 from proto.registries_pb2 import TagImageRequest as TagImageRequest
 from proto.registries_pb2 import UpdateRegistryReply as UpdateRegistryReply
 from proto.registries_pb2 import UpdateRegistryRequest as UpdateRegistryRequest
+from proto.rollouts_pb2 import AppRestart as AppRestart
 from proto.rollouts_pb2 import CHECK_STATE_BAD as CHECK_STATE_BAD
 from proto.rollouts_pb2 import CHECK_STATE_GOOD as CHECK_STATE_GOOD
 from proto.rollouts_pb2 import CHECK_STATE_UNSPECIFIED as CHECK_STATE_UNSPECIFIED
@@ -417,6 +418,7 @@ class App(_message.Message):
     LIFETIME_MS_FIELD_NUMBER: _builtins.int
     EXPIRES_UNIX_MS_FIELD_NUMBER: _builtins.int
     EXPIRED_FIELD_NUMBER: _builtins.int
+    RESTART_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
     """counts deploys"""
     release: _builtins.int
@@ -435,6 +437,10 @@ class App(_message.Message):
     def origin(self) -> Global___Origin:
         """of the files that it was deployed from; absent: not known"""
 
+    @_builtins.property
+    def restart(self) -> _rollouts_pb2.AppRestart:
+        """needs feature level 16"""
+
     def __init__(
         self,
         *,
@@ -445,10 +451,11 @@ class App(_message.Message):
         lifetime_ms: _builtins.int = ...,
         expires_unix_ms: _builtins.int = ...,
         expired: _builtins.bool = ...,
+        restart: _rollouts_pb2.AppRestart | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "origin", b"origin"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "origin", b"origin", "restart", b"restart"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expired", b"expired", "expires_unix_ms", b"expires_unix_ms", "generation", b"generation", "lifetime_ms", b"lifetime_ms", "meta", b"meta", "origin", b"origin", "release", b"release"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expired", b"expired", "expires_unix_ms", b"expires_unix_ms", "generation", b"generation", "lifetime_ms", b"lifetime_ms", "meta", b"meta", "origin", b"origin", "release", b"release", "restart", b"restart"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

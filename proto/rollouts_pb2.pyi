@@ -378,3 +378,98 @@ class TrafficSplit(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TrafficSplit: _TypeAlias = TrafficSplit  # noqa: Y015
+
+@_typing.final
+class AppRestart(_message.Message):
+    """what is left of a request to restart an app"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class AwaitedEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class Author(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KIND_FIELD_NUMBER: _builtins.int
+        NAME_FIELD_NUMBER: _builtins.int
+        ON_BEHALF_FIELD_NUMBER: _builtins.int
+        kind: _builtins.str
+        name: _builtins.str
+        on_behalf: _builtins.str
+        def __init__(
+            self,
+            *,
+            kind: _builtins.str = ...,
+            name: _builtins.str = ...,
+            on_behalf: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "on_behalf", b"on_behalf"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    WAITING_FIELD_NUMBER: _builtins.int
+    AWAITED_FIELD_NUMBER: _builtins.int
+    STEP_UNIX_MS_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    AUTHOR_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    REFUSED_FIELD_NUMBER: _builtins.int
+    step_unix_ms: _builtins.int
+    """when these were started or restarted"""
+    release: _builtins.int
+    """of the app, at the request"""
+    failure: _builtins.str
+    """why it has ended early"""
+    refused: _builtins.bool
+    """with `failure`: no task has failed, but the next step was refused"""
+    @_builtins.property
+    def waiting(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """names of the services whose turn has not come, in order"""
+
+    @_builtins.property
+    def awaited(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """generations of the services that must work before the next step, by name"""
+
+    @_builtins.property
+    def author(self) -> Global___AppRestart.Author:
+        """whose rights each step has"""
+
+    def __init__(
+        self,
+        *,
+        waiting: _abc.Iterable[_builtins.str] | None = ...,
+        awaited: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        step_unix_ms: _builtins.int = ...,
+        release: _builtins.int = ...,
+        author: Global___AppRestart.Author | None = ...,
+        failure: _builtins.str = ...,
+        refused: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["author", b"author"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "awaited", b"awaited", "failure", b"failure", "refused", b"refused", "release", b"release", "step_unix_ms", b"step_unix_ms", "waiting", b"waiting"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AppRestart: _TypeAlias = AppRestart  # noqa: Y015

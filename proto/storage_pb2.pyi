@@ -547,6 +547,7 @@ class VolumeSnapshot(_message.Message):
     CREATED_UNIX_MS_FIELD_NUMBER: _builtins.int
     HANDLE_FIELD_NUMBER: _builtins.int
     DISCARD_FIELD_NUMBER: _builtins.int
+    CLONE_ID_FIELD_NUMBER: _builtins.int
     TRASH_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
@@ -554,6 +555,8 @@ class VolumeSnapshot(_message.Message):
     handle: _builtins.str
     """the driver's name for it; empty: not taken yet"""
     discard: _builtins.bool
+    clone_id: _builtins.str
+    """it is temporary, and goes once this volume is made; needs feature level 16"""
     @_builtins.property
     def trash(self) -> Global___Trashed:
         """it is in the trash; needs feature level 13"""
@@ -566,11 +569,12 @@ class VolumeSnapshot(_message.Message):
         created_unix_ms: _builtins.int = ...,
         handle: _builtins.str = ...,
         discard: _builtins.bool = ...,
+        clone_id: _builtins.str = ...,
         trash: Global___Trashed | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["trash", b"trash"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_ms", b"created_unix_ms", "discard", b"discard", "handle", b"handle", "id", b"id", "name", b"name", "trash", b"trash"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clone_id", b"clone_id", "created_unix_ms", b"created_unix_ms", "discard", b"discard", "handle", b"handle", "id", b"id", "name", b"name", "trash", b"trash"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1823,7 +1827,7 @@ class ChangeVolumeRequest(_message.Message):
     """the unused data on this node; for admins of the cluster"""
     stop_backups: _builtins.bool
     from_snapshot: _builtins.str
-    """of a clone"""
+    """of a clone; empty: a temporary one, which needs feature level 16"""
     force: _builtins.bool
     @_builtins.property
     def convert(self) -> Global___Storage: ...
@@ -1868,19 +1872,23 @@ class ChangeVolumeReply(_message.Message):
 
     VOLUME_ID_FIELD_NUMBER: _builtins.int
     TRASH_ID_FIELD_NUMBER: _builtins.int
+    SOURCE_ID_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
     """of the volume that will show the result"""
     trash_id: _builtins.str
     """of what the change puts into the trash"""
+    source_id: _builtins.str
+    """of the volume that is cloned"""
     def __init__(
         self,
         *,
         volume_id: _builtins.str = ...,
         trash_id: _builtins.str = ...,
+        source_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["trash_id", b"trash_id", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["source_id", b"source_id", "trash_id", b"trash_id", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -7,66 +7,130 @@ import secrets
 import sys
 import time
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 
-from cli.commands.stopping import by_app, start_services, stop_app
+from cli.commands.inspect import fetch
+from cli.commands.stopping import by_app, follow_change, start_services, stop_app
 from cli.commands.stopping import stop as stop_services
-from cli.connection import Cluster, connect
+from cli.connection import Cluster, connect, feature_level_of
 from cli.durations import option_duration_ms
 from cli.edited_files import edited_files
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TASKS_FAILED, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.printing.jobs import is_job
 from cli.progress.live import Live
 from cli.progress.rollouts import Following
-from cli.progress.tasks import WaitedTooLong, watch_tasks
+from cli.progress.tasks import watch_tasks
+from cli.progress.waiting import waiting
 from cli.questions import agrees, has_terminal
 from cli.targets import deployed_app_here, full_name, list_services, resolve_all
 from proto import control_pb2, objects_pb2
+from proto.control_pb2 import RestartRequest
+from proto.rules.levels import ORDER_LEVEL
+from spec.formatting import names_text
 
 STOP_SECONDS_MAX = 3600.0
 
 
 def restart(options: argparse.Namespace) -> int:
-    """One after the other; of an app its services, but for jobs."""
+    """Restarts the targets one after the other. An app stands for its services, but for jobs."""
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
-    targets, stopped = _expand(cluster, options.targets)
-    if (code := start_services(options, cluster, by_app(stopped))) != EXIT_OK:
+    requests, stopped = _expand(cluster, options.targets)
+    run = _Restart(options, cluster, timeout_ms, is_single=len(requests) == 1)
+    try:
+        code = start_services(options, cluster, by_app(stopped))
+        while requests and code == EXIT_OK:
+            code = run.send(requests.pop(0))
+    finally:
+        if requests:
+            output.warn(f"no restart was requested for {', '.join(each.app or each.target for each in requests)}")
+    if code == EXIT_OK and options.output == "json" and not run.is_single:
+        output.print_items(run.restarted)
+    return code
+
+
+@dataclass
+class _Restart:
+    """Sends the requests of one command and follows them. `is_single`: JSON output is one service, not a list."""
+
+    options: argparse.Namespace
+    cluster: Cluster
+    timeout_ms: int  # for each service
+    is_single: bool
+    restarted: list[objects_pb2.Service] = field(default_factory=list)
+
+    def send(self, request: RestartRequest) -> int:
+        operation = f"restart {request.app or request.target}"
+        request.request_id = secrets.token_hex(16)
+        reply = self.cluster.ask(operation, repeatable=True).RestartTasks(request)
+        return self._follow_app(request.app, reply) if request.app else self._follow_service(operation, reply)
+
+    def _follow_app(self, app: str, reply: control_pb2.RestartReply) -> int:
+        self.is_single &= len(reply.services) == 1
+        left, code = list(reply.services), EXIT_OK
+        try:
+            if reply.started:
+                code = follow_change(self.options, self.cluster, "start", app, reply.started, reply.revision)
+            while left and code == EXIT_OK:
+                step = self._await_turn(left[0])
+                del left[0]
+                if step is not None:
+                    code = self._follow_service(f"restart {app}/{step.service.meta.name}", step)
+        except CommandFailed as failure:
+            if not left:
+                raise
+            names = names_text([each.meta.name for each in left], "services")
+            message = f"{failure.message}\nNot restarted so far: {names}; see `restart` in: fairway inspect app {app}"
+            raise CommandFailed(failure.operation, message, failure.exit_code) from None
         return code
-    as_json = options.output == "json"
-    restarted = []
-    for target in targets:
-        operation = f"restart {target}"
-        request = control_pb2.RestartRequest(target=target, request_id=secrets.token_hex(16))
-        reply = cluster.ask(operation, repeatable=True).RestartTasks(request)
-        restarted.append(reply.service)
+
+    def _await_turn(self, service: objects_pb2.Service) -> control_pb2.RestartReply | None:
+        """Waits until the leader has come to the service. Returns None if that was stopped or removed meanwhile."""
+        cluster, operation = self.cluster, f"restart {service.app}"
+        message = f"{service.app}/{service.meta.name}: its tasks are replaced"
+        if self.options.detach:
+            return control_pb2.RestartReply(service=service, message=f"{message} in turn")
+        continues = f"The restart continues; see: fairway ps {service.app}"
+        with waiting(cluster, operation, self.timeout_ms, continues) as wait:
+            for app in wait.poll(lambda: fetch(cluster, "app", service.app).apps[0]):
+                if service.meta.name not in app.restart.waiting:
+                    break
+                if app.restart.failure:
+                    code = EXIT_FAILED if app.restart.refused else EXIT_TASKS_FAILED
+                    raise CommandFailed(operation, app.restart.failure, code)
+            views = wait.ask(lambda: list_services(cluster, operation, service.app))
+        now = next((view.service for view in views if view.service.meta.id == service.meta.id), None)
+        if now is None or now.stopped or now.removing:
+            output.warn(f"{service.app}/{service.meta.name} was stopped or removed meanwhile")
+            return None
+        return control_pb2.RestartReply(service=now, message=message, revision=app.meta.version)
+
+    def _follow_service(self, operation: str, reply: control_pb2.RestartReply) -> int:
+        as_json = self.options.output == "json"
+        self.restarted.append(reply.service)
         for path in edited_files(reply.service):
             output.warn(
                 f"a restart keeps the deployed {path}; to apply your edits: fairway deploy {reply.service.meta.name}"
             )
         if not as_json:
             print(reply.message)
-        elif len(targets) == 1:
+        elif self.is_single:
             output.print_json(output.plain(reply.service))
-        if options.detach:
-            continue
-        code = _follow(cluster, operation, reply, timeout_ms, Live(sys.stderr if as_json else sys.stdout))
-        if code != EXIT_OK:
-            return code
-    if as_json and len(targets) != 1:
-        output.print_items(restarted)
-    return EXIT_OK
+        if self.options.detach:
+            return EXIT_OK
+        return _follow(self.cluster, operation, reply, self.timeout_ms, Live(sys.stderr if as_json else sys.stdout))
 
 
-def _expand(cluster: Cluster, targets: Sequence[str]) -> tuple[list[str], list[objects_pb2.Service]]:
-    """Returns what to restart, and the stopped services to start. An app stands for its services; a service or task of
-    the same name wins."""
+def _expand(cluster: Cluster, targets: Sequence[str]) -> tuple[list[RestartRequest], list[objects_pb2.Service]]:
+    """Returns the requests, and the stopped services to start first. An older cluster needs a request for each service
+    of an app. A service or task wins over an app of the same name."""
     here = "" if targets else deployed_app_here(cluster, "restart").name
     targets = resolve_all(cluster, "restart", targets)
     if targets and all("/" in target or "." in target for target in targets):
-        return targets, []
+        return [RestartRequest(target=target) for target in targets], []
     views = list_services(cluster, "restart")
-    found: list[str] = []
+    found: list[RestartRequest] = []
     stopped: list[objects_pb2.Service] = []
     for target in targets or [here]:
         is_service = not here and any(target in (view.service.meta.name, view.service.meta.id) for view in views)
@@ -74,8 +138,13 @@ def _expand(cluster: Cluster, targets: Sequence[str]) -> tuple[list[str], list[o
         of_app = [view for view in of_app if view.service.stopped or not is_job(view.service)]
         if here and not of_app:
             raise CommandFailed(f"restart {here}", "it has only jobs; `fairway trigger` runs one")
-        stopped += [view.service for view in of_app if view.service.stopped]
-        found += [full_name(view) for view in of_app if not view.service.stopped] if of_app else [target]
+        if not of_app:
+            found.append(RestartRequest(target=target))
+        elif feature_level_of(cluster, "restart") >= ORDER_LEVEL:
+            found.append(RestartRequest(app=target))
+        else:
+            stopped += [view.service for view in of_app if view.service.stopped]
+            found += [RestartRequest(target=full_name(view)) for view in of_app if not view.service.stopped]
     return found, stopped
 
 
@@ -87,8 +156,8 @@ def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, t
         following = Following(operation, tasks, reply.revision, names, names)
         return following.follow(cluster, timeout_ms, live, f"Restarted {service.app}/{service.meta.name}")
     started = time.monotonic()
-    try:
-        for listing in watch_tasks(cluster, operation, tasks, started + timeout_ms / 1000):
+    with waiting(cluster, operation, timeout_ms, f"The restart continues; see: fairway ps {service.app}") as wait:
+        for listing in watch_tasks(cluster, operation, tasks, wait.deadline_s):
             if listing.revision < reply.revision:
                 continue
             if not listing.services or listing.services[0].removing:
@@ -96,8 +165,6 @@ def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, t
             if _runs(listing, reply.task_name):
                 print(f"Restarted in {time.monotonic() - started:.1f}s.", file=live.stream)
                 return EXIT_OK
-    except WaitedTooLong:
-        raise CommandFailed(operation, f"not done in time; see: fairway ps {service.app}", EXIT_TIMED_OUT) from None
     raise AssertionError("a watch goes on until its time is over")
 
 

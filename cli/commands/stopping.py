@@ -70,28 +70,29 @@ def _change(
     options: argparse.Namespace, cluster: Cluster, verb: str, requests: Sequence[ServicesRequest]
 ) -> tuple[int, list[str]]:
     """Stops or starts the services of one app after the other. Returns the exit code and their full names."""
-    timeout_ms, stops = option_duration_ms("--timeout", options.timeout), verb == "stop"
-    stream = sys.stderr if options.output == "json" else sys.stdout
-    going, done = ("Stopping", "Stopped") if stops else ("Starting", "Started")
+    option_duration_ms("--timeout", options.timeout)  # a wrong one changes nothing
     names: list[str] = []
     for request in requests:
-        operation = f"{verb} {request.app}"
-        control = cluster.ask(operation, repeatable=True)
-        reply = control.StopServices(request) if stops else control.StartServices(request)
+        control = cluster.ask(f"{verb} {request.app}", repeatable=True)
+        reply = control.StopServices(request) if verb == "stop" else control.StartServices(request)
         names += [f"{request.app}/{name}" for name in reply.names]
-        print(f"{going} {request.app}: {', '.join(reply.names)}", file=stream)
-        if options.detach:
-            continue
-        tasks = ListTasksRequest(app=request.app, all=True)
-        following = Following(
-            operation,
-            tasks,
-            reply.revision,
-            services=reply.names,
-            unproven=reply.names,
-            only_services=True,
-            stops=stops,
-        )
-        if (code := following.follow(cluster, timeout_ms, Live(stream), done)) != EXIT_OK:
+        if (code := follow_change(options, cluster, verb, request.app, reply.names, reply.revision)) != EXIT_OK:
             return code, names
     return EXIT_OK, names
+
+
+def follow_change(
+    options: argparse.Namespace, cluster: Cluster, verb: str, app: str, names: Sequence[str], revision: int
+) -> int:
+    """Says which services stop or start, and waits for them unless --detach is given. Returns the exit code."""
+    stops = verb == "stop"
+    stream = sys.stderr if options.output == "json" else sys.stdout
+    going, done = ("Stopping", "Stopped") if stops else ("Starting", "Started")
+    print(f"{going} {app}: {', '.join(names)}", file=stream)
+    if options.detach:
+        return EXIT_OK
+    tasks = ListTasksRequest(app=app, all=True)
+    following = Following(
+        f"{verb} {app}", tasks, revision, services=names, unproven=names, only_services=True, stops=stops
+    )
+    return following.follow(cluster, option_duration_ms("--timeout", options.timeout), Live(stream), done)

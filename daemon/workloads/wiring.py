@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from daemon.access.on_behalf import admit_rollback
+from daemon.access.restarts import admit_restart
 from daemon.agent import project_file_access
 from daemon.leader.loops import Loop, changes_to
 from daemon.server.api.control.apps import ControlApps
@@ -26,6 +27,7 @@ from daemon.server.api.host.images import ImagesApi
 from daemon.server.api.host.task_secrets import SecretsApi
 from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.parts import Parts
+from daemon.workloads.commands.controller import clone_loop, restart_loop
 from daemon.workloads.images.blob_sending import BlobSender
 from daemon.workloads.images.missing.controller import MissingImageController
 from daemon.workloads.images.unused.controller import remove_unused_images
@@ -46,6 +48,13 @@ def releases(parts: Parts) -> Iterator[Feature]:
         yield Feature(
             leader_loops=lambda leading: [release_loop(voter, admit_rollback), expiry_loop(leading.writer)],
             control_handlers=[ControlReleases()],
+        )
+
+
+def commands(parts: Parts) -> Iterator[Feature]:
+    if parts.voter is not None:
+        yield Feature(
+            leader_loops=lambda leading: [restart_loop(leading.writer, admit_restart), clone_loop(leading.writer)]
         )
 
 

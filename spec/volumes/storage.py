@@ -226,6 +226,11 @@ def reservations(volume: Volume) -> Iterator[tuple[str, str]]:
     yield from ((copy.node_id, copy.pool) for copy in volume.copies)
 
 
+def awaits_snapshot(volume: Volume) -> bool:
+    """Returns whether the volume is a clone whose temporary snapshot has not been taken yet."""
+    return bool(volume.source.snapshot.clone_id) and not volume.source.snapshot.handle
+
+
 def snapshot_id(unique: str, name: str) -> str:
     """The id is all that a disk has of a snapshot, so it ends with the name, as far as that fits."""
     return f"{unique}-{re.sub('[^a-z0-9]', '-', name.lower())}"[:SNAPSHOT_ID_CHARACTERS_MAX]

@@ -15,6 +15,7 @@ from cli import arguments, foreign_words, suggestions
 from cli.catalogue import families as catalogue
 from cli.failure import EXIT_OTHER_PROJECT
 from proto import control_pb2, host_pb2, objects_pb2
+from proto.rules.levels import ORDER_LEVEL
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer, stream_of
 from tests.cli.listings import listing, service, task
@@ -280,14 +281,16 @@ def test_logs_and_restart_without_a_name_mean_the_app_of_this_folder(
     assert fairway("logs").code == 0
     assert shop.asked("Logs")[0].target == "shop"
     shop.on("RestartTasks", lambda request, _: control_pb2.RestartReply(message=request.target))
+    shop.on("GetCluster", control_pb2.GetClusterReply(cluster={"feature_level": ORDER_LEVEL - 1}))
     assert fairway("restart", "-d").out == "shop/db\nshop/web\n"
     monkeypatch.chdir(tmp_path)
     ended = fairway("logs", "-f")
     assert (ended.code, "this folder has no Compose file, and the apps are shop" in ended.err) == (2, True)
 
 
-def test_an_app_is_restarted_service_by_service(shop: ControlServer, fairway: Fairway) -> None:
+def test_an_older_cluster_is_asked_to_restart_each_service(shop: ControlServer, fairway: Fairway) -> None:
     shop.on("RestartTasks", lambda request, _: control_pb2.RestartReply(message=request.target))
+    shop.on("GetCluster", control_pb2.GetClusterReply(cluster={"feature_level": ORDER_LEVEL - 1}))
     assert fairway("restart", "-d", "shop", "web.1").out == "shop/db\nshop/web\nweb.1\n"
     assert fairway("restart", "-d", "web", "db").out == "web\ndb\n"
 

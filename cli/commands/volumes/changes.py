@@ -20,7 +20,7 @@ from cli.feature_level import require_level
 from cli.printing import output
 from cli.progress.waiting import waiting
 from proto.objects_pb2 import Volume
-from proto.rules.levels import DATA_LEVEL, RECOVERY_LEVEL, STORAGE_LEVEL
+from proto.rules.levels import DATA_LEVEL, ORDER_LEVEL, RECOVERY_LEVEL, STORAGE_LEVEL
 from proto.standalone_pb2 import StandalonePart
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, Storage
 from spec.problems import Diagnostics, KeyPath
@@ -135,18 +135,47 @@ def restore(options: argparse.Namespace) -> int:
 
 
 def clone(options: argparse.Namespace) -> int:
-    name = options.snapshot or f"clone-{time.time_ns()}"
-    if not options.snapshot:
-        _take_snapshot(options, name)
+    cluster, operation = connect(options), f"clone volume {options.volume}"
+    if options.snapshot:
+        volume = _change(options, "clone", _is_settled, clone=options.name, from_snapshot=options.snapshot)
+    elif feature_level_of(cluster, operation) >= ORDER_LEVEL:
+        volume = _clone_present_data(cluster, options, operation)
+    else:
+        volume = _clone_step_by_step(options)
+    return _tell(options, volume, options.name)
+
+
+def _clone_present_data(cluster: Cluster, options: argparse.Namespace, operation: str) -> Volume:
+    """Waits while the cluster takes a temporary snapshot, makes the clone and removes the snapshot."""
+    option_duration_ms("--timeout", options.timeout)  # a wrong one changes nothing
+    reply = cluster.ask(operation).ChangeVolume(ChangeVolumeRequest(volume=options.volume, clone=options.name))
+
+    def is_taken(source: Volume) -> bool:
+        return all(each.handle for each in source.snapshots if each.clone_id == reply.volume_id)
+
+    def is_removed(source: Volume) -> bool:
+        return all(each.id != made.source.snapshot.id for each in source.snapshots)
+
+    wait_for_volume(cluster, options, operation, reply.source_id, is_taken)
+    made = wait_for_volume(cluster, options, operation, reply.volume_id, _is_settled)
     try:
-        volume = _change(options, "clone", _is_settled, clone=options.name, from_snapshot=name)
+        wait_for_volume(cluster, options, operation, reply.source_id, is_removed)
+    except CommandFailed as failure:
+        output.warn(f"the temporary snapshot {made.source.snapshot.name} may be left: {failure.message}")
+    return made
+
+
+def _clone_step_by_step(options: argparse.Namespace) -> Volume:
+    """Takes and removes the temporary snapshot itself, for an older cluster."""
+    name = f"clone-{time.time_ns()}"
+    _take_snapshot(options, name)
+    try:
+        return _change(options, "clone", _is_settled, clone=options.name, from_snapshot=name)
     finally:
         try:
-            if not options.snapshot:
-                _remove_snapshot(options, name, for_good=True)
+            _remove_snapshot(options, name, for_good=True)
         except CommandFailed:
             output.warn(f"remove the snapshot later: fairway volume snapshot --rm {options.volume} {name}")
-    return _tell(options, volume, options.name)
 
 
 def move(options: argparse.Namespace) -> int:

@@ -19,7 +19,7 @@ from daemon.state.volumes import uses
 from proto.objects_pb2 import Volume
 from proto.process import clock, ticker
 from proto.storage_pb2 import Claim, CopyHeader, Trashed, VolumeCopy
-from spec.volumes.storage import CSI, IMAGE, INTERVAL_MS_DEFAULT, Can, capabilities, is_incremental
+from spec.volumes.storage import CSI, IMAGE, INTERVAL_MS_DEFAULT, Can, awaits_snapshot, capabilities, is_incremental
 from spec.volumes.trash import can_be_kept, in_trash
 from storage import erase, trash, volume_import
 from storage.drivers.driver import Driver
@@ -145,6 +145,8 @@ class Primary(Role):
                 return math.inf
         if volume.discard:
             return await self._discard()
+        if awaits_snapshot(volume):
+            return POLL_INTERVAL_S
         self.waits_for_lease, began_s = not self.leased, clock.boot_s()
         if self.waits_for_lease:
             self._sending.follow(())

@@ -27,6 +27,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     agent.cut_off,
     workloads.apps,
     workloads.releases,
+    workloads.commands,
     network.networks,
     network.addresses,
     workloads.trash,

@@ -29,7 +29,7 @@ def plan_restart(draft: Draft, target: str) -> control.RestartReply:
         find_services(draft.store, target)
     except Refused:
         return _restart_task(draft, target)
-    return _restart_service(draft, find_service(draft.store, target))
+    return restart_service(draft, find_service(draft.store, target))
 
 
 def with_restart(before: objects.ServiceSpec, spec: objects.ServiceSpec) -> objects.ServiceSpec:
@@ -61,7 +61,7 @@ def restarted_with(spec: objects.ServiceSpec, replaced: Collection[str]) -> str:
     return next((each.service for each in spec.depends_on if each.restart and each.service in replaced), "")
 
 
-def _restart_service(draft: Draft, service: objects.Service) -> control.RestartReply:
+def restart_service(draft: Draft, service: objects.Service) -> control.RestartReply:
     store = draft.store
     name = _checked_name(service)
     if service.stopped:

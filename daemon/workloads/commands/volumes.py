@@ -23,7 +23,7 @@ from daemon.workloads.commands.standalone import new_volume
 from daemon.workloads.commands.volume_schedules import change_schedule
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
-from proto.rules.levels import DATA_LEVEL, STORAGE_LEVEL
+from proto.rules.levels import DATA_LEVEL, ORDER_LEVEL, STORAGE_LEVEL
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, ExportVolumeRequest, Trashed, VolumeFind, VolumeSnapshot
 from raft.store import Store
 from spec.app import part_name_problem
@@ -200,7 +200,13 @@ def _clone(draft: Draft, volume: Volume, name: str, snapshot: str) -> Volume:
     clone = new_volume(draft, volume.meta.tenant, name)
     clone.storage.CopyFrom(volume.storage)
     clone.source.volume_id = volume.meta.id
-    clone.source.snapshot.CopyFrom(find_snapshot(volume, snapshot))
+    if snapshot:
+        clone.source.snapshot.CopyFrom(find_snapshot(volume, snapshot))
+    else:  # clones.py takes it from here
+        draft.require_feature_level(ORDER_LEVEL)
+        _snapshot(draft, volume, f"clone-{clone.meta.id[:12]}")
+        volume.snapshots[-1].clone_id = clone.meta.id
+        clone.source.snapshot.CopyFrom(volume.snapshots[-1])
     bind(draft, clone, node)
     return clone
 

@@ -6,16 +6,19 @@ from collections.abc import Sequence
 from copy import deepcopy
 
 from daemon.access.call import Call
+from daemon.access.restarts import author_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.fan_out import ask_each
 from daemon.node.rpc.relay import with_first
 from daemon.node.rpc.service import Receive, Send
 from daemon.server.api.inspect import inspect
 from daemon.state import lookup
+from daemon.state.draft import Draft
 from daemon.state.services import is_job
 from daemon.state.task_spec import with_spec
 from daemon.state.tasks import next_job_retry, next_restart, serving, succeeded
 from daemon.state.tenants import name_in_cluster
+from daemon.workloads.commands.app_restart import plan_app_restart
 from daemon.workloads.commands.restart import plan_restart
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -33,9 +36,12 @@ class ControlTaskAccess:
     """Runs on any voter whose store is up to date, except for `restart_tasks` and `inspect`."""
 
     async def restart_tasks(self, request: control.RestartRequest, call: Call) -> control.RestartReply:
-        reply, revision = await call.commit_with_revision(
-            lambda draft: plan_restart(draft, request.target), request.request_id
-        )
+        def plan(draft: Draft) -> control.RestartReply:
+            if request.app:
+                return plan_app_restart(draft, request.app, author_of(call.caller.peer))
+            return plan_restart(draft, request.target)
+
+        reply, revision = await call.commit_with_revision(plan, request.request_id)
         reply.revision = revision
         return reply
 

@@ -12,6 +12,7 @@ from daemon.node.rpc.relay import with_first
 from daemon.node.rpc.service import Receive, Send
 from daemon.state import lookup
 from daemon.state.draft import Draft
+from daemon.state.lookup import find_volume
 from daemon.state.trash import added_entry_id
 from daemon.state.volume_release import is_being_released
 from daemon.workloads.commands.volume_import import plan_import, plan_imported, unmounted_warnings
@@ -67,7 +68,10 @@ class ControlVolumes:
 
         def plan(draft: Draft) -> storage.ChangeVolumeReply:
             volume_id = plan_change(draft, request)
-            return storage.ChangeVolumeReply(volume_id=volume_id, trash_id=added_entry_id(draft, volume_id))
+            reply = storage.ChangeVolumeReply(volume_id=volume_id, trash_id=added_entry_id(draft, volume_id))
+            if request.HasField("clone"):
+                reply.source_id = find_volume(draft.store, request.volume).meta.id
+            return reply
 
         return await call.commit(plan)
 

@@ -1,0 +1,101 @@
+"""Restarts the services of an app by name, each when the one before it works again. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from daemon.node.errors import Kind, Refused
+from daemon.state.draft import Draft
+from daemon.state.lookup import find_app
+from daemon.state.releases import find_release, services_of
+from daemon.state.services import is_job
+from daemon.workloads.commands.restart import restart_service
+from daemon.workloads.commands.stopping import plan_start
+from daemon.workloads.releases.outcome import DONE, GOING, MESSAGE_CHARACTERS_MAX, Outcome, outcome_of
+from proto.control_pb2 import RestartReply, ServicesRequest
+from proto.objects_pb2 import App, Service
+from proto.releases_pb2 import Release
+from proto.rollouts_pb2 import AppRestart
+from proto.rules.levels import ORDER_LEVEL
+
+AdmitRestart = Callable[[Draft, App], None]  # see daemon/access/restarts.py
+
+
+def is_restarting(app: App) -> bool:
+    return app.HasField("restart") and not app.restart.failure
+
+
+def plan_app_restart(draft: Draft, name: str, author: AppRestart.Author) -> RestartReply:
+    """Stores the request in place of an earlier one, and takes its first step. Raises Refused."""
+    draft.require_feature_level(ORDER_LEVEL)
+    app = draft.edit(find_app(draft.store, name))
+    services = services_of(draft.store, app)
+    stopped = [key for key, service in services.items() if service.stopped]
+    running = sorted(key for key, service in services.items() if _can_restart(service))
+    if not (stopped or running):
+        raise Refused(f"{name} has no service to restart; `fairway trigger` runs a job", Kind.NOT_POSSIBLE)
+    app.restart.CopyFrom(AppRestart(waiting=running, author=author, release=app.release))
+    reply = RestartReply()
+    if stopped:
+        reply.started.extend(plan_start(draft, ServicesRequest(app=name, names=stopped)))
+        _await(draft, app, [services[key] for key in stopped if not is_job(services[key].spec)])
+    else:
+        _restart_next(draft, app)
+    reply.services.extend(filter(None, (draft.get(Service, services[key].meta.id) for key in running)))
+    return reply
+
+
+def plan_restart_step(draft: Draft, app_id: str, admit: AdmitRestart) -> None:
+    """Restarts the next service if its turn has come, or records why the others will not be restarted."""
+    app = draft.store.get(App, app_id)
+    if app is None or not is_restarting(app):
+        return
+    if app.release != app.restart.release and find_release(draft.store, app).state == Release.STATE_GOING:
+        return  # a later deploy goes first
+    outcome = _outcome(draft, app)
+    if outcome.state == Release.STATE_FAILED:
+        draft.edit(app).restart.failure = outcome.message
+    elif outcome.state != Release.STATE_GOING:
+        try:
+            for each in (draft.scratch(), draft):  # a refusal must leave no change behind
+                _restart_next(each, each.edit(app))
+                admit(each, app)
+        except Refused as refused:
+            restart = draft.edit(app).restart
+            restart.failure = refused.message[:MESSAGE_CHARACTERS_MAX]
+            restart.refused = True
+
+
+def _can_restart(service: Service) -> bool:
+    return not service.stopped and not is_job(service.spec)
+
+
+def _restart_next(draft: Draft, app: App) -> None:
+    """Passes over a service that was stopped or removed meanwhile. `app` is the draft's own. Raises Refused."""
+    services = services_of(draft.store, app)
+    left = [name for name in app.restart.waiting if name in services and _can_restart(services[name])]
+    app.restart.waiting[:] = left[1:]
+    _await(draft, app, [restart_service(draft, services[left[0]]).service] if left else [])
+
+
+def _await(draft: Draft, app: App, services: Iterable[Service]) -> None:
+    """Makes the next step wait for these services, or forgets the request if no step is left."""
+    if not app.restart.waiting:
+        app.ClearField("restart")
+        return
+    app.restart.awaited.clear()
+    app.restart.awaited.update({each.meta.name: each.generation for each in services})
+    app.restart.step_unix_ms = draft.now_unix_ms
+
+
+def _outcome(draft: Draft, app: App) -> Outcome:
+    """Judges the last step as if it were a release of the awaited services."""
+    awaited = app.restart.awaited
+    step = Release(state=Release.STATE_GOING, changed=sorted(awaited))
+    step.meta.created_unix_ms = app.restart.step_unix_ms
+    for name, generation in awaited.items():
+        step.services[name].generation = generation
+    outcome = outcome_of(draft.store, app, step, draft.now_unix_ms)
+    services = (each for name, each in services_of(draft.store, app).items() if name in awaited)
+    is_starting = any(each.stopped_generation and not each.stopped for each in services)  # it may have no task yet
+    return GOING if outcome == DONE and is_starting else outcome

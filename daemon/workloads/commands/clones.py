@@ -1,0 +1,38 @@
+"""Finishes the clones that have a temporary snapshot, and removes that snapshot afterwards. Pure.
+
+The clone and its snapshot are stored together. The clone's host waits until the clone has the snapshot's handle.
+"""
+
+from __future__ import annotations
+
+from daemon.state.draft import Draft
+from proto.objects_pb2 import Volume
+from spec.volumes.storage import awaits_snapshot
+
+
+def is_cloning(volume: Volume) -> bool:
+    """Returns whether the volume has a temporary snapshot, or waits for one."""
+    return any(each.clone_id for each in volume.snapshots) or (awaits_snapshot(volume) and not volume.removing)
+
+
+def plan_clones(draft: Draft) -> None:
+    for volume in draft.store.table(Volume).where(is_cloning):
+        draft.isolate(volume.meta.id, _pass_snapshot if awaits_snapshot(volume) else _discard_unused, draft, volume)
+
+
+def _pass_snapshot(draft: Draft, clone: Volume) -> None:
+    source = draft.store.get(Volume, clone.source.volume_id) or Volume()
+    snapshot = next((each for each in source.snapshots if each.id == clone.source.snapshot.id), None)
+    if snapshot is None:  # it could not be taken, so the clone has never had data
+        draft.edit(clone).removing = True
+    elif snapshot.handle:
+        draft.edit(clone).source.snapshot.handle = snapshot.handle
+
+
+def _discard_unused(draft: Draft, source: Volume) -> None:
+    unfinished = (each for each in draft.store.table(Volume) if not each.created)
+    needed = {each.source.snapshot.id for each in unfinished}
+    for snapshot in draft.edit(source).snapshots:
+        if snapshot.clone_id and snapshot.handle and snapshot.id not in needed:
+            snapshot.discard = True
+            snapshot.clone_id = ""  # if its host cannot delete it, it stays as an ordinary snapshot
