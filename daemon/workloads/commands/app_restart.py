@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from functools import partial
+from daemon.state.causes import Admit, Cause
+from proto.rollouts_pb2 import Author
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_app
@@ -11,21 +14,19 @@ from daemon.state.releases import find_release, services_of
 from daemon.state.services import is_job
 from daemon.workloads.commands.restart import restart_service
 from daemon.workloads.commands.stopping import plan_start
-from daemon.workloads.releases.outcome import DONE, GOING, MESSAGE_CHARACTERS_MAX, Outcome, outcome_of
+from daemon.workloads.releases.outcome import DONE, GOING, MESSAGE_CHARACTERS_MAX, Outcome, _Judge
 from proto.control_pb2 import RestartReply, ServicesRequest
 from proto.objects_pb2 import App, Service
 from proto.releases_pb2 import Release
 from proto.rollouts_pb2 import AppRestart
 from proto.rules.levels import ORDER_LEVEL
 
-AdmitRestart = Callable[[Draft, App], None]  # see daemon/access/restarts.py
-
 
 def is_restarting(app: App) -> bool:
     return app.HasField("restart") and not app.restart.failure
 
 
-def plan_app_restart(draft: Draft, name: str, author: AppRestart.Author) -> RestartReply:
+def plan_app_restart(draft: Draft, name: str, actor: str, author: Author) -> RestartReply:
     """Stores the request in place of an earlier one, and takes its first step. Raises Refused."""
     draft.require_feature_level(ORDER_LEVEL)
     app = draft.edit(find_app(draft.store, name))
@@ -34,7 +35,7 @@ def plan_app_restart(draft: Draft, name: str, author: AppRestart.Author) -> Rest
     running = sorted(key for key, service in services.items() if _can_restart(service))
     if not (stopped or running):
         raise Refused(f"{name} has no service to restart; `fairway trigger` runs a job", Kind.NOT_POSSIBLE)
-    app.restart.CopyFrom(AppRestart(waiting=running, author=author, release=app.release))
+    app.restart.CopyFrom(AppRestart(waiting=running, actor=actor, author=author, release=app.release))
     reply = RestartReply()
     if stopped:
         reply.started.extend(plan_start(draft, ServicesRequest(app=name, names=stopped)))
@@ -45,7 +46,7 @@ def plan_app_restart(draft: Draft, name: str, author: AppRestart.Author) -> Rest
     return reply
 
 
-def plan_restart_step(draft: Draft, app_id: str, admit: AdmitRestart) -> None:
+def plan_restart_step(draft: Draft, app_id: str, admit: Admit) -> None:
     """Restarts the next service if its turn has come, or records why the others will not be restarted."""
     app = draft.store.get(App, app_id)
     if app is None or not is_restarting(app):
@@ -54,12 +55,11 @@ def plan_restart_step(draft: Draft, app_id: str, admit: AdmitRestart) -> None:
         return  # a later deploy goes first
     outcome = _outcome(draft, app)
     if outcome.state == Release.STATE_FAILED:
-        draft.edit(app).restart.failure = outcome.message
-    elif outcome.state != Release.STATE_GOING:
+        draft.edit(app).restart.failure = outcome.message[:MESSAGE_CHARACTERS_MAX]
+    elif outcome == DONE:
+        cause = Cause("restart-tasks", app.meta.tenant, app.meta.name, app.restart.actor, app.restart.author)
         try:
-            for each in (draft.scratch(), draft):  # a refusal must leave no change behind
-                _restart_next(each, each.edit(app))
-                admit(each, app)
+            admit(draft, cause, partial(_restart_on_behalf, app))
         except Refused as refused:
             restart = draft.edit(app).restart
             restart.failure = refused.message[:MESSAGE_CHARACTERS_MAX]
@@ -68,6 +68,14 @@ def plan_restart_step(draft: Draft, app_id: str, admit: AdmitRestart) -> None:
 
 def _can_restart(service: Service) -> bool:
     return not service.stopped and not is_job(service.spec)
+
+
+def _restart_on_behalf(app: App, draft: Draft) -> None:
+    _restart_next(draft, draft.edit(app))
+    for service in filter(None, draft.changed(Service).values()):
+        rollout = draft.edit(service).rollout
+        rollout.actor = app.restart.actor
+        rollout.author.CopyFrom(app.restart.author)
 
 
 def _restart_next(draft: Draft, app: App) -> None:
@@ -95,7 +103,11 @@ def _outcome(draft: Draft, app: App) -> Outcome:
     step.meta.created_unix_ms = app.restart.step_unix_ms
     for name, generation in awaited.items():
         step.services[name].generation = generation
-    outcome = outcome_of(draft.store, app, step, draft.now_unix_ms)
-    services = (each for name, each in services_of(draft.store, app).items() if name in awaited)
-    is_starting = any(each.stopped_generation and not each.stopped for each in services)  # it may have no task yet
-    return GOING if outcome == DONE and is_starting else outcome
+    services = services_of(draft.store, app)
+    judge = _Judge(draft.store, services, step, draft.now_unix_ms, settle=True)
+    outcomes = {name: judge.service(services[name]) for name in step.changed if name in services}
+    for name, outcome in outcomes.items():
+        if outcome not in (GOING, DONE):  # it has failed, or has waited too long
+            return Outcome(Release.STATE_FAILED, f"{name}: {outcome.message}")
+    has_no_task = any(services[name].stopped_generation and not services[name].stopped for name in outcomes)
+    return GOING if has_no_task or GOING in outcomes.values() else DONE

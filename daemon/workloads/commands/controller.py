@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 
+from daemon.state.causes import Admit
 from daemon.leader.loops import Loop, any_of
 from daemon.leader.writer import Writer
 from daemon.state.draft import Draft
-from daemon.workloads.commands.app_restart import AdmitRestart, is_restarting, plan_restart_step
+from daemon.workloads.commands.app_restart import is_restarting, plan_restart_step
 from daemon.workloads.commands.clones import is_cloning, plan_clones
 from proto.objects_pb2 import App, Volume
 from proto.process.fault_boundary import RoundFaultBoundary
@@ -15,7 +16,7 @@ from proto.process.fault_boundary import RoundFaultBoundary
 POLL_INTERVAL_S = 1.0
 
 
-def restart_loop(writer: Writer, admit: AdmitRestart) -> Loop:
+def restart_loop(writer: Writer, admit: Admit) -> Loop:
     boundary = RoundFaultBoundary("restarts")
 
     def plan(app_id: str, draft: Draft) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from copy import deepcopy
 
 from daemon.access.call import Call
-from daemon.access.restarts import author_of
+from proto.rollouts_pb2 import Author
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.fan_out import ask_each
 from daemon.node.rpc.relay import with_first
@@ -38,7 +38,9 @@ class ControlTaskAccess:
     async def restart_tasks(self, request: control.RestartRequest, call: Call) -> control.RestartReply:
         def plan(draft: Draft) -> control.RestartReply:
             if request.app:
-                return plan_app_restart(draft, request.app, author_of(call.caller.peer))
+                peer = call.caller.peer
+                author = Author(kind=peer.kind.value, name=peer.name, on_behalf=peer.on_behalf) if peer else Author()
+                return plan_app_restart(draft, request.app, call.actor, author)
             return plan_restart(draft, request.target)
 
         reply, revision = await call.commit_with_revision(plan, request.request_id)
@@ -193,8 +195,9 @@ def stop_message(task: objects.Task, service: objects.Service | None, now_unix_m
     wait_ms = max(restart.not_before_unix_ms - now_unix_ms, 0)
     soon = f" in {duration_text(wait_ms)}" if wait_ms else ""
     if is_job(service.spec):
-        return f"{how}; by its restart policy another one follows{soon}"
-    fewer = f"`fairway service stop {task.app}/{task.service}` stops the service"
+        fewer = f"`fairway cancel {task.app}/{task.service}` ends the run"
+    else:
+        fewer = f"`fairway service stop {task.app}/{task.service}` stops the service"
     return f"{how}; by its restart policy another one follows{soon} ({fewer})"
 
 
