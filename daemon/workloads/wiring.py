@@ -56,9 +56,7 @@ def releases(parts: Parts) -> Iterator[Feature]:
 
 def commands(parts: Parts) -> Iterator[Feature]:
     if parts.voter is not None:
-        yield Feature(
-            leader_loops=lambda leading: [restart_loop(leading.writer, admit), clone_loop(leading.writer)]
-        )
+        yield Feature(leader_loops=lambda leading: [restart_loop(leading.writer, admit), clone_loop(leading.writer)])
 
 
 def trash(parts: Parts) -> Iterator[Feature]:

@@ -143,7 +143,7 @@ def follow(
     failed = bool(started.problems)
     for problem in started.problems:
         output.warn(problem)
-    continues = "It continues; `fairway volume backup --cancel VOLUME` stops it."
+    continues = "It continues in the cluster."
     with waiting(cluster, operation, timeout_ms, continues, LEADERLESS_SECONDS_MAX) as wait:
         for each in started.runs:
             for warning in each.warnings:

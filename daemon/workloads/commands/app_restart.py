@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-
+from collections.abc import Iterable
 from functools import partial
-from daemon.state.causes import Admit, Cause
-from proto.rollouts_pb2 import Author
+
 from daemon.node.errors import Kind, Refused
+from daemon.state.causes import Admit, Cause
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_app
 from daemon.state.releases import find_release, services_of
@@ -18,7 +17,7 @@ from daemon.workloads.releases.outcome import DONE, GOING, MESSAGE_CHARACTERS_MA
 from proto.control_pb2 import RestartReply, ServicesRequest
 from proto.objects_pb2 import App, Service
 from proto.releases_pb2 import Release
-from proto.rollouts_pb2 import AppRestart
+from proto.rollouts_pb2 import AppRestart, Author
 from proto.rules.levels import ORDER_LEVEL
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from daemon.state.causes import Admit
 from daemon.leader.loops import Loop, any_of
 from daemon.leader.writer import Writer
+from daemon.state.causes import Admit
 from daemon.state.draft import Draft
 from daemon.workloads.commands.app_restart import is_restarting, plan_restart_step
 from daemon.workloads.commands.clones import is_cloning, plan_clones

@@ -62,7 +62,9 @@ def test_a_service_that_fails_ends_the_restart(cluster: Cluster) -> None:
     assert "api: " in wait_for_failure(cluster) and generations(cluster) == [2, 1, 1]
 
 
-@pytest.mark.parametrize("command", ["auth ungrant ci --role deployer --tenant default --app shop", "service rollback shop/api"])
+@pytest.mark.parametrize(
+    "command", ["auth ungrant ci --role deployer --tenant default --app shop", "service rollback shop/api"]
+)
 def test_a_lost_right_or_a_rollback_ends_the_restart(cluster: Cluster, command: str) -> None:
     cluster.deploy(SHOP)
     add_account(cluster, "ci", grant("deployer", "default", "shop")).fairway("restart", "shop", "--detach")

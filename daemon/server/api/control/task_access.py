@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from copy import deepcopy
 
 from daemon.access.call import Call
-from proto.rollouts_pb2 import Author
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.fan_out import ask_each
 from daemon.node.rpc.relay import with_first
@@ -23,6 +22,7 @@ from daemon.workloads.commands.restart import plan_restart
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import clock
+from proto.rollouts_pb2 import Author
 from proto.rules.metadata import ALL_TENANTS
 from proto.rules.primary import is_primary
 from raft.store import Store

@@ -12,7 +12,6 @@ from daemon.node.rpc.relay import with_first
 from daemon.node.rpc.service import Receive, Send
 from daemon.state import lookup
 from daemon.state.draft import Draft
-from daemon.state.lookup import find_volume
 from daemon.state.trash import added_entry_id
 from daemon.state.volume_release import is_being_released
 from daemon.workloads.commands.volume_import import plan_import, plan_imported, unmounted_warnings
@@ -70,7 +69,7 @@ class ControlVolumes:
             volume_id = plan_change(draft, request)
             reply = storage.ChangeVolumeReply(volume_id=volume_id, trash_id=added_entry_id(draft, volume_id))
             if request.HasField("clone"):
-                reply.source_id = find_volume(draft.store, request.volume).meta.id
+                reply.source_id = lookup.find_volume(draft.store, request.volume).meta.id
             return reply
 
         return await call.commit(plan)
