@@ -26,6 +26,7 @@ from daemon.server.api.host.images import ImagesApi
 from daemon.server.api.host.task_secrets import SecretsApi
 from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.parts import Parts
+from daemon.workloads.commands.controller import clone_loop, restart_loop
 from daemon.workloads.images.blob_sending import BlobSender
 from daemon.workloads.images.missing.controller import MissingImageController
 from daemon.workloads.images.unused.controller import remove_unused_images
@@ -51,6 +52,11 @@ def releases(parts: Parts) -> Iterator[Feature]:
             ],
             control_handlers=[ControlReleases()],
         )
+
+
+def commands(parts: Parts) -> Iterator[Feature]:
+    if parts.voter is not None:
+        yield Feature(leader_loops=lambda leading: [restart_loop(leading.writer, admit), clone_loop(leading.writer)])
 
 
 def trash(parts: Parts) -> Iterator[Feature]:

@@ -15,11 +15,12 @@ from cli.commands.undo import announce_removal, print_undo, warn_unless_kept
 from cli.commands.volumes.schedule_options import NEEDS_LEVEL, asked_policy
 from cli.connection import Cluster, connect, feature_level_of
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output
+from cli.progress.waiting import waiting
 from proto.objects_pb2 import Volume
-from proto.rules.levels import DATA_LEVEL, RECOVERY_LEVEL, STORAGE_LEVEL
+from proto.rules.levels import DATA_LEVEL, ORDER_LEVEL, RECOVERY_LEVEL, STORAGE_LEVEL
 from proto.standalone_pb2 import StandalonePart
 from proto.storage_pb2 import ChangeVolumeRequest, Claim, Storage
 from spec.problems import Diagnostics, KeyPath
@@ -35,7 +36,7 @@ from spec.volumes.storage import (
     volume_and_slots,
 )
 
-POLL_S_MIN, POLL_S_MAX = 0.02, 1.0
+POLL_S_MAX = 1.0
 Done = Callable[[Volume], bool]
 
 
@@ -134,18 +135,47 @@ def restore(options: argparse.Namespace) -> int:
 
 
 def clone(options: argparse.Namespace) -> int:
-    name = options.snapshot or f"clone-{time.time_ns()}"
-    if not options.snapshot:
-        _take_snapshot(options, name)
+    cluster, operation = connect(options), f"clone volume {options.volume}"
+    if options.snapshot:
+        volume = _change(options, "clone", _is_settled, clone=options.name, from_snapshot=options.snapshot)
+    elif feature_level_of(cluster, operation) >= ORDER_LEVEL:
+        volume = _clone_present_data(cluster, options, operation)
+    else:
+        volume = _clone_step_by_step(options)
+    return _tell(options, volume, options.name)
+
+
+def _clone_present_data(cluster: Cluster, options: argparse.Namespace, operation: str) -> Volume:
+    """Waits while the cluster takes a temporary snapshot, makes the clone and removes the snapshot."""
+    option_duration_ms("--timeout", options.timeout)  # a wrong one changes nothing
+    reply = cluster.ask(operation).ChangeVolume(ChangeVolumeRequest(volume=options.volume, clone=options.name))
+
+    def is_taken(source: Volume) -> bool:
+        return all(each.handle for each in source.snapshots if each.clone_id == reply.volume_id)
+
+    def is_removed(source: Volume) -> bool:
+        return all(each.id != made.source.snapshot.id for each in source.snapshots)
+
+    wait_for_volume(cluster, options, operation, reply.source_id, is_taken)
+    made = wait_for_volume(cluster, options, operation, reply.volume_id, _is_settled)
     try:
-        volume = _change(options, "clone", _is_settled, clone=options.name, from_snapshot=name)
+        wait_for_volume(cluster, options, operation, reply.source_id, is_removed)
+    except CommandFailed as failure:
+        output.warn(f"the temporary snapshot {made.source.snapshot.name} may be left: {failure.message}")
+    return made
+
+
+def _clone_step_by_step(options: argparse.Namespace) -> Volume:
+    """Takes and removes the temporary snapshot itself, for an older cluster."""
+    name = f"clone-{time.time_ns()}"
+    _take_snapshot(options, name)
+    try:
+        return _change(options, "clone", _is_settled, clone=options.name, from_snapshot=name)
     finally:
         try:
-            if not options.snapshot:
-                _remove_snapshot(options, name, for_good=True)
+            _remove_snapshot(options, name, for_good=True)
         except CommandFailed:
             output.warn(f"remove the snapshot later: fairway volume snapshot --rm {options.volume} {name}")
-    return _tell(options, volume, options.name)
 
 
 def move(options: argparse.Namespace) -> int:
@@ -206,19 +236,14 @@ def _change(options: argparse.Namespace, verb: str, done: Done, **change: Any) -
 def wait_for_volume(
     cluster: Cluster, options: argparse.Namespace, operation: str, volume_id: str, done: Done
 ) -> Volume:
-    began_s, timeout_ms = time.monotonic(), option_duration_ms("--timeout", options.timeout)
-    while True:
-        volume = fetch(cluster, "volume", volume_id).volumes[0]
-        if why := volume.failure.message or volume.problem:
-            raise CommandFailed(operation, why)
-        if done(volume):
-            return volume
-        waited_s = time.monotonic() - began_s
-        if waited_s * 1000 > timeout_ms:
-            raise CommandFailed(
-                operation, f"it is not done yet and continues: fairway volume why {volume_id}", EXIT_TIMED_OUT
-            )
-        time.sleep(min(POLL_S_MIN + waited_s / 10, POLL_S_MAX))
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
+    with waiting(cluster, operation, timeout_ms, f"It continues; see: fairway volume why {volume_id}") as wait:
+        for volume in wait.poll(lambda: fetch(cluster, "volume", volume_id).volumes[0], POLL_S_MAX):
+            if why := volume.failure.message or volume.problem:
+                raise CommandFailed(operation, why)
+            if done(volume):
+                break
+    return volume
 
 
 def _tell(options: argparse.Namespace, volume: Volume, text: str) -> int:

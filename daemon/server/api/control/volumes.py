@@ -67,7 +67,10 @@ class ControlVolumes:
 
         def plan(draft: Draft) -> storage.ChangeVolumeReply:
             volume_id = plan_change(draft, request)
-            return storage.ChangeVolumeReply(volume_id=volume_id, trash_id=added_entry_id(draft, volume_id))
+            reply = storage.ChangeVolumeReply(volume_id=volume_id, trash_id=added_entry_id(draft, volume_id))
+            if request.HasField("clone"):
+                reply.source_id = lookup.find_volume(draft.store, request.volume).meta.id
+            return reply
 
         return await call.commit(plan)
 
