@@ -7,7 +7,6 @@ import contextlib
 import re
 import secrets
 import sys
-import time
 
 from cli.commands.tasks import attached_run
 from cli.commands.tasks.attached_run import EXIT_NOT_STARTED
@@ -21,15 +20,14 @@ from cli.failure import (
     EXIT_OK,
     EXIT_REMOVED,
     EXIT_TASKS_FAILED,
-    EXIT_TIMED_OUT,
     CommandFailed,
 )
 from cli.feature_level import require_level
-from cli.printing import output, words
-from cli.printing.hints import with_tenant
+from cli.printing import output
 from cli.progress.live import LOOK_AGAIN_S, Live
 from cli.progress.stages import Progress, job_line
-from cli.progress.tasks import WaitedTooLong, watch_tasks
+from cli.progress.tasks import watch_tasks
+from cli.progress.waiting import waiting
 from cli.pulling import pull_for
 from cli.targets import resolve
 from proto import control_pb2, objects_pb2
@@ -60,8 +58,9 @@ def trigger(options: argparse.Namespace) -> int:
         return EXIT_OK
     live = Live(sys.stderr if as_json else sys.stdout)
     watched = control_pb2.ListTasksRequest(app=reply.service.app, service=reply.service.meta.name, all=True)
-    try:
-        for listing in watch_tasks(cluster, operation, watched, time.monotonic() + timeout_ms / 1000, LOOK_AGAIN_S):
+    continues = f"The run continues; see: fairway show {name}"
+    with waiting(cluster, operation, timeout_ms, continues, on_timeout=live.give_up) as wait:
+        for listing in watch_tasks(cluster, operation, watched, wait.deadline_s, LOOK_AGAIN_S):
             if listing.revision < reply.revision:
                 continue
             if not listing.services or listing.services[0].removing:
@@ -72,13 +71,6 @@ def trigger(options: argparse.Namespace) -> int:
                 return EXIT_OK
             if line.mark == "failed":
                 raise CommandFailed(operation, f"{line.text}; see: fairway logs {name}", EXIT_TASKS_FAILED)
-    except WaitedTooLong:
-        live.give_up()
-        message = f"not done after {words.exact_duration(timeout_ms)}; it continues in the cluster: fairway show {name}"
-        raise CommandFailed(operation, message, EXIT_TIMED_OUT) from None
-    except KeyboardInterrupt:
-        print(with_tenant(f"\nDetached. The run continues; see: fairway show {name}"), file=sys.stderr)
-        return EXIT_INTERRUPTED
     return EXIT_FAILED
 
 

@@ -8,7 +8,9 @@ import time
 
 from cli.connection import connect
 from cli.durations import option_duration_ms
+from cli.failure import EXIT_UNREACHABLE, CommandFailed
 from cli.printing import output, words
+from cli.progress.tasks import WaitedTooLong
 from cli.progress.waiting import Wait, waiting
 from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
 
@@ -25,7 +27,12 @@ def promote(options: argparse.Namespace) -> int:
     if reply.state == reply.STATE_PENDING:
         continues = f"The promotion goes on; `fairway host promote {name}` waits for it"
         with waiting(cluster, operation, timeout_ms, continues) as wait:
-            reply = _wait(wait, operation, reply.node.meta.id, continues)
+            try:
+                reply = _wait(wait, operation, reply.node.meta.id, continues)
+            except CommandFailed as failure:
+                if failure.exit_code == EXIT_UNREACHABLE and time.monotonic() > wait.deadline_s:
+                    raise WaitedTooLong from None  # a promotion may itself cause a short outage
+                raise
     for warning in reply.warnings:
         output.warn(warning)
     voters = words.plural(reply.voter_count, "voter")

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import argparse
 import re
-import time
 
 from cli.commands.long_lists import TASKS_PER_PAGE, pages
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output
 from cli.progress.stages import ended
-from cli.progress.tasks import WaitedTooLong, watch_tasks
+from cli.progress.tasks import watch_tasks
+from cli.progress.waiting import waiting
 from cli.targets import one_service, resolve
 from proto.control_pb2 import ListTasksRequest, SteerRolloutRequest
 from proto.rules.levels import ORDER_LEVEL
@@ -22,7 +22,7 @@ from proto.rules.runs import run_number
 
 def cancel(options: argparse.Namespace) -> int:
     """Returns when the run's tasks have ended."""
-    deadline_s = time.monotonic() + option_duration_ms("--timeout", options.timeout) / 1000
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
     number = _parse_run(options.run_number) if options.run_number else 0
     cluster, operation = connect(options), f"cancel {options.service}"
     require_level(cluster, operation, ORDER_LEVEL, "cancelled runs")
@@ -36,13 +36,12 @@ def cancel(options: argparse.Namespace) -> int:
         print(reply.message)
     if options.detach:
         return EXIT_OK
-    try:
-        for listing in watch_tasks(cluster, operation, ListTasksRequest(app=reply.service.app, all=True), deadline_s):
+    request = ListTasksRequest(app=reply.service.app, all=True)
+    with waiting(cluster, operation, timeout_ms, f"Its tasks are still stopping; see: fairway ps {name}") as wait:
+        for listing in watch_tasks(cluster, operation, request, wait.deadline_s):
             own = (task for task in listing.tasks if task.service_id == reply.service.meta.id)
             if listing.revision >= reply.revision and not any(task.interrupted and not ended(task) for task in own):
                 break
-    except WaitedTooLong:
-        raise CommandFailed(operation, f"its tasks are still stopping: fairway ps {name}", EXIT_TIMED_OUT) from None
     return EXIT_OK
 
 

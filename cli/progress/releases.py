@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import time
 from dataclasses import replace
 from typing import TextIO
 
@@ -23,10 +22,10 @@ from cli.printing.plain_text import harmless
 from cli.printing.releases import rollback_notes, running_words
 from cli.progress.live import Live
 from cli.progress.rollouts import Following, ServicesFailed
+from cli.progress.waiting import Wait
 from proto import control_pb2
 from proto.releases_pb2 import ListReleasesReply, ListReleasesRequest, Release, RollBackAppRequest
 
-POLL_S = 0.25
 _FAILURES = (EXIT_TASKS_FAILED, EXIT_ROLLED_BACK)
 
 
@@ -49,7 +48,7 @@ def follow_deploy(
     app, number = reply.app.meta.name, reply.app.release
     rolls_back = rolls_back and bool(following.changed)
     if rolls_back:  # a leader before 0.17.0 gives no verdict
-        following = replace(following, confirm=lambda deadline_s: _wait_judged(cluster, following, number, deadline_s))
+        following = replace(following, confirm=lambda wait: _wait_judged(wait, following, number))
     try:
         code = following.follow(cluster, timeout_ms, Live(stream), done)
     except CommandFailed as failure:
@@ -98,19 +97,17 @@ def _failed_before(failure: CommandFailed, release: Release) -> bool:
     return is_elsewhere and release.state != Release.STATE_FAILED
 
 
-def _wait_judged(cluster: Cluster, following: Following, number: int, deadline_s: float) -> None:
+def _wait_judged(wait: Wait, following: Following, number: int) -> None:
     """Raises CommandFailed unless the release works."""
     app = following.request.app
-    while time.monotonic() < deadline_s:
-        ours = next((each for each in list_releases(cluster, app).releases if each.number == number), Release())
+    for listing in wait.poll(lambda: list_releases(wait.cluster, app)):
+        ours = next((each for each in listing.releases if each.number == number), Release())
         if ours.state == Release.STATE_DONE:
             return
         if ours.state == Release.STATE_FAILED:
             raise CommandFailed(following.operation, harmless(ours.message), EXIT_TASKS_FAILED)
         if ours.state != Release.STATE_GOING:
             raise CommandFailed(following.operation, f"{app} was changed in the meantime", EXIT_OVERTAKEN)
-        time.sleep(POLL_S)
-    raise CommandFailed(following.operation, f"not done in time; see: fairway history {app}", EXIT_TIMED_OUT)
 
 
 def _take_back(cluster: Cluster, app: str, number: int, failure: CommandFailed, timeout_ms: int, stream: TextIO) -> int:

@@ -16,11 +16,9 @@ from cli.failure import (
     EXIT_REMOVED,
     EXIT_ROLLED_BACK,
     EXIT_TASKS_FAILED,
-    EXIT_TIMED_OUT,
     CommandFailed,
 )
-from cli.printing import output, words
-from cli.printing.hints import with_tenant
+from cli.printing import output
 from cli.printing.plain_text import harmless
 from cli.problems import problems_if_known, warn_of_causes
 from cli.progress.live import LOOK_AGAIN_S, Live
@@ -29,6 +27,7 @@ from cli.progress.settling import Settling
 from cli.progress.stages import Line, Progress, deploy_progress, ended, reason
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.progress.verdict import Verdict
+from cli.progress.waiting import Wait, waiting
 from proto import control_pb2, host_pb2, objects_pb2
 from proto.faults_pb2 import CheckServingReply
 from proto.releases_pb2 import Release
@@ -66,7 +65,7 @@ class Following:
     only_services: bool = False  # wait for none but `services`
     stops: bool = False  # `services` are to be stopped
     verdict: Release = field(default_factory=Release)  # the leader's, so far; without a state, the client judges
-    confirm: Callable[[float], None] = lambda _deadline_s: None  # a last step before it is called done
+    confirm: Callable[[Wait], None] = lambda _wait: None  # a last step before it is called done
 
     def follow(self, cluster: Cluster, timeout_ms: int, live: Live, done: str) -> int:
         """Shows the progress and returns EXIT_OK, or EXIT_INTERRUPTED after Ctrl-C. CommandFailed with an exit code
@@ -75,22 +74,14 @@ class Following:
         started = time.monotonic()
         app = self.request.app
         verdict = Verdict(cluster, app, self.verdict)
+        continues = f"The {self.operation.split()[0]} continues; to watch it, run: fairway ps {app}"
         try:
-            remark = self._wait(cluster, started + timeout_ms / 1000, live, verdict)
-            if not verdict.has_worked:
-                self.confirm(started + timeout_ms / 1000)
-        except WaitedTooLong:
-            live.give_up()
-            waited = words.exact_duration(timeout_ms)
-            message = f"not done after {waited}; it continues in the cluster: fairway ps {app}"
-            raise CommandFailed(self.operation, message, EXIT_TIMED_OUT) from None
+            with waiting(cluster, self.operation, timeout_ms, continues, on_timeout=live.give_up) as wait:
+                wait.unfinished = f"it continues in the cluster: fairway ps {app}"
+                remark = self._wait(cluster, wait.deadline_s, live, verdict)
+                if not verdict.has_worked:
+                    self.confirm(wait)
         except KeyboardInterrupt:
-            print(
-                with_tenant(
-                    f"\nDetached. The {self.operation.split()[0]} continues; to watch it, run: fairway ps {app}"
-                ),
-                file=sys.stderr,
-            )
             return EXIT_INTERRUPTED
         if remark:
             print(f"Release {verdict.release.number} has worked, and {remark}.", file=live.stream)

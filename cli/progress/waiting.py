@@ -64,7 +64,12 @@ class Wait:
 
 @contextlib.contextmanager
 def waiting(
-    cluster: Cluster, operation: str, timeout_ms: int | None, continues: str, outage_s_max: float = OUTAGE_SECONDS_MAX
+    cluster: Cluster,
+    operation: str,
+    timeout_ms: int | None,
+    continues: str,
+    outage_s_max: float = OUTAGE_SECONDS_MAX,
+    on_timeout: Callable[[], None] = lambda: None,
 ) -> Iterator[Wait]:
     """Surrounds a command's wait. `continues` is a sentence that says what goes on without the command.
 
@@ -76,6 +81,7 @@ def waiting(
     try:
         yield wait
     except WaitedTooLong:
+        on_timeout()
         message = f"not done after {words.exact_duration(timeout_ms or 0)}; {wait.unfinished}"
         raise CommandFailed(operation, message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:

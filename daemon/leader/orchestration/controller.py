@@ -130,6 +130,6 @@ def _matters(change: Change) -> bool:
 def _planning_fields(task: objects.Task) -> tuple[object, ...]:
     running = task.status.state == objects.TASK_STATE_RUNNING
     settled = task.status.state if task.status.state >= objects.TASK_STATE_EXITED else 0
-    status = (running, settled, task.status.ready, task.status.health)
+    status = (running, settled, task.status.ready, task.status.health, task.status.scan_answered_unix_ms)
     role = (task.status.primary, task.hand_over_unix_ms, task.status.hand_over_problem)
     return (task.desired, task.node_id, bool(task.address), task.generation, task.absence, *status, *role)

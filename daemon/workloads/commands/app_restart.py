@@ -13,7 +13,7 @@ from daemon.state.releases import find_release, services_of
 from daemon.state.services import is_job
 from daemon.workloads.commands.restart import restart_service
 from daemon.workloads.commands.stopping import plan_start
-from daemon.workloads.releases.outcome import DONE, GOING, MESSAGE_CHARACTERS_MAX, Outcome, _Judge
+from daemon.workloads.releases.outcome import DONE, GOING, MESSAGE_CHARACTERS_MAX, Judge, Outcome
 from proto.control_pb2 import RestartReply, ServicesRequest
 from proto.objects_pb2 import App, Service
 from proto.releases_pb2 import Release
@@ -103,7 +103,7 @@ def _outcome(draft: Draft, app: App) -> Outcome:
     for name, generation in awaited.items():
         step.services[name].generation = generation
     services = services_of(draft.store, app)
-    judge = _Judge(draft.store, services, step, draft.now_unix_ms, settle=True)
+    judge = Judge(draft.store, services, step, draft.now_unix_ms, settle=True)
     outcomes = {name: judge.service(services[name]) for name in step.changed if name in services}
     for name, outcome in outcomes.items():
         if outcome not in (GOING, DONE):  # it has failed, or has waited too long

@@ -42,7 +42,7 @@ def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: in
         return UNFINISHED
     if removed := set(app.starting) - services.keys():
         return _failed(f"{min(removed)} was removed before it took over")
-    judge = _Judge(store, services, release, now_unix_ms, settle)
+    judge = Judge(store, services, release, now_unix_ms, settle)
     found = {name: judge.service(services[name]) for name in sorted(release.changed) if name in services}
     for name, outcome in found.items():
         if outcome.state == Release.STATE_FAILED:
@@ -57,7 +57,7 @@ def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: in
 def unstarted_services(store: Store, app: objects.App, release: Release, now_unix_ms: int) -> set[str]:
     """Returns the names of the services that the switch still waits for, or that are gone."""
     services = services_of(store, app)
-    judge = _Judge(store, services, release, now_unix_ms, True)
+    judge = Judge(store, services, release, now_unix_ms, True)
     return {name for name in app.starting if name not in services or not judge.can_take_over(services[name])}
 
 
@@ -105,7 +105,7 @@ def _current_tasks(store: Store, service: objects.Service) -> list[objects.Task]
 
 
 @dataclass(frozen=True)
-class _Judge:
+class Judge:
     store: Store
     services: Mapping[str, objects.Service]
     release: Release
