@@ -27,3 +27,22 @@ def test_is_given(tmp_path, line, is_given, warns):
     script = line.replace("ASK", f'{sys.executable} -c "{ASK}"') + "; true"
     done = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=True)
     assert (done.stdout.strip(), "-i" in done.stderr) == (str(is_given), warns)
+
+
+@pytest.mark.parametrize("shell", ["bash", "sh"])
+@pytest.mark.parametrize(
+    ("line", "answers"),
+    [
+        ("while read x; do ASK; done <dump", "False False"),
+        ("cat dump | while read x; do timeout 60 ASK; done", "False False"),
+        ("cat dump | while read x; do ASK <dump; cat dump | ASK; break; done", "True True"),
+        ("cat dump | while read x; do ASK <<END\nselect\nEND\nbreak; done", "True"),
+        ("wrap() { x=$(echo 0); ASK; true; }; wrap <dump; cat dump | wrap", "True True"),
+        ("cat dump | while read x; do cat dump | (ASK; true); break; done", "True"),
+        ("ASK", "True"),  # a wrapper script, or a command of ssh
+    ],
+)
+def test_with_no_tty_only_a_loop_keeps_its_input(tmp_path, shell, line, answers):
+    (tmp_path / "dump").write_text("1\n2\n")
+    (tmp_path / "script").write_text(line.replace("ASK", f'{sys.executable} -c "{ASK}" -T') + "; true")
+    assert subprocess.check_output([shell, "script"], cwd=tmp_path, input="dump", text=True).split() == answers.split()
