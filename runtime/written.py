@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import stat
 from collections.abc import Iterable, Iterator
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
 from proto.objects_pb2 import TaskStatus
+from runtime.walk import DEPTH_MAX, walk
 
 ENTRIES_MAX = 200_000  # a layer with more counts as data
 PID_FILE_BYTES_MAX = 16
@@ -35,7 +35,7 @@ def classify(entries: Iterable[LayerEntry], up_unix_ms: int) -> Written:
     """Counts a file as data if it has content, is not temporary, and changed after the container's start. Pure."""
     found = TaskStatus.WRITTEN_NOTHING
     for count, entry in enumerate(entries):
-        if count >= ENTRIES_MAX:
+        if count >= ENTRIES_MAX or entry.path.count("/") >= DEPTH_MAX:  # the rest is not seen
             return TaskStatus.WRITTEN_DATA
         if not stat.S_ISREG(entry.mode) or _MOUNT_POINT.search(entry.path):
             continue
@@ -49,16 +49,8 @@ def classify(entries: Iterable[LayerEntry], up_unix_ms: int) -> Written:
 
 def entries_of(layer: Path) -> Iterator[LayerEntry]:
     """Yields all that is in a layer's folder, except what vanishes meanwhile. Links are not followed. Blocks."""
-    waiting = [""]
-    while waiting:
-        folder = waiting.pop()
-        with suppress(OSError), os.scandir(f"{layer}{folder}") as entries:
-            for entry in entries:
-                with suppress(OSError):
-                    path, info = f"{folder}/{entry.name}", entry.stat(follow_symlinks=False)
-                    yield LayerEntry(path, info.st_mode, info.st_size, info.st_ctime_ns // 1_000_000)
-                    if stat.S_ISDIR(info.st_mode):
-                        waiting.append(path)
+    for path, info in walk(layer):
+        yield LayerEntry(path, info.st_mode, info.st_size, info.st_ctime_ns // 1_000_000)
 
 
 def remove_stale_files(layer: Path) -> None:

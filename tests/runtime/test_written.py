@@ -41,3 +41,18 @@ def test_only_stale_files_within_the_layer_are_removed(tmp_path):
     assert not marker.exists()
     assert {each.path for each in entries_of(folder)} == {"/count", "/drawing.pid", "/link"}
     assert (tmp_path / "outside.pid").exists()
+
+
+def test_a_folder_that_becomes_a_link_is_not_entered(tmp_path):
+    (folder := tmp_path / "layer/app").mkdir(parents=True)
+    entries = entries_of(folder.parent)
+    assert next(entries).path == "/app"
+    folder.rmdir()
+    folder.symlink_to(tmp_path)
+    assert not list(entries)
+
+
+def test_what_is_too_deep_to_see_counts_as_data(tmp_path):
+    (bottom := tmp_path.joinpath(*"d" * 130)).mkdir(parents=True)
+    (bottom / "rows").write_text("1")
+    assert classify(entries_of(tmp_path), 0) == TaskStatus.WRITTEN_DATA

@@ -19,11 +19,10 @@ from daemon.agent.disk_guard.model import Amount, DiskUsage
 from proto.process import clock
 from proto.process.folders import nearest_existing
 from runtime.cgroups import Groups, kernel_text, process_ids
+from runtime.walk import walk
 
 ENTRIES_AT_ONCE = 256
-DEPTH_MAX = 128  # of folders; each level holds two descriptors
 BALLAST_FILES = 16  # so that it holds inodes too
-_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 Scan = Generator[None, None, Amount]  # pauses after every few entries
 
@@ -87,8 +86,9 @@ class DiskMeter:
     def scan_folder(self, folder: Path) -> Scan:
         """Measures the bytes and inodes that a folder uses; zero if it is missing."""
         size_bytes = inodes = 0.0
-        with contextlib.closing(_walk(folder)) as entries:
-            for count, status in enumerate(entries, start=1):
+        with contextlib.suppress(OSError), contextlib.closing(walk(folder)) as entries:
+            device = folder.lstat().st_dev
+            for count, status in enumerate((each for _, each in entries if each.st_dev == device), start=1):
                 names = 1 if stat.S_ISDIR(status.st_mode) else max(status.st_nlink, 1)
                 size_bytes, inodes = size_bytes + status.st_blocks * 512 / names, inodes + 1 / names
                 if count % ENTRIES_AT_ONCE == 0:
@@ -138,42 +138,3 @@ def _descriptors(process_id: int) -> Sequence[str]:
         return [f"/proc/{process_id}/fd/{name}" for name in os.listdir(f"/proc/{process_id}/fd")]  # noqa: PTH208
     except OSError:
         return ()
-
-
-def _walk(top: Path) -> Generator[os.stat_result, None, None]:
-    """Yields the status of everything below a folder, skipping entries that vanish meanwhile."""
-    levels: list[tuple[int, os._ScandirIterator[str]]] = []
-
-    def enter(name: str | Path, parent: int | None) -> None:
-        with contextlib.suppress(OSError), contextlib.ExitStack() as undo:
-            descriptor = os.open(name, _FOLDER, dir_fd=parent)
-            undo.callback(os.close, descriptor)
-            levels.append((descriptor, os.scandir(descriptor)))
-            undo.pop_all()
-
-    def leave() -> None:
-        descriptor, entries = levels.pop()
-        entries.close()
-        os.close(descriptor)
-
-    try:
-        enter(top, None)
-        device = os.fstat(levels[0][0]).st_dev if levels else 0
-        while levels:
-            descriptor, entries = levels[-1]
-            try:
-                entry = next(entries)
-            except (StopIteration, OSError):
-                leave()
-                continue
-            try:
-                status = entry.stat(follow_symlinks=False)
-            except OSError:
-                continue
-            if status.st_dev == device:
-                yield status
-                if stat.S_ISDIR(status.st_mode) and len(levels) < DEPTH_MAX:
-                    enter(entry.name, descriptor)
-    finally:
-        while levels:
-            leave()

@@ -14,9 +14,10 @@ import pytest
 import trio
 
 from daemon.agent.disk_guard.file_system import FileSystem
-from daemon.agent.disk_guard.meter import DEPTH_MAX, ENTRIES_AT_ONCE, DiskMeter, Scan
+from daemon.agent.disk_guard.meter import ENTRIES_AT_ONCE, DiskMeter, Scan
 from daemon.agent.disk_guard.model import Amount, Location, LocationInfo
 from proto.disk_pb2 import DiskStop
+from runtime.walk import DEPTH_MAX
 from tests.open_files import open_files
 from tests.simulated.contracts.signatures import assert_same_signatures
 from tests.simulated.world.disks.meter import FakeDiskMeter
