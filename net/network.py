@@ -87,7 +87,8 @@ class Network:
         self._prefix = interface_prefix
         self._index = DesiredIndex()
         self._names = Answers()
-        self.ipv6_only_changed = Signal()
+        self.ipv6_needs_changed = Signal()  # the answer of `needs_ipv6` may differ, or `mend_count` does
+        self.mend_count = 0  # checks that made interfaces of tasks anew, which undoes `prefer_ipv6`
         self._upstream = Upstream(self.counters, upstream_servers)
         self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
         self.silent_hosts = SilentHosts(self._hosts, self._has_endpoints, self.probes.probe, self.counters)
@@ -398,8 +399,9 @@ class Network:
         usable = self._faults.usable(desired)
         ipv6_only = self._ipv6_only_frontends()
         change = self._lingering.hold(self._names.advance(self._index, usable, retry), self._index)
-        if self._ipv6_only_frontends() != ipv6_only:
-            self.ipv6_only_changed.set()
+        reach_may_differ = change.policies or change.services  # a service may have a policy of its own
+        if change.networks or (ipv6_only and reach_may_differ) or self._ipv6_only_frontends() != ipv6_only:
+            self.ipv6_needs_changed.set()
         self._pending = self._pending.then(change) if self._pending is not None else change
         return usable
 
@@ -493,11 +495,15 @@ class Network:
         """Removes what belongs to no task and makes lost interfaces of tasks anew."""
         around = self._surroundings()
 
-        def work(tasks: TaskInterfaces) -> list[str]:
-            return tasks.clean() + tasks.mend(desired.tasks, around)
+        def work(tasks: TaskInterfaces) -> tuple[list[str], list[str]]:
+            return tasks.clean(), tasks.mend(desired.tasks, around)
 
         # In one go: what is deleted meanwhile must not be made again.
-        return await self._tasks.with_all(work)
+        cleaned, mended = await self._tasks.with_all(work)
+        if mended:
+            self.mend_count += 1
+            self.ipv6_needs_changed.set()
+        return cleaned + mended
 
     async def _serve_at_gateway(self, server: NameServer) -> None:
         while True:

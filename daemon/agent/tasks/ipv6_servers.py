@@ -43,9 +43,11 @@ class Ipv6Servers:
 
     async def follow(self, task: Task) -> None:
         """Adapts a running task to such servers as they appear."""
+        ordered_at: int | None = None  # the network's `mend_count`
         while True:
-            changed = self._network.ipv6_only_changed.next
-            await self._order_families(task)
+            changed, mend_count = self._network.ipv6_needs_changed.next, self._network.mend_count
+            if ordered_at != mend_count and await self._order_families(task):
+                ordered_at = mend_count
             if task.runs_nginx:
                 servers = self._around(task)
                 if servers - self._known.get(task.meta.id, set()):
@@ -56,12 +58,15 @@ class Ipv6Servers:
     def _around(self, task: Task) -> set[str]:
         return self._network.ipv6_only_services(task.networks) - {task.service_id}
 
-    async def _order_families(self, task: Task) -> None:
+    async def _order_families(self, task: Task) -> bool:
+        """Lets the task try IPv6 first if it needs that, and returns whether this was done."""
         if task.spec.networks and self._network.needs_ipv6(task.service_id, task.networks):
             try:
                 await self._network.prefer_ipv6(task.meta.id, task.address)
+                return True
             except (NetworkError, OSError) as error:
                 logger.warning("task %s goes on trying IPv4 first: %s", task.meta.name, error)
+        return False
 
     async def _reload(self, task: Task) -> None:
         backoff = Backoff(POLL_S_MIN, ticker.IDLE_INTERVAL_S)
