@@ -398,7 +398,13 @@ RUNNING = (
     Field("tty", "container.tty", Flag(), "As in Docker. The terminal starts with 80 columns and 24 rows"),
     Field("stdin_open", "container.stdin_open", Flag(), "As in Docker"),
     Field("read_only", "container.read_only", Flag(), "As in Docker"),
-    Field("stop_signal", "container.stop_signal", Signal(), "Sent after the task has been removed from load balancing"),
+    Field(
+        "stop_signal",
+        "container.stop_signal",
+        Signal(),
+        "Sent after the task has left load balancing; "
+        "a service's last task [serves until it ends](task-lifecycle.md#while-no-task-is-ready)",
+    ),
     Field(
         "stop_grace_period",
         "container.stop_grace_ms",
