@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 from cli import foreign_words
 from cli.catalogue import families as catalogue
 from cli.catalogue import overview
-from cli.catalogue.command import Command, OneName, Option
+from cli.catalogue.command import COMPOSE, Command, OneName, Option
 from cli.catalogue.form_options import options_of
 from cli.failure import EXIT_OK, EXIT_USAGE
 from cli.suggestions import meant
@@ -19,6 +19,8 @@ from cli.suggestions import meant
 _FIRST_WORDS = frozenset(command.path.partition(" ")[0] for command in catalogue.COMMANDS)
 # The same: they mean what they mean after it.
 _OF_COMPOSE = frozenset({"-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"})
+# These read no Compose file, so those options only choose the app.
+_BY_NAME = frozenset({"cp", "exec", "kill", "logs", "ps", "restart", "run", "scale", "start", "stats", "stop", "top"})
 _WITH_VALUE = {
     "--context": "--context",
     "--socket": "--socket",
@@ -49,7 +51,12 @@ class _Parser(argparse.ArgumentParser):
 def parse(arguments: Sequence[str]) -> argparse.Namespace:
     """The options of one command; `run` names the function. Exits with status 2 on wrong usage and with 0
     after --help."""
-    before, words = _split(arguments)
+    before, of_compose, words = _split(arguments)
+    if of_compose and words[:1] == ["rm"]:  # its own -f would skip the question
+        _fail(f"rm takes no {of_compose[0]} before it; type: fairway rm APP/SERVICE")
+    chosen = _chosen_project(of_compose) if of_compose and _BY_NAME.intersection(words[:1]) else None
+    if chosen is None:
+        words[1:1] = of_compose
     if words == ["help", "all"]:
         print(overview.full_help(), end="", flush=True)
         sys.exit(EXIT_OK)
@@ -64,12 +71,22 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     if not hasattr(options, "run"):
         options.parser.print_help(sys.stderr)
         sys.exit(EXIT_USAGE)
+    options.chosen_project = chosen
     return options
 
 
-def _split(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Options before the command, and the words from the command on, with the options of `docker compose` that stood
-    before it."""
+def _chosen_project(words: Sequence[str]) -> argparse.Namespace:
+    parser = _Parser(prog="fairway")
+    for option in COMPOSE:
+        parser.add_argument(*option.names, *option.also, **option.settings)
+    parser.set_defaults(name=None)
+    if (chosen := parser.parse_args(words)).name == "":
+        _fail("the name of the app is empty")
+    return chosen
+
+
+def _split(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
+    """Returns Fairway's options before the command, those of `docker compose`, and the words from the command on."""
     before: list[str] = []
     of_compose: list[str] = []
     place = 0
@@ -86,15 +103,18 @@ def _split(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
             of_compose += arguments[place : place + (1 if equals else 2)]
             place += 0 if equals else 1
         elif name in ("-v", "--version"):
-            return before, ["version"]
+            return before, [], ["version"]
         elif name in ("-h", "--help"):
-            return before, ["--help"]
+            return before, [], ["--help"]
         else:
             rest = arguments[place + 1 :]
             hint = foreign_words.global_hint(name, rest) or "options follow the command"
             _fail(f"there is no option {name} before a command: {hint}")
         place += 1
-    return before, [*arguments[place : place + 1], *of_compose, *arguments[place + 1 :]]
+    words = [*arguments[place:]]
+    if len(words) > 1 and words[0] == "compose" and words[1].partition("=")[0] in _OF_COMPOSE:
+        return _split([*arguments[:place], *words[1:]])
+    return before, of_compose, words
 
 
 def _stands_alone(words: Sequence[str]) -> str:

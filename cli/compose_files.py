@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TypeVar
 
+from cli.chosen_project import CHOSEN_PROJECT
 from cli.compose import finding, model, project
 from cli.compose.problems import ComposeRefused
 from cli.failure import EXIT_USAGE, CommandFailed
@@ -44,11 +45,21 @@ def read_project(options: argparse.Namespace, region: str = "", services: Sequen
     return read
 
 
+def files_here() -> tuple[Sequence[str], model.Choices]:
+    """Returns what the options before the command say; without any, Compose finds this folder's files."""
+    if (chosen := CHOSEN_PROJECT.get()) is None:
+        return [], model.Choices()
+    return chosen.files, model.Choices(chosen.name or "", chosen.profile, chosen.env_file, chosen.project_directory)
+
+
 def app_here() -> str:
-    """Name of the app of this folder's Compose file; "" where there is no file."""
+    """Returns the name of the app of `files_here`; "" where there is no file."""
+    paths, choices = files_here()
     try:
-        return _read(lambda: model.load([], os.environ)).name
+        return choices.name or _read(lambda: model.load(paths, os.environ, choices)).name
     except NoFile:
+        if CHOSEN_PROJECT.get():
+            raise
         return ""
 
 

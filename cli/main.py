@@ -75,9 +75,11 @@ def _run(given: list[str]) -> int:
     # gRPC's C core writes lines of its own to stderr when a connection ends; failures are said here.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from cli import arguments
+    from cli.chosen_project import CHOSEN_PROJECT
 
     options = arguments.parse(given)
     hints.TENANT.set(options.tenant or "")
+    CHOSEN_PROJECT.set(options.chosen_project)
     module, _, function = str(options.run).partition(":")
     try:
         code = getattr(importlib.import_module(module), function)(options)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 
+from cli.chosen_project import CHOSEN_PROJECT
 from cli.connection import Cluster
 from cli.failure import EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
@@ -15,11 +16,16 @@ LOOKUP_S_MAX = 3.0  # some commands work without a leader, which the look-up wou
 
 def resolve(cluster: Cluster, operation: str, name: str, *, apps_first: bool = False) -> str:
     """Returns APP/NAME for a bare service or task that the folder's app shares with other apps. Returns any other
-    name as it is; the cluster refuses to act on an ambiguous one. `apps_first`: an app of that name wins."""
+    name as it is; the cluster refuses to act on an ambiguous one. `apps_first`: an app of that name wins.
+    With a `chosen_app`, a bare name must be in it, or this raises CommandFailed."""
     if not name or "/" in name or ":" in name:
         return name
     stem, _, slot = name.rpartition(".")
     request = control_pb2.ListServicesRequest(service=stem if stem and slot.isdecimal() else name)
+    if app := chosen_app():
+        if all(view.service.meta.name != request.service for view in list_services(cluster, operation, app)):
+            raise CommandFailed(operation, f"app {app} has no service {request.service}")
+        return f"{app}/{name}"
     cluster.open(operation)
     with contextlib.suppress(CommandFailed):  # the command's own call says what is wrong
         reply = cluster.ask_once(operation, lambda control: control.ListServices(request, timeout=LOOKUP_S_MAX))
@@ -32,7 +38,14 @@ def resolve(cluster: Cluster, operation: str, name: str, *, apps_first: bool = F
 
 
 def resolve_all(cluster: Cluster, operation: str, names: Sequence[str], *, apps_first: bool = False) -> list[str]:
+    if apps_first and not names and (app := chosen_app()):
+        return [app]
     return [resolve(cluster, operation, name, apps_first=apps_first) for name in names]
+
+
+def chosen_app() -> str:
+    """Returns the app that Compose's options before the command choose, or "". Raises CommandFailed."""
+    return _app_here() if CHOSEN_PROJECT.get() else ""
 
 
 def _app_here() -> str:
@@ -66,6 +79,8 @@ def deployed_app_here(
     here, apps = _app_here(), {view.app.meta.name: view.app.meta for view in list_apps(cluster)}
     if here in apps:
         return apps[here]
+    if CHOSEN_PROJECT.get():
+        raise CommandFailed(operation, f"the app {here} is not deployed")
     why = f"the app {here} of this folder is not deployed" if here else "this folder has no Compose file"
     there = f"the apps are {', '.join(apps)}" if apps else "there are no apps yet"
     raise CommandFailed(operation, f"{advice}: {why}, and {there}", EXIT_USAGE)

@@ -1766,6 +1766,7 @@ class RunOnceRequest(_message.Message):
     TTY_FIELD_NUMBER: _builtins.int
     STDIN_FIELD_NUMBER: _builtins.int
     SLOT_FIELD_NUMBER: _builtins.int
+    ENTRYPOINT_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     user: _builtins.str
     """empty: the service's"""
@@ -1786,6 +1787,10 @@ class RunOnceRequest(_message.Message):
     def environment(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """besides the service's"""
 
+    @_builtins.property
+    def entrypoint(self) -> _containers_pb2.StringList:
+        """absent: the service's; else its command is dropped too. Level 16"""
+
     def __init__(
         self,
         *,
@@ -1799,10 +1804,11 @@ class RunOnceRequest(_message.Message):
         tty: _builtins.bool = ...,
         stdin: _builtins.bool = ...,
         slot: _builtins.int = ...,
+        entrypoint: _containers_pb2.StringList | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["command", b"command"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "entrypoint", b"entrypoint"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attached", b"attached", "command", b"command", "environment", b"environment", "request_id", b"request_id", "service", b"service", "slot", b"slot", "stdin", b"stdin", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attached", b"attached", "command", b"command", "entrypoint", b"entrypoint", "environment", b"environment", "request_id", b"request_id", "service", b"service", "slot", b"slot", "stdin", b"stdin", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -263,6 +263,7 @@ APPS: tuple[Command, ...] = (
                 "--timeout", metavar="DURATION", default="", help="stop the task after this long (default: no limit)"
             ),
             DETACH,
+            option("--entrypoint", metavar="COMMAND", help="replace the entrypoint, and drop the default command"),
             accepted("--rm", "--no-deps"),
             accepted("-T", "--no-TTY"),
             option("target", metavar="SERVICE|IMAGE"),

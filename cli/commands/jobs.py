@@ -22,6 +22,7 @@ from cli.failure import (
     EXIT_REMOVED,
     EXIT_TASKS_FAILED,
     EXIT_TIMED_OUT,
+    EXIT_USAGE,
     CommandFailed,
 )
 from cli.feature_level import require_level
@@ -33,7 +34,8 @@ from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.pulling import pull_for
 from cli.targets import resolve
 from proto import control_pb2, objects_pb2
-from proto.rules.levels import SLOT_RUNS_LEVEL, WORKLOADS_LEVEL
+from proto.rules.levels import ORDER_LEVEL, SLOT_RUNS_LEVEL, WORKLOADS_LEVEL
+from spec import values
 from spec.container import STOP_GRACE_MS
 
 APP_PREFIX = "run-"
@@ -90,6 +92,7 @@ def run(options: argparse.Namespace) -> int:
     request = control_pb2.RunOnceRequest(
         service=options.target,
         environment=given_environment("run", options.env, options.tty),
+        entrypoint=_entrypoint(options.entrypoint),
         user=options.user,
         working_dir=options.workdir,
         request_id=secrets.token_hex(13),
@@ -106,6 +109,8 @@ def run(options: argparse.Namespace) -> int:
         require_level(cluster, operation, SLOT_RUNS_LEVEL, "runs on the volumes of one task")
         request.service, request.slot = slot["service"], int(slot["slot"])
     if is_service:
+        if request.HasField("entrypoint"):
+            require_level(cluster, operation, ORDER_LEVEL, "runs with another entrypoint")
         reply = cluster.ask(operation, repeatable=True).RunOnce(request)
         app, service, revision = reply.service.app, reply.service.meta.name, reply.revision
     else:
@@ -122,6 +127,13 @@ def run(options: argparse.Namespace) -> int:
     finally:
         with contextlib.suppress(CommandFailed):  # it is removed by itself some time later
             _remove(cluster, operation, app, service)
+
+
+def _entrypoint(text: str | None) -> objects_pb2.StringList | None:
+    try:
+        return None if text is None else objects_pb2.StringList(values=values.words(text))
+    except ValueError as error:
+        raise CommandFailed("--entrypoint", str(error), EXIT_USAGE) from None
 
 
 def _require_attaching(cluster: Cluster, operation: str) -> None:
@@ -159,6 +171,8 @@ def _run_image(cluster: Cluster, operation: str, app: str, request: control_pb2.
     container.environment.update(request.environment)
     container.user, container.working_dir = request.user, request.working_dir
     container.attached, container.tty, container.stdin_open = request.attached, request.tty, request.stdin
+    if request.HasField("entrypoint"):
+        container.entrypoint.CopyFrom(request.entrypoint)
     if request.HasField("command"):
         container.command.CopyFrom(request.command)
     try:

@@ -12,7 +12,7 @@ from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.progress.live import Live
 from cli.progress.rollouts import Following
-from cli.targets import deployed_app_here, list_apps, one_service
+from cli.targets import chosen_app, deployed_app_here, list_apps, one_service, resolve_all
 from proto.control_pb2 import ListTasksRequest, ServicesRequest
 from proto.objects_pb2 import Service
 
@@ -44,6 +44,8 @@ def _run(options: argparse.Namespace, verb: str, app: str | None, targets: Seque
     if "" in targets:
         raise CommandFailed(verb, "the name is empty", EXIT_USAGE)
     cluster = connect(options)
+    if not app and chosen_app():
+        targets = resolve_all(cluster, verb, targets)
     if not (app or targets):
         app = deployed_app_here(cluster, verb, "name an app with --name").name
     requests = [ServicesRequest(app=app, names=targets)] if app else _find(cluster, verb, targets)

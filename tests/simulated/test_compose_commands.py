@@ -244,3 +244,36 @@ def test_a_person_can_keep_a_service_stopped(cluster: Cluster, monkeypatch: pyte
     assert not cluster.service("shop/db").stopped
     cluster.fairway("stop", "db")
     assert cluster.service("shop/db").stopped
+
+
+def test_options_before_the_command_choose_the_app(cluster: Cluster) -> None:
+    for app in ("blog", "shop"):
+        text = f"{HEAD}\n  web: {{<<: *base, hostname: {app}}}\n  only-{app}: *base\n".replace("shop", app)
+        (cluster.folder / f"{app}.yaml").write_text(text)
+        cluster.deploy(text)
+    untouched = ids(cluster, "shop/web")
+    for chosen in (("-p", "blog"), ("compose", "-f", "blog.yaml")):
+        listed = cluster.fairway(*chosen, "ps").stdout
+        assert "only-blog" in listed and "only-shop" not in listed
+        assert "blog/web" in cluster.fairway(*chosen, "restart", "web").stdout
+        for command in (("logs", "web"), ("scale", "web=1"), ("stop",), ("start", "web"), ("start",)):
+            cluster.fairway(*chosen, *command)
+        for verb in ("restart", "run", "exec"):
+            assert "blog has no service" in cluster.fairway(*chosen, verb, "only-shop", "web", ok=False).stderr
+    assert cluster.fairway("-f", "blog.yaml", "rm", "shop", ok=False).returncode == 2
+    assert cluster.fairway("-p", "", "restart", ok=False).returncode == 2
+    assert ids(cluster, "shop/web") == untouched
+
+
+def test_run_with_another_entrypoint_drops_the_command_of_the_service(cluster: Cluster) -> None:
+    cluster.deploy(f"{HEAD}\n  web: {{<<: *base, entrypoint: [sleep], command: ['100000']}}")
+    for words in (
+        ("echo a b", "web"),
+        ("echo a", "web", "b"),
+        ("", "web", "echo", "a b"),
+        ("echo a b", "static-web:1"),
+    ):
+        name = cluster.fairway("run", "-d", "--entrypoint", *words).stdout.strip()
+        spec = cluster.service(name).spec.container
+        assert spec.HasField("entrypoint") and " ".join([*spec.entrypoint.values, *spec.command.values]) == "echo a b"
+    assert cluster.fairway("run", "--entrypoint", "'", "web", ok=False).returncode == 2

@@ -12,6 +12,7 @@ from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import output
 from cli.regions import about_region, chosen_regions, is_not_found, list_regions, reading_region
+from cli.targets import chosen_app
 from proto.regions_api_pb2 import ListRegionsReply
 
 
@@ -27,6 +28,8 @@ def ps(options: argparse.Namespace) -> int:
             print(f"{'' if name == names[0] else chr(10)}Region {name}:")
         apps.show_tasks(options, listing)
 
+    if app := chosen_app():  # it may run only elsewhere
+        options.targets = [each if "/" in each else f"{app}/{each}" for each in options.targets] or [app]
     home = apps.connect_for_tasks(options)
     listed = list_regions(home)
     names = chosen_regions(options.regions, listed)

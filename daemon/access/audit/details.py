@@ -44,6 +44,7 @@ _TEXTS = frozenset(
 _LEFT_OUT = frozenset(  # recorded in another way, or noise
     {
         "command",
+        "entrypoint",
         "access",
         "seal",
         "size",
@@ -76,8 +77,8 @@ def describe_request(record: AuditRecord, request: Any) -> None:
         record.target = safe_text(details.pop(target)[0])
     for name, values in islice(details.items(), DETAILS_MAX):
         record.details[name] = safe_text(",".join(values))
-    command = getattr(request, "command", ())
-    record.command.extend(safe_command(getattr(command, "values", command)))
+    parts = (getattr(request, name, ()) for name in ("entrypoint", "command"))
+    record.command.extend(safe_command([word for part in parts for word in getattr(part, "values", part)]))
     if record.action == "exec" and (request.attach or request.HasField("debug")):
         record.action = "attach" if record.details.pop("attach", "") else "debug"
 

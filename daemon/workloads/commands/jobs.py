@@ -94,6 +94,9 @@ def plan_run_once(
     once = one_off_service(service, identifier)
     once.spec.CopyFrom(one_off_spec(spec_of_slot(service.spec, slot)))
     container = once.spec.container
+    if request.HasField("entrypoint"):
+        container.entrypoint.CopyFrom(request.entrypoint)
+        container.ClearField("command")
     if request.HasField("command"):
         container.command.CopyFrom(request.command)
     cipher.open(container)

@@ -116,3 +116,9 @@ def test_whoever_has_most_loses_their_oldest_records() -> None:
     kept = sorted(set(entries) - set(to_delete(entries, 1, 10_000)))
     assert kept[:19] == entries[1:20] and kept[-20:] == entries[-20:]
     assert 80 < len(kept) <= 90
+
+
+def test_the_command_of_a_run_begins_with_its_entrypoint():
+    record = AuditRecord()
+    describe_request(record, control.RunOnceRequest(entrypoint={"values": ["rm"]}, command={"values": ["/data"]}))
+    assert record.command == ["rm", "/data"]
