@@ -5,26 +5,38 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
+from functools import cached_property
 
 from cli.compose import model, project
 from cli.compose.problems import ComposeRefused
+from cli.compose_files import files_here
 from cli.shipping.mounts import LocalMount
 from cli.shipping.packing import CannotPack, pack
 from proto.objects_pb2 import Mount, Service
 
 
-def edited_files(service: Service) -> Iterator[str]:
-    """Yields their paths as the Compose file has them; none if this folder has no readable project of that app."""
-    copied = (each for each in service.spec.container.mounts if each.kind == Mount.KIND_SHIPPED or each.no_copy)
-    if not (deployed := {each.shipped.source: each.shipped.digest for each in copied if each.shipped.size_bytes}):
-        return
-    with suppress(model.NoComposeFile, ComposeRefused, CannotPack, OSError):
-        here = project.load([], os.environ, model.Choices())
-        for mount in here.mounts if here.spec.name == service.app else ():
-            if mount.service == service.meta.name and mount.written in deployed:
-                with closing(pack(mount.path, mount.written)) as packed:
-                    if packed.digest != deployed[mount.written] and not _lacks_mount_point(mount, here.mounts):
-                        yield mount.written
+class EditedFiles:
+    """Reads the project once, when a service first needs it."""
+
+    def of(self, service: Service) -> Iterator[str]:
+        """Yields their paths as the Compose file has them; none if there is no readable project of that app."""
+        copied = (each for each in service.spec.container.mounts if each.kind == Mount.KIND_SHIPPED or each.no_copy)
+        deployed = {each.shipped.source: each.shipped.digest for each in copied if each.shipped.size_bytes}
+        if not deployed or (here := self._project) is None or here.spec.name != service.app:
+            return
+        with suppress(CannotPack, OSError):
+            for mount in here.mounts:
+                if mount.service == service.meta.name and mount.written in deployed:
+                    with closing(pack(mount.path, mount.written)) as packed:
+                        if packed.digest != deployed[mount.written] and not _lacks_mount_point(mount, here.mounts):
+                            yield mount.written
+
+    @cached_property
+    def _project(self) -> project.Project | None:
+        paths, choices = files_here()
+        with suppress(model.NoComposeFile, ComposeRefused, OSError):
+            return project.load(paths, os.environ, choices)
+        return None
 
 
 def _lacks_mount_point(outer: LocalMount, mounts: Iterable[LocalMount]) -> bool:

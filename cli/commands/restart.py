@@ -12,7 +12,7 @@ from cli.commands.stopping import by_app, start_services, stop_app
 from cli.commands.stopping import stop as stop_services
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
-from cli.edited_files import edited_files
+from cli.edited_files import EditedFiles
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.printing.jobs import is_job
@@ -34,13 +34,13 @@ def restart(options: argparse.Namespace) -> int:
     if (code := start_services(options, cluster, by_app(stopped))) != EXIT_OK:
         return code
     as_json = options.output == "json"
-    restarted = []
+    restarted, edited = [], EditedFiles()
     for target in targets:
         operation = f"restart {target}"
         request = control_pb2.RestartRequest(target=target, request_id=secrets.token_hex(16))
         reply = cluster.ask(operation, repeatable=True).RestartTasks(request)
         restarted.append(reply.service)
-        for path in edited_files(reply.service):
+        for path in edited.of(reply.service):
             output.warn(
                 f"a restart keeps the deployed {path}; to apply your edits: fairway deploy {reply.service.meta.name}"
             )

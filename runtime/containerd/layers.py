@@ -29,7 +29,7 @@ class Layers:
         request = api.PrepareSnapshotRequest(snapshotter=self._snapshotter, key=key, parent=top_snapshot)
         with suppress(AlreadyExists):
             return (await self._connection.unary(method, request, api.MountsResponse)).mounts
-        if key in await self.kept():
+        if await self._is_kept(key):
             await self._check_unshared(key)
             if (folder := await self.folder(key)) is not None:
                 await trio.to_thread.run_sync(remove_stale_files, folder)
@@ -55,7 +55,13 @@ class Layers:
         await self._connection.do("leases.v1.Leases/AddResource", request)
 
     async def kept(self) -> set[str]:
-        reply = await self._connection.unary("leases.v1.Leases/List", api.ListLeasesRequest(), api.ListLeasesResponse)
+        return await self._leased_keys(api.ListLeasesRequest())
+
+    async def _is_kept(self, key: str) -> bool:
+        return key in await self._leased_keys(api.ListLeasesRequest(filters=[f'id=="{_LEASE}{key}"']))
+
+    async def _leased_keys(self, request: api.ListLeasesRequest) -> set[str]:
+        reply = await self._connection.unary("leases.v1.Leases/List", request, api.ListLeasesResponse)
         return {each.id.removeprefix(_LEASE) for each in reply.leases if each.id.startswith(_LEASE)}
 
     async def release(self, key: str) -> None:
@@ -68,7 +74,7 @@ class Layers:
             await self.release(key)
 
     async def remove_unless_kept(self, key: str) -> None:
-        if key not in await self.kept():
+        if not await self._is_kept(key):
             with suppress(NotFound):
                 await self._connection.do("snapshots.v1.Snapshots/Remove", self._request(key))
 

@@ -93,7 +93,10 @@ class AnonymousVolumes:
             if await trio.to_thread.run_sync(
                 _has_changed, self._volumes.path(volume_id) / mount.shipped.file, up_unix_ms
             ):
-                self._changed_files[volume_id], has_any = target, True
+                has_any = True
+                if (view.volume(volume_id) or Volume()).anonymous.task_id == task.meta.id:
+                    continue
+                self._changed_files[volume_id] = target
                 self._report(FoundVolume(id=volume_id, app=task.app, task_id=task.meta.id, target=target))
         return has_any
 

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
 import pytest
 
+from cli.compose import project
+from daemon.agent.volumes.anonymous import AnonymousVolumes
 from tests.simulated.lifecycle.app import SERVE, container, service
 from tests.simulated.lifecycle.files import EVENTS, has, save
 
@@ -79,3 +82,23 @@ def test_a_folder_shows_what_others_write_below_it(cluster, image, mode):
     mounts = {"web": "./data/web/uploads:/uploads", "backup": f"./data:/all:{mode}"}
     cluster.deploy(json.dumps({"name": "shop", "services": {name: service(volumes=[mounts[name]]) for name in mounts}}))
     assert container(cluster, "backup").read("/all/web/uploads/photo") == b"saved"
+
+
+def test_a_changed_file_is_reported_only_until_the_leader_knows_it(one, monkeypatch):
+    (one.folder / "app.ini").write_text("first")
+    up(one, "./app.ini:/app.ini")
+    save(one, "/app.ini")
+    one.sleep(60)
+    monkeypatch.setattr(AnonymousVolumes, "_report", report := Mock())
+    one.sleep(60)
+    report.assert_not_called()
+
+
+def test_a_restart_reads_the_project_once(one, monkeypatch):
+    monkeypatch.chdir(one.folder)
+    (one.folder / "app.ini").write_text("first")
+    services = dict.fromkeys("ab", service(volumes=["./app.ini:/app.ini:ro"]))
+    one.deploy(json.dumps({"name": "shop", "services": services}))
+    monkeypatch.setattr(project, "load", load := Mock(wraps=project.load))
+    one.fairway("restart", "shop")
+    assert load.call_count == 1
