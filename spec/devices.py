@@ -8,7 +8,15 @@ from __future__ import annotations
 from typing import Any
 
 from proto import objects_pb2 as objects
-from proto.rules.device_rules import DEVICES_MAX, is_kind, parse_property, request_words, requests_problem, split_name
+from proto.rules.device_rules import (
+    DEVICES_MAX,
+    REQUESTS_MAX,
+    is_kind,
+    parse_property,
+    request_words,
+    requests_problem,
+    split_name,
+)
 from spec.kinds import Integer, Own, Schema, elements, entries, set_changes, text_of
 from spec.problems import KeyPath
 from spec.table import Field
@@ -33,10 +41,12 @@ def add_named(text: str, resources: Any, at: KeyPath) -> None:
 
 
 def _add(request: objects.DeviceRequest, resources: Any, at: KeyPath) -> None:
-    """Names of one kind are one request."""
-    known = next((each for each in resources.devices if each.names and each.kind == request.kind), None)
+    """Names of one kind are one request. Beyond the limits, which `_check` holds, nothing is searched."""
+    known = next((each for each in resources.devices[:REQUESTS_MAX] if each.names and each.kind == request.kind), None)
     if request.names and known is not None:
-        known.names.extend(name for name in request.names if name not in known.names)
+        for name in request.names:
+            if len(known.names) > DEVICES_MAX or name not in known.names:
+                known.names.append(name)
     else:
         resources.devices.append(request)
 

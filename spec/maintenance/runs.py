@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 from proto import maintenance_pb2 as maintenance
@@ -15,6 +16,8 @@ from spec.problems import Diagnostics, KeyPath
 from spec.table import Field, Table
 
 HOSTS_MAX = 2_000  # of one run
+SEARCHES_MAX = 100  # patterns and labels in --hosts, each of which is tried on every host
+SEARCH_CHARACTERS_MAX = 8_192  # of them together
 SCRIPT_BYTES_MAX = 128 << 10
 DEADLINE_MS = 3_600_000
 _WEEK_MS = 7 * 86_400_000
@@ -115,6 +118,8 @@ def schedule_problems(schedule: MaintenanceSchedule) -> list[str]:
 
 
 def _conflicts(spec: MaintenanceSpec, script: bytes) -> list[str]:
+    terms = ",".join(spec.hosts).split(",", HOSTS_MAX + SEARCHES_MAX)
+    searches = [each for each in terms if re.search(r"[=*?\[]", each)]
     rules = (
         (not action_text(spec) and not may_reboot(spec), "say what to do: --reboot, --command or --script"),
         (spec.command and spec.script_name, "use either --command or --script"),
@@ -126,6 +131,11 @@ def _conflicts(spec: MaintenanceSpec, script: bytes) -> list[str]:
         (len(script) > SCRIPT_BYTES_MAX, f"the script is larger than {bytes_text(SCRIPT_BYTES_MAX)}"),
         (b"\0" in script, "the script is not text"),
         (not all(spec.hosts), "--hosts is empty; leave it out for all hosts"),
+        (len(terms) - len(searches) > HOSTS_MAX, f"--hosts takes at most {HOSTS_MAX} names"),
+        (
+            len(searches) > SEARCHES_MAX or sum(map(len, searches)) > SEARCH_CHARACTERS_MAX,
+            f"--hosts takes at most {SEARCHES_MAX} patterns and labels, with {SEARCH_CHARACTERS_MAX} characters in all",
+        ),
     )
     return [words for broken, words in rules if broken]
 

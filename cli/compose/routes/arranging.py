@@ -44,6 +44,10 @@ class Rule:
     def effect(self) -> Any:
         return self.service, self.match, plain(node_of(self.keys, self.at.node.place))
 
+    @cached_property
+    def heirs(self) -> Any:
+        return compiled(f"(?i){self.host_pattern}")
+
     @property
     def only_upgrades(self) -> bool:
         to = None if "redirects" in self.keys else self.effect[2].get("redirect")
@@ -99,7 +103,7 @@ def _of_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
     covering = set(names_covering(host))
     rules = [each for each in ranked if each.host in covering and not each.not_for & covering]
     rules = [each for each in rules if each.inherited or each.host == host]
-    rules = [each for each in rules if each.host == host or _is_inherited(each.host_pattern, host)]
+    rules = [each for each in rules if each.host == host or _is_inherited(each, host)]
     schemes = ([each for each in rules if bool(each.tls) == tls] for tls in (False, True))
     http, https = (_reached(host, _without_exclusions(each)) for each in schemes)
     both = [each.effect for each in http] == [each.effect for each in https]
@@ -115,8 +119,8 @@ def _of_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
         yield replace(rule, host=host, keys=rule.keys | keys)
 
 
-def _is_inherited(pattern: str, host: str) -> bool:
-    return not pattern or host.startswith("*") or bool(compiled(f"(?i){pattern}").search(host))
+def _is_inherited(rule: Rule, host: str) -> bool:
+    return not rule.host_pattern or host.startswith("*") or bool(rule.heirs.search(host))
 
 
 def _without_exclusions(rules: Sequence[Rule]) -> list[Rule]:

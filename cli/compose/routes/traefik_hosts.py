@@ -11,6 +11,7 @@ NAMES_MAX = 64
 _VARIABLE = re.compile(r"\{[A-Za-z_]\w*(?::((?:[^{}]|\{[^{}]*\})+))?\}")  # of version 2
 _GROUP = re.compile(r"\((?:\?:|\?P?<\w+>)?([^()]*)\)(\?|(?![*+{]))")
 _NAME = r"[\w-]+(?:\\?\.[\w-]+)*"
+_REVERSED_DOMAIN = re.compile(r"(?:[\w-]+\.\\?)+")  # a search from the left would try again at each dot
 
 
 def hosts_of(given: str) -> list[tuple[str, str]]:
@@ -24,13 +25,14 @@ def hosts_of(given: str) -> list[tuple[str, str]]:
     found = []
     for each in dict.fromkeys(_alternatives(pattern)):
         core = each.removeprefix("^").removesuffix("$")
-        below = re.fullmatch(rf"(.*?)\\?\.({_NAME})", core)
+        below = _REVERSED_DOMAIN.match(core[::-1])
         if re.fullmatch(_NAME, core):
             found.append((core.replace("\\", ""), ""))
         elif core in (".+", ".*"):
             found.append((ANY_HOST, ""))
         elif below and "|" not in core:
-            found.append(("*." + below[2].replace("\\", ""), "" if below[1] in (".+", ".*") else each))
+            labels, domain = core[: -below.end()], core[-below.end() :]
+            found.append(("*" + domain.replace("\\", ""), "" if labels in (".+", ".*") else each))
         else:
             raise ValueError(f"uses HostRegexp({given}), which is neither a list of names nor all below a domain")
     return found

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import fnmatch
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping
 
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES
@@ -33,7 +33,8 @@ def chosen_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
     """Returns the spec's nodes that have the required condition, by name. Raises Refused if `hosts` matches none."""
     nodes = sorted(store.table(objects.Node), key=lambda node: node.meta.name)
     if spec.hosts:
-        ids = {node.meta.id for selector in spec.hosts for node in _selected(nodes, selector)}
+        by_name = {node.meta.name: node for node in nodes}
+        ids = {node.meta.id for selector in spec.hosts for node in _selected(by_name, selector)}
         nodes = [node for node in nodes if node.meta.id in ids]
     needed = {_CONDITIONS[spec.only_if]} if spec.only_if else set()
     if spec.reboot_if_needed and not action_text(spec):
@@ -44,17 +45,19 @@ def chosen_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
     return nodes
 
 
-def _selected(nodes: Sequence[objects.Node], selector: str) -> list[objects.Node]:
+def _selected(nodes: Mapping[str, objects.Node], selector: str) -> list[objects.Node]:
     """Returns the hosts that have any of the selector's names and all of its labels."""
-    found, named = list(nodes), set[str]()
+    labels, named = [], set[str]()
     for term in map(str.strip, selector.split(",")):
         if label := _LABEL.fullmatch(term):
-            found = [node for node in found if (node.meta.labels.get(label[1]) == label[3]) == (label[2] != "!=")]
-        elif names := fnmatch.filter((node.meta.name for node in nodes), term):
+            labels.append(label.groups())
+        elif names := [term] if term in nodes else fnmatch.filter(nodes, term):
             named.update(names)
         else:
             raise Refused(f"there is no host {term!r}; `fairway host ls` lists them", Kind.NOT_FOUND)
-    found = [node for node in found if not named or node.meta.name in named]
+    found = [nodes[name] for name in named or nodes]
+    for key, operator, value in labels:
+        found = [node for node in found if (node.meta.labels.get(key) == value) == (operator != "!=")]
     if not found:
         raise Refused(f"no host matches {selector!r}; `fairway host ls -o wide` shows the labels", Kind.NOT_FOUND)
     return found

@@ -49,3 +49,20 @@ def test_a_project_that_multiplies_itself_is_refused(tmp_path: Path, name: str) 
         (tmp_path / file).write_text(text)
     with capped(name), pytest.raises(ComposeRefused, match="more than"):
         project.load([tmp_path / "compose.yaml"], {})
+
+
+RULES = {
+    "long pattern": [f"HostRegexp(`{'(a|b)' * 5}{'a.' * 4000}a+.test`)"],
+    "names beside patterns": [
+        *(f"Host({','.join(f'`h{n}-{m}.a.test`' for m in range(50))})" for n in range(10)),
+        *(f"HostRegexp(`^x{n}[a-z]{{60}}.a.test`)" for n in range(200)),
+    ],
+}
+
+
+@pytest.mark.parametrize("name", RULES)
+def test_the_host_names_of_traefik_labels(tmp_path: Path, name: str) -> None:
+    labels = [f"traefik.http.routers.r{number}.rule={rule}" for number, rule in enumerate(RULES[name])]
+    text = f"{WEB}    labels: {labels}\n    x-fairway: {{http: {{port: 80, from_labels: true}}}}"
+    with capped(name):
+        assert project.parse(text, "compose.yaml", tmp_path, {}).spec.services["web"].http.routes
