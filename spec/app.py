@@ -10,7 +10,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from spec.files import settle_files
-from spec.http.service import check_routes_together
+from spec.http.service import CLUSTER_ROUTES_MAX, check_routes_together
 from spec.kinds import Choice, Flag, Own, Pairs, Text, entries, ignored, one_of, text_of, word_of
 from spec.network import DEFAULT_NETWORK, clash
 from spec.problems import Diagnostics, KeyPath, Path, Problem
@@ -20,6 +20,7 @@ from spec.table import EXTENSION, Field, Table, why_unknown
 from spec.template_keys import settle_templates
 from spec.volumes import backups, storage
 from spec.volumes.options import settle_volume_options, volume_options_problem
+from spec.volumes.users import check_volume_users
 
 DEFAULT_TENANT = "default"
 BRIDGE_NETWORK = "bridge"
@@ -270,6 +271,10 @@ def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> li
     if len(app.services) > SERVICES_MAX:
         top["services"].refuse(f"has {len(app.services)} services; the limit is {SERVICES_MAX}")
         return findings.problems
+    routes = sum(len(route.hosts) or 1 for spec in app.services.values() for route in spec.http.routes)
+    if routes > CLUSTER_ROUTES_MAX:
+        top["services"].refuse(f"have {routes} routes, counted for each host name; the limit is {CLUSTER_ROUTES_MAX}")
+        return findings.problems
     for section, table, parts in (("networks", NETWORK, app.networks), ("volumes", VOLUME, app.volumes)):
         for name in sorted(parts):
             if problem := part_name_problem(name):
@@ -289,6 +294,7 @@ def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> li
         top["services"].refuse(
             f"have {size >> 10} KiB of settings together; the limit is {APP_BYTES_MAX >> 10} KiB: {_TO_A_CONFIG}"
         )
+    check_volume_users(app, top["services"])
     _check_ports(app, top["services"])
     check_routes_together(app, top["services"])
     _check_cycles(app, top["services"])

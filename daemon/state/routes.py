@@ -19,6 +19,7 @@ from spec.http.matching import names_covering
 from spec.http.routes import CLUSTER_ISSUER, LETS_ENCRYPT, match_of
 from spec.http.service import (
     ANY_HOST,
+    CLUSTER_ROUTES_MAX,
     INGRESS_LABEL,
     INGRESS_PORTS,
     PROXY_PROGRAM,
@@ -30,7 +31,6 @@ from spec.http.service import (
     tls_source,
 )
 
-ROUTES_MAX = 10_000  # of the cluster, counted once for each host name
 Specs = Mapping[str, objects.ServiceSpec]
 
 
@@ -194,8 +194,10 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
                         raise Refused(
                             f"{where}: another service has set tls for {host}; leave it out here", Kind.CONFLICT
                         )
-    if len(matches) > ROUTES_MAX:
-        raise Refused(f"the cluster would have {len(matches)} routes; the limit is {ROUTES_MAX}", Kind.EXHAUSTED)
+    if len(matches) > CLUSTER_ROUTES_MAX:
+        raise Refused(
+            f"the cluster would have {len(matches)} routes; the limit is {CLUSTER_ROUTES_MAX}", Kind.EXHAUSTED
+        )
 
 
 def _check_issuer(store: Store, tenant: str, route: Route, where: str) -> None:

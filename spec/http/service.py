@@ -16,6 +16,7 @@ from spec.problems import KeyPath, Path
 from spec.table import Field, Part, Parts, Table
 
 ROUTES_MAX = 1_000  # of one service
+CLUSTER_ROUTES_MAX = 10_000  # counted once for each host name
 HTTP_PORT, HTTPS_PORT = 80, 443
 INGRESS_PORTS = (("tcp", HTTP_PORT), ("tcp", HTTPS_PORT), ("udp", HTTPS_PORT))
 INGRESS_LABEL = "ingress"  # of a node; "false": it serves no routes and gets none of their keys

@@ -265,7 +265,7 @@ services:
   routed:
     image: shop-api
     networks: {default: null}
-    volumes: ["saved:/saved"]
+    volumes: [{type: volume, source: saved, target: /saved}]
     x-fairway:
       backup:
         volume: saved
@@ -348,7 +348,7 @@ services:
 
   dumped:
     image: postgres:17
-    volumes: ["saved:/saved"]
+    volumes: [{type: volume, source: tables, target: /saved}]
     x-fairway: {backup: {recipe: postgres}}
   tunnelled:
     image: shop-cache
@@ -373,6 +373,7 @@ volumes:
   copied:
     driver: image
     x-fairway: {size: 1g, filesystem: xfs, pool: fast, class: [ssd], copies: 1, interval: 30s, lease: 20s, owner: "9:9"}
+  tables: {}
   saved:
     x-fairway:
       backup:

@@ -148,7 +148,7 @@ def _file_of(settings: Sequence[Setting]) -> File:
                 holder[key] = empty
             holder = holder[key][0] if step.endswith("[]") else holder[key]
         holder[last] = _localised(setting.value, last)
-    if section == "services" and any(below(part, "x-fairway.backup")):  # only the cluster asks for the volume
+    if section == "services" and any(below(part, "x-fairway.backup")):  # it needs a volume
         part.setdefault("volumes", [_mount("saved")])
     if section == "services" and any(below(part, "x-fairway.probes.primary")):  # it borrows from other probes
         part["x-fairway"].setdefault("stateful", True)

@@ -7,17 +7,21 @@ import random
 import re
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from daemon.access.audit.masking import safe_command
 from daemon.agent.load.prometheus_text import value_of
+from daemon.operations.maintenance.runs import chosen_nodes
 from proto import objects_pb2 as objects
+from proto.maintenance_pb2 import MaintenanceSpec
 from proto.rules import cron
 from spec import constraints
 from spec.container import looks_secret
 from spec.http.certificates import bundle_in
 from spec.http.htpasswd import read_users
+from spec.maintenance.runs import HOSTS_MAX, run_problems
 from spec.nginx import names_nginx
 from spec.references import reference_problem
 from spec.secret_variables import variable_from
@@ -96,6 +100,9 @@ CROWDS = {
     "huge number": {"pids_limit": "1e999999"},
     "list": {"dns_opt": NAMES},
     "networks": {"networks": NAMES},
+    "devices": {"devices": [f"a.com/b={name}" for name in NAMES]},
+    "kinds of devices": {"devices": [f"a.com/{name}=0" for name in NAMES]},
+    "names of devices": {"x-fairway": {"devices": [{"kind": "a.com/b", "names": NAMES}] * 2}},
     "large patterns": routes(1000, path_pattern=r"/\pL{25}"),
     "patterns that are too large": routes(1000, path_pattern=r"/\pL{999}"),
     "long patterns": routes(8, redirects=[{"pattern": "a." * 60_000}]),
@@ -132,3 +139,27 @@ def test_a_secret_after_many_schemes(end: str, value: str) -> None:
     prefix = "://" * 40_000 + end
     with capped("the variable"):
         assert variable_from(objects.FileMount(prefix=prefix), b"a/b") == prefix + value
+
+
+def test_more_routes_than_a_cluster_takes_are_refused_unchecked() -> None:
+    web = {"image": "web", **routes(110, hosts=NAMES[:50])}
+    (problem,) = read({"name": "shop", "services": {"a": web, "b": web}})[1]
+    assert "11000 routes" in problem
+
+
+@pytest.mark.parametrize(
+    ("selectors", "is_accepted"),
+    [
+        (NAMES[:HOSTS_MAX], True),
+        (["a!=b,*"] * 50, True),
+        (["a!=b,*"] * 1000, False),
+        ([",".join(["n1"] * 1000)] * 300, False),
+        ([f"*[{name}{'a-z' * 1300}]*" for name in NAMES[:100]], False),
+    ],
+)
+def test_the_hosts_of_a_maintenance_run(selectors: list[str], is_accepted: bool) -> None:
+    nodes = [objects.Node(meta=objects.Meta(id=name, name=name)) for name in NAMES[:HOSTS_MAX]]
+    spec = MaintenanceSpec(hosts=selectors, reboot=True)
+    with capped("the selectors", 2):
+        assert bool(run_problems(spec, b"")) != is_accepted
+        assert not is_accepted or len(chosen_nodes(Mock(table=lambda _: nodes), spec)) == HOSTS_MAX

@@ -48,6 +48,7 @@ AT_ONCE_MAX = 2
 TENANT_BYTES_MAX = 8 << 20  # of the routes of an isolated tenant, with their pages and other files
 Contents = Mapping[tuple[int, str], bytes]  # by kind and name
 _validators = trio.CapacityLimiter(AT_ONCE_MAX)
+_checker = trio.CapacityLimiter(1)  # it competes with the loop for the interpreter
 _accepted = AcceptedRoutes()
 _tenant_locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by isolated tenant
 
@@ -60,6 +61,14 @@ def validation_lock(store: Store, tenant: str) -> contextlib.AbstractAsyncContex
     return _tenant_locks.setdefault(tenant, trio.Lock())
 
 
+async def check_if_routed(app: control.AppSpec) -> bool:
+    """Runs `check_app` in a thread if the app has routes, thousands of which take a second, and returns whether it did.
+    Raises Refused."""
+    if has_routes := any(spec.http.routes for spec in app.services.values()):
+        await trio.to_thread.run_sync(check_app, app, limiter=_checker)
+    return has_routes
+
+
 async def validate_app(context: VoterContext, app: control.AppSpec, only: Collection[str] = ()) -> list[str] | None:
     """Runs `check_app` and the planners; returns warnings, or None if there is nothing to validate. `only` is as
     for `plan_deploy`. Raises Refused."""
@@ -67,7 +76,8 @@ async def validate_app(context: VoterContext, app: control.AppSpec, only: Collec
     serves_http = any(spec.HasField("http") for spec in specs)
     if not serves_http and not any(map(has_rules, specs)):
         return None
-    check_app(app)
+    if not await check_if_routed(app):
+        check_app(app)
     if any(spec.HasField("policy") for spec in specs):  # it may have thousands of peers
         await trio.to_thread.run_sync(check_network, app, limiter=_validators)
     elif any(map(has_rules, specs)):

@@ -9,18 +9,14 @@ from daemon.state.backups import find_target, policy_of
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.services import is_job
-from daemon.state.task_spec import named_mounts
-from daemon.state.tasks import named_volumes
 from daemon.workloads.commands.volume_schedules import set_policy
 from proto import control_pb2 as control
-from proto.objects_pb2 import ServiceSpec, Volume
+from proto.objects_pb2 import Volume
 from proto.rules.levels import RECOVERY_LEVEL, SITES_LEVEL
 from raft.store import Store
-from spec.volumes.backup_recipes import has_dump
 from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level
 from spec.volumes.storage import volume_and_slots
-
-_JOB = "is a job, and a dump needs a running task; remove x-fairway.backup from it to have the files copied"
+from spec.volumes.users import DUMP_OF_JOB, backup_problems
 
 
 def check_policy(store: Store, tenant: str, name: str, spec: control.VolumeSpec) -> None:
@@ -36,13 +32,12 @@ def policy_warnings(app: control.AppSpec) -> Iterator[str]:
             yield f"volume {name} has no schedule, so `keep` has no effect: `fairway backup rm` removes its backups"
     for name, service in sorted(app.services.items()):
         if service.backup.HasField("dump") and is_job(service):
-            yield f"service {name} {_JOB}"
+            yield f"service {name} {DUMP_OF_JOB}"
 
 
 def check_hooks(store: Store, app: control.AppSpec) -> None:
     if any(spec.backup.drill_cron for spec in app.volumes.values()):
         require_level(store, RECOVERY_LEVEL, "drills")
-    dumped: dict[str, str] = {}
     for name, spec in sorted(app.services.items()):
         if not spec.HasField("backup"):
             continue
@@ -50,24 +45,9 @@ def check_hooks(store: Store, app: control.AppSpec) -> None:
             require_level(store, SITES_LEVEL, "backups of volumes")
             if needs_recovery_level(spec.backup):
                 require_level(store, RECOVERY_LEVEL, RECOVERY_KEYS)
-            mounted, hooks = sorted({*named_volumes(spec)}), spec.backup
-            if not mounted or hooks.volume not in ("", *mounted):
-                raise Refused(f"service {name} has commands for backups, and mounts no volume {hooks.volume}".strip())
-            if not has_dump(hooks):
-                continue
-            if not hooks.volume and len(mounted) > 1:
-                raise Refused(f"service {name} has several volumes; say with `volume` which one its dump stands for")
-            if hooks.recipe:
-                _check_recipe(name, spec, hooks.volume or mounted[0])
-            if (other := dumped.setdefault(hooks.volume or mounted[0], name)) != name:
-                raise Refused(f"services {other} and {name} both have a dump of volume {hooks.volume or mounted[0]}")
-
-
-def _check_recipe(name: str, spec: ServiceSpec, volume: str) -> None:
-    if is_job(spec):
-        raise Refused(f"service {name} {_JOB}")
-    if all(each.read_only for each in named_mounts(spec) if each.source == volume):
-        raise Refused(f"service {name} mounts volume {volume} read-only, so its recipe could not restore it")
+    for name, problem in backup_problems(app, is_shipped=True):
+        with about(("services", name, "x-fairway", "backup")):
+            raise Refused(f"service {name} {problem}")
 
 
 def change_policy(draft: Draft, named: Volume, app: control.AppSpec, reply: control.PlanAppReply) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.services import Part, external_name, has_own_volumes
+from daemon.state.services import Part, external_name
 from daemon.state.tasks import named_volumes
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -29,7 +29,7 @@ def resolve_external(store: Store, tenant: str, app: control.AppSpec) -> None:
     """Writes the ids of external networks and volumes into the services' specs, in place.
 
     Raises Refused: NOT_FOUND if no app has one of that name, CONFLICT if two do, NOT_POSSIBLE while a volume is
-    being removed, INVALID if it cannot be shared.
+    being removed.
     """
     services = app.services.values()
     networks, volumes = store.table(objects.Network), store.table(objects.Volume).where(is_named)
@@ -50,25 +50,19 @@ def resolve_external(store: Store, tenant: str, app: control.AppSpec) -> None:
         if volume.removing:
             why = f"volume {external_name(volume)} ({name} in the file) is being removed with app {volume.app}"
             raise Refused(f"{why}; deploy again when another is there", Kind.NOT_POSSIBLE)
-    for service in sorted(app.services):
-        _settle_service(service, app.services[service], found, held)
+    for spec in services:
+        _settle_service(spec, found, held)
 
 
 def _settle_service(
-    name: str, spec: objects.ServiceSpec, networks: dict[str, objects.Network], volumes: dict[str, objects.Volume]
+    spec: objects.ServiceSpec, networks: dict[str, objects.Network], volumes: dict[str, objects.Volume]
 ) -> None:
     for network in spec.networks:
         if network in networks:
             spec.external_networks[network] = networks[network].meta.id
     for volume in named_volumes(spec):
-        if volume not in volumes:
-            continue
-        if has_own_volumes(spec):
-            raise Refused(
-                f"service {name} has volumes of its own for each task, and {volume} is a volume of another app: "
-                "leave external out"
-            )
-        spec.external_volumes[volume] = volumes[volume].meta.id
+        if volume in volumes:
+            spec.external_volumes[volume] = volumes[volume].meta.id
 
 
 def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mapping[str, str]]) -> None:

@@ -15,6 +15,7 @@ from proto import objects_pb2 as objects
 from proto.rules.levels import SITES_LEVEL
 from raft.store import Store
 from spec.volumes.storage import fails_over
+from spec.volumes.users import why_not_kept
 from spec.zones import is_kept
 
 
@@ -63,10 +64,7 @@ def check_zones(store: Store, tenant: str, app: control.AppSpec) -> None:
             stored = volume_of(store, tenant, app.name, spec, volume)
             said = app.volumes[volume] if volume in app.volumes and volume not in spec.external_volumes else stored
             if said is not None and fails_over(said.storage):
-                raise Refused(
-                    f"service {name}: on_disconnect cannot be keep with volume {volume}, which another host takes over "
-                    "when its lease runs out. Use a volume without copies that is not from a CSI driver"
-                )
+                raise Refused(f"service {name}: on_disconnect {why_not_kept(volume)}")
 
 
 def zone_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:

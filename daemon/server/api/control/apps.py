@@ -5,7 +5,7 @@ from __future__ import annotations
 from daemon.access.call import Call
 from daemon.leader.orchestration.services.job_runs import last_run_succeeded
 from daemon.leader.variable_keys import variable_cipher
-from daemon.network.ingress.validation import validate_app, validation_lock
+from daemon.network.ingress.validation import check_if_routed, validate_app, validation_lock
 from daemon.server.api.control import views
 from daemon.server.api.control.releases import urls_of
 from daemon.server.api.control.secrets import prepared_files
@@ -51,11 +51,13 @@ class ControlApps:
                 call.actor,
                 variable_cipher(draft.store, call.identity),
                 files,
+                checked,
                 plan_only=True,
                 is_admin=call.access.rights.is_admin,
             )
             return plan_request(draft, request, by)[0]
 
+        checked = await check_if_routed(request.app)
         changes = await call.dry_run(plan)
         async with validation_lock(call.store, call.tenant):
             changes.warnings.extend(await validate_app(call, request.app, request.only_services) or ())

@@ -1,0 +1,68 @@
+"""Checks that the services of an app suit the volumes that they mount. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from proto import objects_pb2 as objects
+from proto.control_pb2 import AppSpec
+from spec.placement import FOLLOWING
+from spec.problems import KeyPath
+from spec.rollout import JOBS
+from spec.volumes.backup_recipes import has_dump
+from spec.volumes.storage import fails_over
+from spec.zones import is_kept
+
+DUMP_OF_JOB = "is a job, and a dump needs a running task; remove x-fairway.backup from it to have the files copied"
+
+
+def check_volume_users(app: AppSpec, at: KeyPath) -> None:
+    for name, spec in sorted(app.services.items()):
+        for volume in filter(app.volumes.__contains__, _writable(spec)):
+            if app.volumes[volume].external and (spec.kind in FOLLOWING or spec.HasField("stateful")):
+                at[name].refuse(
+                    f"has volumes of its own for each task, and {volume} is a volume of another app: leave external out"
+                )
+            if is_kept(spec) and fails_over(app.volumes[volume].storage):
+                at[name]["x-fairway"]["on_disconnect"].refuse(why_not_kept(volume))
+    for name, problem in backup_problems(app, is_shipped=False):
+        at[name].refuse(problem)
+
+
+def why_not_kept(volume: str) -> str:
+    return (
+        f"cannot be keep with volume {volume}, which another host takes over when its lease runs out. "
+        "Use a volume without copies that is not from a CSI driver"
+    )
+
+
+def backup_problems(app: AppSpec, *, is_shipped: bool) -> Iterator[tuple[str, str]]:
+    """Yields services with what is wrong. Until the project's files are shipped, a bind mount may become a volume."""
+    dumped: dict[str, str] = {}
+    for name, spec in sorted(app.services.items()):
+        if not spec.HasField("backup"):
+            continue
+        hooks, writable = spec.backup, _writable(spec)
+        volume = hooks.volume or min(writable, default="")
+        is_final = is_shipped or all(each.kind != objects.Mount.KIND_BIND for each in spec.container.mounts)
+        if hooks.recipe and spec.kind in JOBS:
+            yield name, DUMP_OF_JOB
+        elif volume not in writable:
+            if is_final:
+                yield name, f"has commands for backups, and mounts no volume {volume}".strip()
+        elif has_dump(hooks):
+            if not hooks.volume and len(writable) > 1:
+                yield name, "has several volumes; say with `volume` which one its dump stands for"
+            elif hooks.recipe and not writable[volume]:
+                yield name, f"mounts volume {volume} read-only, so its recipe could not restore it"
+            elif (other := dumped.setdefault(volume, name)) != name:
+                yield name, f"has a dump of volume {volume}, as services.{other} does"
+
+
+def _writable(spec: objects.ServiceSpec) -> dict[str, bool]:
+    """Returns for each named volume of a service whether it may write to it."""
+    found: dict[str, bool] = {}
+    for mount in spec.container.mounts:
+        if mount.kind == objects.Mount.KIND_VOLUME and mount.source:
+            found[mount.source] = found.get(mount.source) or not mount.read_only
+    return found
