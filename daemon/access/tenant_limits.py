@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from daemon.access.admission import Access
+from daemon.access.grant_limits import check_grant_limits
 from daemon.access.privileged_services import check_privileged_changes
 from daemon.access.views import may_use, use_name
 from daemon.node.errors import Kind, Refused
@@ -35,6 +36,7 @@ def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change])
     limited = not access.rights.is_admin
     for name, its in by_tenant.items():
         tenant = store.table(objects.Tenant).unique("name", name)
+        check_grant_limits(store, access, name, its)
         if tenant is None or any(isinstance(each.after or each.before, objects.Tenant) for each in its):
             continue
         if limited:
@@ -98,14 +100,16 @@ def _check_references(store: Store, access: Access, changes: Sequence[Change]) -
         found = (written.get(each) or store.get(kind, each) for kind, each in _references(service.spec))
         return [each for each in found if each is not None]
 
-    for service in (each for each in written.values() if isinstance(each, objects.Service)):
+    for service in (each for each in written.values() if isinstance(each, objects.Service) and not each.removing):
         tenant = service.meta.tenant
         for stored in used_by(service):
             if tenant_of(stored) == tenant and may_use(access, stored):
                 continue
             if service.app not in known:
                 deployed = store.table(objects.Service).by("app", (tenant, service.app))
-                known[service.app] = {use_name(used) for each in deployed for used in used_by(each)}
+                known[service.app] = {
+                    use_name(used) for each in deployed if not each.removing for used in used_by(each)
+                }
             if use_name(stored) not in known[service.app]:
                 raise _not_granted(access, service, use_name(stored))
 
