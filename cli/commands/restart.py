@@ -14,7 +14,7 @@ from cli.commands.stopping import by_app, follow_change, start_services, stop_ap
 from cli.commands.stopping import stop as stop_services
 from cli.connection import Cluster, connect, feature_level_of
 from cli.durations import option_duration_ms
-from cli.edited_files import edited_files
+from cli.edited_files import EditedFiles
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TASKS_FAILED, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.printing.jobs import is_job
@@ -58,6 +58,7 @@ class _Restart:
     cluster: Cluster
     timeout_ms: int  # for each service
     is_single: bool
+    edited: EditedFiles = field(default_factory=EditedFiles)
     restarted: list[objects_pb2.Service] = field(default_factory=list)
 
     def send(self, request: RestartRequest) -> int:
@@ -109,7 +110,7 @@ class _Restart:
     def _follow_service(self, operation: str, reply: control_pb2.RestartReply) -> int:
         as_json = self.options.output == "json"
         self.restarted.append(reply.service)
-        for path in edited_files(reply.service):
+        for path in self.edited.of(reply.service):
             output.warn(
                 f"a restart keeps the deployed {path}; to apply your edits: fairway deploy {reply.service.meta.name}"
             )
