@@ -20,6 +20,7 @@ from cli.failure import (
     EXIT_OK,
     EXIT_REMOVED,
     EXIT_TASKS_FAILED,
+    EXIT_USAGE,
     CommandFailed,
 )
 from cli.feature_level import require_level

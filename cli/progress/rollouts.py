@@ -114,17 +114,15 @@ class Following:
                             for task in reply.tasks
                             if task.attempt and not (task.status.ready or ended(task))
                         )
-                    progress = self._awaited(deploy_progress(reply, self.changed, earlier), reply)
+                    progress = self._progress(reply, earlier)
                     now_s, before_s = time.monotonic(), settles_s
                     settled_s = settling.settled_at_s(reply, now_s)
                     settles_s = settled_s if progress.done else None
                     is_settled, shown = settles_s is not None and settles_s <= now_s, progress
                     verdict.poll(now=is_settled or any(line.mark in _FAILING for line in progress.lines))
-                    only_old_left = (
-                        verdict.has_worked and self._awaited(deploy_progress(_without_old(reply)), reply).done
-                    )
+                    only_old_left = verdict.has_worked and self._progress(_without_old(reply), earlier).done
                     if not is_settled and (unstable := settling.unstable(now_s)):
-                        shown = self._awaited(deploy_progress(reply, self.changed, earlier, unstable), reply)
+                        shown = self._progress(reply, earlier, unstable)
                     failures.report(reply)
                     live.show(Progress((*shown.lines, *serving)))
                     if self._is_held_by_fault(progress, reply):
@@ -178,7 +176,11 @@ class Following:
             if task.service not in self.changed or 0 < task.meta.version < self.revision
         }
 
-    def _awaited(self, progress: Progress, reply: control_pb2.ListTasksReply) -> Progress:
+    def _progress(
+        self, reply: control_pb2.ListTasksReply, earlier: Collection[str], unstable: Collection[str] = ()
+    ) -> Progress:
+        """Returns the lines of the services that are waited for."""
+        progress = deploy_progress(reply, self.changed, earlier, unstable, awaits_removals=bool(self.generation))
         if self.only_services:
             return Progress(tuple(line for line in progress.lines if line.name in self.services))
         if not self.only_changed:

@@ -52,6 +52,7 @@ def deploy_progress(
     changed: Container[str] = (),
     earlier: Container[str] = (),
     unstable: Container[str] = (),
+    awaits_removals: bool = False,
 ) -> Progress:
     """Done when every service has its wanted tasks of its own generation ready, or completed where they are
     not restarted, and no other task of it runs, and its rollout says so too. The listing must hold ended tasks too.
@@ -67,7 +68,7 @@ def deploy_progress(
         if each.spec.job.once and not each.removing and len(services) > 1:
             continue  # a task of `fairway run` belongs to no release
         tasks = by_service.get(each.meta.id, [])
-        if each.transition.retiring and not each.stopped and len(services) > 1:
+        if each.transition.retiring and awaits_removals:
             lines.append(_retirement_line(each, tasks))
             continue
         if 0 < each.cancelled_generation == each.generation and not (each.removing or each.stopped):

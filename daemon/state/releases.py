@@ -92,3 +92,11 @@ def release_number_of(releases: Sequence[Release], service: objects.Service, gen
 def current_release(store: Store, app: objects.App) -> Release:
     """Returns an empty release if the app has none."""
     return store.table(Release).unique("name", (*key_of(app), str(app.release))) or Release()
+
+
+def with_retiring(store: Store, app: objects.App) -> dict[str, objects.Service]:
+    """Returns what `services_of` does, and the services of the previous release that still serve."""
+    stored = store.table(objects.Service).by("app", key_of(app))
+    return {
+        each.meta.name: each for each in stored if is_released(each) or (each.transition.retiring and not each.skipped)
+    }

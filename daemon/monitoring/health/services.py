@@ -30,6 +30,7 @@ from daemon.state.services import is_scaled_to_zero, volume_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, assigned, ended, named_volumes, wanted
 from daemon.state.tenants import advice_on
+from daemon.state.transitions import as_published
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import AlertSettings
 from proto.image_updates_pb2 import ImageUpdate
@@ -57,7 +58,7 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
     found += _of_paths(health, context)
     found += _of_serving_tasks(health, context)
     found += _of_roles(health, context)
-    found += route_problems(service, context) if health.wanted else ()
+    found += route_problems(as_published(service), context) if health.wanted else ()
     found += _of_autoscaling(health)
     found += list(_reported_of_service(health, found, context))
     yield from (replace(each, ignored=each.rule is None and each.name in service.spec.alerts.ignored) for each in found)
@@ -107,7 +108,7 @@ def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[
 
 def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     service, own = health.service, health.service.meta.id
-    is_down = health.is_down and not is_migration(context.store, service)  # its dependants are, if they cannot start
+    is_down = health.is_down and not _is_dispensable(service, context)
 
     def problem(name: str, trouble: ServiceProblem, critical: bool = is_down, **more: Any) -> Problem:
         node = context.name_of(trouble.task.node_id) if trouble.task is not None else ""
@@ -151,6 +152,14 @@ def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
             if before
             else Problem(names.JOB_FAILED, service, excused=True)
         )
+
+
+def _is_dispensable(service: objects.Service, context: HealthContext) -> bool:
+    """Returns whether the app may be up without the service: it is a migration, or has not taken over yet."""
+    transition = service.transition
+    is_new = transition.HasField("kept_generation") and not transition.kept_generation
+    awaits_clients = _has_clients(service) and not _has_clients(as_published(service))
+    return is_new or awaits_clients or is_migration(context.store, service)
 
 
 def _with_idle_dependency(trouble: ServiceProblem, service: objects.Service, context: HealthContext) -> ServiceProblem:

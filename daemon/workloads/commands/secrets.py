@@ -25,7 +25,7 @@ from raft.store import Store
 from raft.view import caller_view, unfiltered
 from spec.app import DEFAULT_TENANT
 from spec.files import content_problem, file_name_problem
-from spec.http.files import all_files
+from spec.http.files import all_files, proxy_files
 
 DEPLOY_BYTES_MAX = 1 << 20  # of new content in one deploy: one transaction takes it
 FILES_MAX = 5_000  # versions of one tenant
@@ -222,17 +222,20 @@ def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str
     users = [
         service
         for service in draft.store.table(objects.Service)
-        if not service.removing and service.meta.tenant == file.meta.tenant and _mounts(service.spec, file, foreign)
+        if not service.removing and service.meta.tenant == file.meta.tenant and _mounts(service, file, foreign)
     ]
     for service in users:
         after = draft.edit(service)
-        for mount in _mounts(after.spec, file, foreign):
+        for mount in _mounts(after, file, foreign):
             mount.file_id, mount.version = file.meta.id, file.version
         new_tasks = after.spec.container != service.spec.container  # else only its routes use it
         if new_tasks and is_job(after.spec):
             after.generation += 1
+            if service.transition.kept_generation == service.generation:
+                after.transition.kept_generation = after.generation
         elif new_tasks:
             start_rollout(service, after, [reason], draft.now_unix_ms, together=len(users))
+            after.rollout.released = service.transition.retiring and not rollout_unfinished(service)
             if file.kind == objects.FILE_KIND_SECRET and not rollout_unfinished(service):  # else it would promote code
                 after.rollout.step = len(after.spec.rollout.steps)
         if new_tasks:
@@ -240,8 +243,9 @@ def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str
     return sorted(moved)
 
 
-def _mounts(spec: objects.ServiceSpec, file: objects.TaskFile, left_out: set[str]) -> list[objects.FileMount]:
-    named = (mount for mount in all_files(spec) if (mount.kind, mount.name) == (file.kind, file.meta.name))
+def _mounts(service: objects.Service, file: objects.TaskFile, left_out: set[str]) -> list[objects.FileMount]:
+    mounts = (*all_files(service.spec), *proxy_files(service.transition.kept_http))
+    named = (mount for mount in mounts if (mount.kind, mount.name) == (file.kind, file.meta.name))
     return [mount for mount in named if mount.file_id not in left_out]
 
 

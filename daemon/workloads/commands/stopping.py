@@ -9,7 +9,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.dependencies import is_awaited
 from daemon.state.draft import Draft
 from daemon.state.lookup import did_you_mean, find_app
-from daemon.state.releases import services_of
+from daemon.state.releases import services_of, with_retiring
 from daemon.state.services import is_job
 from daemon.state.task_steps import stop_task
 from daemon.state.tasks import done_well, ended, kept, next_restart, wanted
@@ -65,7 +65,7 @@ def mark_started(service: Service, now_unix_ms: int) -> None:
 def _find(draft: Draft, request: ServicesRequest) -> tuple[App, list[Service]]:
     draft.require_feature_level(LIFE_CYCLE_LEVEL)
     app = find_app(draft.store, request.app)
-    if not (services := services_of(draft.store, app)):
+    if not (services := with_retiring(draft.store, app)):
         raise Refused(f"app {app.meta.name} has no services left; deploy it again", Kind.NOT_POSSIBLE)
     for name in request.names:
         if name not in services:

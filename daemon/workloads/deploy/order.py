@@ -84,11 +84,11 @@ class Order:
     def _is_starting(self, service: Service) -> bool:
         """Returns whether the service has a version that has yet to run, from this deploy or one that it follows."""
         name = service.meta.name
-        if service.spec.HasField("schedule") or service.skipped:
+        if service.spec.HasField("schedule") or service.skipped or service.stopped:
             return False
-        if self._has_new_version(service) or name in self.app.starting:
-            return True
         release = current_release(self.draft.store, self.app)
+        if self._has_new_version(service) or (name in self.app.starting and release.state != Release.STATE_DONE):
+            return True
         if release.state == Release.STATE_DONE or name not in self.named or name not in release.changed:
             return False
         current = (task for task in self.draft.tasks_of(service.meta.id) if task.generation == service.generation)

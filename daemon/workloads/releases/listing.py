@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from copy import deepcopy
 
-from daemon.state.releases import key_of, previous_release, release_number_of, releases_of, services_of
+from daemon.state.releases import key_of, previous_release, release_number_of, releases_of, with_retiring
 from daemon.state.services import is_job
 from daemon.state.tasks import alive, assigned
 from daemon.workloads.deploy.diff import image_change, spec_changes
@@ -25,9 +25,7 @@ def list_releases(store: Store, app: objects.App) -> ListReleasesReply:
     if not releases:
         return reply
     reply.previous = (previous_release(releases) or Release()).number
-    stored = store.table(objects.Service).by("app", key_of(app))
-    retiring = {each.meta.name: each for each in stored if each.transition.retiring and not each.skipped}
-    for name, service in sorted((services_of(store, app) | retiring).items()):
+    for name, service in sorted(with_retiring(store, app).items()):
         reply.services.add(service=name, numbers=_running(store, releases, service))
     return reply
 

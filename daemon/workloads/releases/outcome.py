@@ -56,6 +56,8 @@ def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: in
 
 def unstarted_services(store: Store, app: objects.App, release: Release, now_unix_ms: int) -> set[str]:
     """Returns the names of the services that the switch still waits for, or that are gone."""
+    if release.state == Release.STATE_DONE:
+        return set()
     services = services_of(store, app)
     judge = Judge(store, services, release, now_unix_ms, True)
     return {name for name in app.starting if name not in services or not judge.can_take_over(services[name])}
@@ -160,7 +162,7 @@ class Judge:
     def can_take_over(self, service: objects.Service) -> bool:
         """A new service must have worked. An updated one counts from its first new task, since the old ones go then."""
         if self.service(service) == DONE:
-            return True
+            return not service.stopped
         if (
             service.generation == 1
             or service.rollout.back_to

@@ -54,7 +54,7 @@ def plan_release(
         changed.update(services)
     elif releases[0].state != Release.STATE_DONE and (releases[0].back_to or not release.back_to):
         changed.update(releases[0].changed)  # they have yet to prove that they work
-    release.changed.extend(sorted(changed & services.keys()))
+    release.changed.extend(sorted(changed.union(app.starting) & services.keys()))
     _store(draft, app, release, services, cipher)
     if release.too_large:
         reply.warnings.append(f"release {release.number} is too large to be kept, so no rollback can return to it")

@@ -3,10 +3,10 @@ removes what the release does not have. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Mapping, MutableSequence, Sequence, Set
 from functools import partial
 
-from daemon.state.allocator import host_port
+from daemon.state.allocator import HostPort, host_port
 from daemon.state.dependencies import sibling, unfinished_migrations, waits_for
 from daemon.state.draft import Draft
 from daemon.state.migrations import dependent_migration, is_migrating
@@ -16,7 +16,7 @@ from daemon.state.transitions import drop_empty_transition, drop_kept_version, i
 from daemon.workloads.commands.services import mark_removing
 from daemon.workloads.deploy.switch import awaited_by_routes
 from daemon.workloads.releases.outcome import unstarted_services
-from proto.objects_pb2 import App, Node, Service, Task
+from proto.objects_pb2 import App, Node, PortSpec, Service, Task
 from proto.releases_pb2 import Release
 
 SWITCH_MS = 2_000  # for the hosts to follow a switch, before the tasks behind the old routes and ports stop
@@ -35,12 +35,29 @@ def plan_steps(draft: Draft, app_id: str) -> None:
     unstarted = unstarted_services(draft.store, app, release, draft.now_unix_ms)
     _switch(draft, services, [*map(draft.edit, changing)], unstarted)
     retiring = [each for each in changing if each.transition.retiring and not _is_needed_by_run(draft, each)]
-    if release.state == Release.STATE_DONE and not unstarted:
+    if release.state in (Release.STATE_DONE, Release.STATE_UNFINISHED) and not unstarted:
         mark_removing(draft, [each for each in retiring if _is_due(draft, each, release)])
     elif retiring:
-        mark_removing(
-            draft, _in_the_way(draft, retiring, [services[name] for name in sorted(unstarted & services.keys())])
-        )
+        waiting = [services[name] for name in sorted(unstarted & services.keys())]
+        _make_way(draft, _in_the_way(draft, retiring, waiting), changing)
+
+
+def _make_way(draft: Draft, leaving: Sequence[Service], changing: Sequence[Service]) -> None:
+    """Removes services before the release has worked. Their routes and ports switch now, rather than disappear."""
+    has_routes = any(each.transition.kept_http.routes for each in leaving)
+    freed = {host_port(port) for each in leaving for port in each.transition.kept_ports}
+    for service in map(draft.edit, changing):
+        _drop_ports(service.transition.awaited_ports, freed)
+        if has_routes:
+            service.transition.ClearField("kept_http")
+        drop_empty_transition(service)
+    mark_removing(draft, leaving)
+
+
+def _drop_ports(ports: MutableSequence[PortSpec], dropped: Set[HostPort]) -> None:
+    for index in reversed(range(len(ports))):
+        if host_port(ports[index]) in dropped:
+            del ports[index]
 
 
 def _switch(draft: Draft, services: Mapping[str, Service], changing: Sequence[Service], unstarted: Set[str]) -> None:
@@ -54,9 +71,7 @@ def _switch(draft: Draft, services: Mapping[str, Service], changing: Sequence[Se
             service.transition.ClearField(name)
     for service in changing:
         transition = service.transition
-        kept = [port for port in transition.kept_ports if host_port(port) not in moved]
-        transition.ClearField("kept_ports")
-        transition.kept_ports.extend(kept)
+        _drop_ports(transition.kept_ports, moved)
         if not routes_wait:
             transition.ClearField("kept_http")
         if not (unstarted if service.spec.HasField("schedule") else migrations_wait or transition.retiring):

@@ -43,6 +43,7 @@ def test_a_renamed_service_serves_until_its_successor_does(cluster, witness):
 def test_it_stays_if_its_successor_fails(cluster, witness, remedy):
     before = task_ids(cluster, "shop/web")
     assert cluster.deploy(compose({"app": site(2, "exit 1")}), ok=False).returncode == EXIT_TASKS_FAILED
+    assert "degraded (release 2 failed)" in cluster.fairway("ls").stdout
     if remedy == "deploy":
         cluster.deploy(compose({"site": site(3)}))
         assert names(cluster) == ["site"]
@@ -50,6 +51,16 @@ def test_it_stays_if_its_successor_fails(cluster, witness, remedy):
         cluster.fairway(*remedy.split(), "shop" if remedy == "rollback" else "shop/app")
         cluster.sleep(70)
         assert names(cluster) == ["web"] and task_ids(cluster, "shop/web") == before
+
+
+def test_a_stop_of_the_app_includes_it_and_switches_nothing(cluster):
+    cluster.deploy(compose({"web": site(1)}))
+    cluster.deploy(compose({"app": site(2, SLOW)}), "--detach")
+    cluster.fairway("stop", "shop")
+    cluster.sleep(5)
+    assert not running(cluster, "web") and routes(cluster, "web")
+    cluster.fairway("start", "shop", "--detach")
+    cluster.poll(lambda: names(cluster) == ["app"], "the release goes on")
 
 
 def test_no_other_app_takes_what_is_kept(cluster, witness):
