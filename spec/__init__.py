@@ -1,1 +1,1 @@
-"""What users may write: for each field its path, type, rule, description and effect, defined once."""
+"""Defines the fields that users can write, each with its path, type, validation, description and effect."""

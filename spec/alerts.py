@@ -1,4 +1,4 @@
-"""The default alerts, and `x-fairway.alerts`, by which a service adds its own."""
+"""Declares the default alerts and `x-fairway.alerts`, with which a service adds its own."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from spec.table import Field, Part, Parts, Table
 class AlertKind:
     """Declares a kind of problem, and when its alert fires and ends."""
 
-    fire_s: float  # how long the problem must last
-    resolve_s: float = 60  # and how long it must be gone
+    fire_s: float  # how long the problem must last before the alert fires
+    resolve_s: float = 60  # how long it must be gone before the alert resolves
     harms: bool = True  # False: it warns of later harm, and its subject still works
-    reported: bool = False  # by hosts, so only its host knows when it is over
-    ignorable: bool = False  # by a service
+    reported: bool = False  # a host reports it, so only that host knows when it is over
+    ignorable: bool = False  # a service may turn it off
     why_no_alert: str = ""  # if set, commands and the page show the problem, and it never becomes an alert
 
 
 PROBLEM_KINDS: dict[str, AlertKind] = {}
-DEFAULT_ALERTS: dict[str, AlertKind] = {}  # those of PROBLEM_KINDS that become alerts
+DEFAULT_ALERTS: dict[str, AlertKind] = {}  # the entries of PROBLEM_KINDS that become alerts
 
 
 def _declare(name: str, fire_s: float, resolve_s: float, **traits: Any) -> str:
@@ -55,7 +55,7 @@ OOM_KILL = _declare("oom-kill", 0, 60, harms=False, reported=True, ignorable=Tru
 JOB_FAILED = _declare("job-failed", 0, 0, ignorable=True)
 ROUTE_FAILING = _declare("route-failing", 120, 60, reported=True, ignorable=True)
 ROLLOUT_STUCK = _declare("rollout-stuck", 60, 30, ignorable=True)
-_RESERVED = frozenset(DEFAULT_ALERTS)  # users' rules may have the names of later ones
+_RESERVED = frozenset(DEFAULT_ALERTS)  # user rules may reuse the names declared below, but not those above
 BACKUP_FAILED = _declare("backup-failed", 0, 0, harms=False)
 BACKUP_AHEAD = _declare("backup-ahead", 0, 0, harms=False)
 BACKUP_SHRUNK = _declare("backup-shrunk", 0, 0, harms=False)
@@ -94,8 +94,8 @@ IGNORABLE = [name for name, kind in DEFAULT_ALERTS.items() if kind.ignorable]
 
 NAME = r"[a-z0-9]([a-z0-9_-]*[a-z0-9])?"
 NAME_CHARACTERS_MAX = 63
-RULES_MAX = 20  # of one service
-SYMPTOMS_MAX = 200  # that one host reports
+RULES_MAX = 20  # per service
+SYMPTOMS_MAX = 200  # reported per host
 THRESHOLD_MS_DEFAULT = WITHIN_MS_DEFAULT = 300_000
 HOUR_MS = 3_600_000
 CPU_PERCENT_MAX = 100_000
@@ -168,7 +168,8 @@ _RULE = Table(
 
 
 def _check_rules(whole: Any, at: KeyPath) -> None:
-    resources, names = whole.spec.resources, {IMAGE_OUTDATED} if whole.spec.alerts.outdated_image else set()
+    resources = whole.spec.resources
+    names = {IMAGE_OUTDATED} if whole.spec.alerts.outdated_image else set()
     for index, rule in enumerate(whole.spec.alerts.rules):
         place = at["rules"][index]
         if not rule.name:

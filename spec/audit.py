@@ -1,4 +1,4 @@
-"""Audit records as people and programs read them, and the limits of their retention. Pure."""
+"""Formats audit records as text and JSON, and validates their retention limits. Pure."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def outcome_word(record: AuditRecord) -> str:
 
 
 def record_fields(record: AuditRecord) -> dict[str, Any]:
-    """For JSON."""
+    """Returns the record as a dictionary for JSON output."""
     names = [field.name for field in AuditObject.DESCRIPTOR.fields]
     return {
         "id": record.meta.id,
@@ -42,7 +42,7 @@ def record_fields(record: AuditRecord) -> dict[str, Any]:
         "target": record.target,
         "outcome": outcome_word(record),
         "reason": record.reason,
-        "objects": [{name: getattr(each, name) for name in names} for each in record.objects],
+        "objects": [{name: getattr(subject, name) for name in names} for subject in record.objects],
         "objects_omitted": record.objects_omitted,
         "details": dict(sorted(record.details.items())),
         "command": list(record.command),
@@ -52,19 +52,22 @@ def record_fields(record: AuditRecord) -> dict[str, Any]:
 
 
 def record_line(record: AuditRecord) -> str:
-    """All but the time, on one line. What the caller chose is quoted, so it cannot pass for another part."""
+    """Formats the record on one line, without its time.
+
+    Values supplied by the caller are quoted, so that they cannot be mistaken for another part of the line.
+    """
     parts = [shlex.quote(record.actor), f"from {record.origin}" if record.origin else ""]
     parts += [f"in {record.meta.tenant}" if record.meta.tenant else "", outcome_word(record), record.action]
     parts += [shlex.quote(record.target) if record.target else ""]
     parts += [f"{name}={shlex.quote(value)}" for name, value in sorted(record.details.items())]
     if record.objects:
-        shown = [_object_words(each) for each in record.objects[:OBJECTS_SHOWN_MAX]]
+        shown = [_object_words(subject) for subject in record.objects[:OBJECTS_SHOWN_MAX]]
         more = len(record.objects) - len(shown) + record.objects_omitted
         parts.append(f"[{', '.join(shown)}{f', {more} more' if more else ''}]")
     parts += [f"({record.count} times)" if record.count > 1 else "", f"({record.reason})" if record.reason else ""]
     parts += ["--", *map(shlex.quote, record.command)] if record.command else []
     line = " ".join(filter(None, parts))
-    return "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in line)
+    return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in line)
 
 
 def _object_words(subject: AuditObject) -> str:

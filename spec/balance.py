@@ -1,4 +1,4 @@
-"""Fields that say which task a connection reaches, and whose connections are allowed: `balance` and `policy`."""
+"""Defines `balance`, which picks the task for a connection, and `policy`, which allows or denies connections."""
 
 from __future__ import annotations
 
@@ -22,9 +22,13 @@ POLICIES = {
     "least-loaded": objects.BALANCE_POLICY_LEAST_LOADED,
 }
 LOADS = {"connections": objects.LOAD_MEASURE_CONNECTIONS, "cpu": objects.LOAD_MEASURE_CPU}
-WEIGHTS_MAX, WEIGHT_MAX = 32, 100
-RULES_MAX, PEERS_MAX, PORTS_MAX, LABELS_MAX = 64, 64, 32, 16
-EXCEPTED_MAX = 24  # they are in one rule, and the kernel allows a rule 128 expressions and 4 KiB
+WEIGHTS_MAX = 32
+WEIGHT_MAX = 100
+RULES_MAX = 64
+PEERS_MAX = 64
+PORTS_MAX = 32
+LABELS_MAX = 16
+EXCEPTED_MAX = 24  # all go into one rule, which the kernel limits to 128 expressions and 4 KiB
 _PORT = re.compile(r"(?:(?P<before>[a-z]+)/)?(?P<first>[0-9]{1,5})(?:-(?P<last>[0-9]{1,5}))?(?:/(?P<after>[a-z]+))?")
 
 _WEIGHT = Table(
@@ -74,7 +78,7 @@ class _Balance(Part):
 
 
 def _selector(value: Any, selector: Any, at: KeyPath) -> None:
-    """`service` (also APP/SERVICE), `app`, `tenant` and `labels`."""
+    """Reads a selector from the keys `service` (SERVICE or APP/SERVICE), `app`, `tenant` and `labels`."""
     for key in sorted(value):
         if value[key] in (None, "") or (len(value) == 1 and value[key] in ({}, [])):
             at[key].refuse(f"{NO_VALUE} to match any")
@@ -111,12 +115,12 @@ def _peer(value: Any, peer: Any, at: KeyPath) -> None:
     if value.get("except", ()) is None:
         at["except"].refuse(NO_VALUE)
     peer.cidr = _network(text_of(value["cidr"]))
-    for _, each in elements(value.get("except"), at["except"], single=True):
-        getattr(peer, "except").append(_network(text_of(each)))
+    for _, cidr in elements(value.get("except"), at["except"], single=True):
+        getattr(peer, "except").append(_network(text_of(cidr)))
 
 
 def _network(text: str) -> str:
-    """An address alone stands for itself; what is neither stays as it is, and is refused later."""
+    """Normalizes a network or single address to CIDR notation. Leaves invalid text for validation to reject."""
     try:
         return str(parse_network(text.strip()))
     except ValueError:
@@ -148,9 +152,9 @@ def _check_peer(peer: Any, at: KeyPath) -> None:
             )
             return
     outer, *inner = networks
-    for each in inner:
-        if each.version != outer.version or not each.subnet_of(outer):
-            at["except"].refuse(f"{each} is not within {outer}")
+    for subnet in inner:
+        if subnet.version != outer.version or not subnet.subnet_of(outer):
+            at["except"].refuse(f"{subnet} is not within {outer}")
 
 
 def _check_remote(peer: Any, at: KeyPath) -> None:
@@ -165,21 +169,21 @@ def _check_remote(peer: Any, at: KeyPath) -> None:
 
 
 def _ports(value: Any, rule: Any, at: KeyPath) -> None:
-    said = list(elements(value, at, single=True))
-    if not said:
+    listed = list(elements(value, at, single=True))
+    if not listed:
         at.refuse("is empty; to allow all ports, remove it")
-    for place, each in said:
-        text = text_of(each).strip().lower()
+    for place, entry in listed:
+        text = text_of(entry).strip().lower()
         if text in PROTOCOLS:
             rule.ports.add(protocol=text)
             continue
-        found = _PORT.fullmatch(text)
-        if found is None or (found["before"] and found["after"]):
+        match = _PORT.fullmatch(text)
+        if match is None or (match["before"] and match["after"]):
             place.refuse(f"{text!r} is not a port; write 80, 53/udp, 8000-8100 or tcp")
             continue
-        first = int(found["first"])
+        first = int(match["first"])
         rule.ports.add(
-            protocol=found["before"] or found["after"] or "tcp", first=first, last=int(found["last"] or first)
+            protocol=match["before"] or match["after"] or "tcp", first=first, last=int(match["last"] or first)
         )
 
 
@@ -195,28 +199,28 @@ def _check_ports(value: Any, at: KeyPath) -> None:
 
 
 def _rules_kind(word: str) -> Own:
-    """`from` of ingress, `to` of egress."""
+    """Returns the kind for a list of policy rules. `word` is "from" for ingress and "to" for egress."""
     other = "to" if word == "from" else "from"
 
     def fill(value: Any, policy: Any, at: KeyPath) -> None:
         rules = policy.ingress if word == "from" else policy.egress
         rules.SetInParent()
-        for place, each in elements(value, at):
+        for place, entry in elements(value, at):
             rule = rules.rules.add()
-            said = each if isinstance(each, dict) else {}
-            if said is not each:
+            settings = entry if isinstance(entry, dict) else {}
+            if settings is not entry:
                 place.refuse(f"must have {word} or ports; write {{}} to allow everything")
-            for key in said.keys() - {word, "ports"}:
+            for key in settings.keys() - {word, "ports"}:
                 hint = f" ({'ingress' if word == 'from' else 'egress'} has {word})" if key == other else ""
                 place[key].refuse(f"is not supported by Fairway{hint}")
-            if word in said:
-                peers = list(elements(said[word], place[word]))
+            if word in settings:
+                peers = list(elements(settings[word], place[word]))
                 if not peers:
                     place[word].refuse("is empty; remove it to allow everyone, or remove the rule to allow nobody")
-                for below, peer in peers:
-                    _peer(peer, rule.peers.add(), below)
-            if "ports" in said:
-                _ports(said["ports"], rule, place["ports"])
+                for peer_at, peer in peers:
+                    _peer(peer, rule.peers.add(), peer_at)
+            if "ports" in settings:
+                _ports(settings["ports"], rule, place["ports"])
 
     def check(value: Any, at: KeyPath) -> None:
         if len(value.rules) > RULES_MAX:
@@ -252,7 +256,7 @@ RULES = (
 
 
 class Rules(Part):
-    """Of a policy: it must say something of one direction."""
+    """Validates a policy, which must have ingress or egress rules."""
 
     def check(self, value: Any, at: KeyPath) -> None:
         check_directions(value, at)

@@ -1,4 +1,4 @@
-"""Addresses of the cluster: a floating address or a DNS name for its ingress and API (`fairway network address`)."""
+"""Defines the floating addresses and DNS names of the cluster's ingress and API (`fairway network address`)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,11 @@ _DNS_NAME = r"(\*\.)?([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z]([a-z0-9-]{0,61
 
 @dataclass(frozen=True)
 class ShippedHook:
-    """The variables that it reads all begin with `prefix`. `assigns`: it also moves floating addresses."""
+    """Describes a built-in DNS hook.
+
+    `needs` lists its required variables and `takes` its optional ones, without their common `prefix`. `assigns` is true
+    if it can also move floating addresses.
+    """
 
     prefix: str
     needs: tuple[str, ...]
@@ -38,14 +42,14 @@ SHIPPED_HOOKS = {
 
 
 def parse_env_file(text: str) -> dict[str, str]:
-    """Of a file as a shell or Docker reads it. Raises ValueError, which never shows a value."""
-    found = {}
+    """Parses NAME=VALUE lines in shell or Docker syntax. Raises ValueError, which never shows a value."""
+    variables = {}
     for number, line in enumerate(map(str.strip, text.splitlines()), start=1):
         if line and not line.startswith("#"):
             if (match := re.fullmatch(r"(?:export\s+)?([A-Za-z_]\w*)\s*=\s*(['\"]?)(.*)\2", line, re.ASCII)) is None:
                 raise ValueError(f"line {number} is not NAME=VALUE")
-            found[match[1]] = match[3]
-    return found
+            variables[match[1]] = match[3]
+    return variables
 
 
 class _DnsName(Text):
@@ -86,9 +90,9 @@ def check_hook_env(shipped: str, env: bytes, at: KeyPath) -> None:
     try:
         given = parse_env_file(env.decode(errors="replace"))
     except ValueError:
-        return  # the field says so
-    known = [hook.prefix + each for each in (*hook.needs, *hook.takes)]
-    if missing := [each for each in known[: len(hook.needs)] if not given.get(each)]:
+        return  # the field's own check reports this
+    known = [hook.prefix + variable for variable in (*hook.needs, *hook.takes)]
+    if missing := [variable for variable in known[: len(hook.needs)] if not given.get(variable)]:
         at["env"].refuse(f"the hook {shipped} needs {' and '.join(missing)}")
     for name in given:
         if name.startswith(hook.prefix) and name not in known:
@@ -103,7 +107,8 @@ def _settle(address: ClusterAddress) -> None:
         address.ttl_s = address.ttl_s or TTL_S_DEFAULT
 
 
-HOOK, HOOK_ABOUT = Text(rule=_hook_problem), f"{', '.join(SHIPPED_HOOKS)}, or a program on the voters"
+HOOK = Text(rule=_hook_problem)
+HOOK_ABOUT = f"{', '.join(SHIPPED_HOOKS)}, or a program on the voters"
 HOOK_ENV = Field(
     "env",
     "sealed_env",

@@ -1,4 +1,4 @@
-"""Describes a deploy that puts an older commit over a newer one. The leader knows that by dates, the client by Git."""
+"""Describes a deploy that replaces a commit with an older one. The leader compares dates; the client asks Git."""
 
 from __future__ import annotations
 

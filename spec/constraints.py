@@ -1,8 +1,8 @@
-"""Placement constraints: `node.labels.disk == ssd`, as in Compose files for Docker Swarm.
+"""Parses and evaluates Docker Swarm's placement constraints, such as `node.labels.disk == ssd`.
 
-Syntax: KEY OPERATOR VALUE; the operator is `==` or `!=`. Keys: node.id, node.hostname, node.role (voter,
-worker; manager means voter), node.platform.os, node.platform.arch, node.labels.NAME. A label that a node
-does not have equals nothing, so `!=` holds for it. All constraints of a service must hold.
+The syntax is KEY OPERATOR VALUE, where the operator is `==` or `!=`. The keys are node.id, node.hostname, node.role
+(voter or worker; manager means voter), node.platform.os, node.platform.arch and node.labels.NAME. A missing label
+equals no value, so `!=` holds for it. All constraints of a service must hold.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ LABEL_PREFIX = "node.labels."
 KEYS = ("node.id", "node.hostname", "node.role", "node.platform.os", "node.platform.arch")
 ROLES = {"voter": "voter", "manager": "voter", "worker": "worker"}
 OPERATING_SYSTEM = "linux"  # the only one that fairwayd runs on
-ARCHITECTURES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64"}  # as people write them
+ARCHITECTURES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64"}  # common aliases
 
 _FORM = re.compile(r"(?P<key>[^\s=!]+)\s*(?P<operator>==|!=)\s*(?P<value>.*)", re.DOTALL)
 _LABEL = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._/-]*[A-Za-z0-9])?")
@@ -37,20 +37,21 @@ class Constraint:
         return self.accepts(values_of(self.key, node))
 
     def accepts(self, values: Container[str]) -> bool:
-        """The same, of a host that has these values for the key."""
+        """Returns whether a host with these values for the key satisfies the constraint."""
         return (self.value in values) == self.equal
 
     def refusal(self) -> str:
-        """Why a host that it does not allow is not taken: "does not match node.labels.disk == ssd"."""
+        """Returns the reason for rejecting a host, such as "does not match node.labels.disk == ssd"."""
         return f"does not match {self}"
 
 
 def parse(text: str) -> Constraint:
-    """One constraint. Raises ValueError with what is wrong and an example."""
+    """Parses one constraint. Raises ValueError with the problem and an example."""
     found = _FORM.fullmatch(text.strip())
     if found is None:
         raise _refused(text, "it is not of the form KEY == VALUE or KEY != VALUE")
-    key, value = found["key"], found["value"]
+    key = found["key"]
+    value = found["value"]
     if problem := _key_problem(key):
         raise _refused(text, problem)
     if not value:
@@ -69,13 +70,13 @@ def parse(text: str) -> Constraint:
 
 
 def check_key(key: str) -> None:
-    """Raises ValueError where hosts have no such property."""
+    """Raises ValueError if `key` is not a host property."""
     if problem := _key_problem(key):
         raise ValueError(f"{key!r} is not a property of hosts: {problem}")
 
 
 def first_refusal(constraints: Iterable[Constraint], node: objects.Node) -> str | None:
-    """None where all hold for `node`; else why not."""
+    """Describes the first constraint that `node` violates, or returns None if all hold."""
     for constraint in constraints:
         if not constraint.allows(node):
             return constraint.refusal()
@@ -92,7 +93,7 @@ def _key_problem(key: str) -> str:
 
 
 def values_of(key: str, node: objects.Node) -> tuple[str, ...]:
-    """What a host has for a key: nothing for a label that it does not have."""
+    """Returns the host's values for a key. A missing label has none."""
     if key.startswith(LABEL_PREFIX):
         name = key.removeprefix(LABEL_PREFIX)
         return (node.meta.labels[name],) if name in node.meta.labels else ()
@@ -112,4 +113,4 @@ def _refused(text: str, why: str) -> ValueError:
 
 
 constraint_problem = read_by(parse)
-key_problem = read_by(check_key)  # of a property of hosts
+key_problem = read_by(check_key)  # validates the name of a host property

@@ -1,11 +1,11 @@
-"""Files as people save them: bytes to text."""
+"""Decodes text files in the encodings that editors commonly use."""
 
 from __future__ import annotations
 
 import codecs
 from pathlib import Path
 
-# Longer marks first: that of UTF-32 begins with that of UTF-16.
+# The UTF-32 byte order mark starts with the UTF-16 one, so it must be tried first.
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),
@@ -16,7 +16,7 @@ _MARKS = (
 
 
 class NotText(ValueError):
-    """The bytes are no text in a known encoding; the message names the cause, `line` counts from 1."""
+    """Reports content that cannot be read as text. `line` counts from 1, and is 0 if the file is too large."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)
@@ -24,19 +24,20 @@ class NotText(ValueError):
 
 
 def read_text(path: Path, bytes_max: int) -> str:
-    """The text of a file, whatever the locale says. Raises NotText, also where it is too large, and OSError."""
+    """Reads a text file regardless of the locale. Raises OSError, or NotText if it is undecodable or too large."""
     with path.open("rb") as file:
         return decoded(file.read(bytes_max + 1), bytes_max)
 
 
 def decoded(data: bytes, bytes_max: int) -> str:
-    """UTF-8, or UTF-16 and UTF-32 as editors on Windows save them."""
+    """Decodes UTF-8, or the UTF-16 and UTF-32 that Windows editors write. Raises NotText."""
     if len(data) > bytes_max:
         raise NotText(0, f"the file is larger than {bytes_max} bytes")
     encoding = "utf-8"
     for mark, name in _MARKS:
         if data.startswith(mark):
-            data, encoding = data[len(mark) :], name
+            data = data[len(mark) :]
+            encoding = name
             break
     else:
         if data[1:2] == b"\0" != data[:1]:
@@ -54,11 +55,11 @@ def decoded(data: bytes, bytes_max: int) -> str:
 
 
 def whole(text: str) -> str:
-    """With the two halves joined by which JSON writes what is above U+FFFF. Raises ValueError where one is alone."""
+    """Joins the surrogate pairs that JSON uses above U+FFFF. Raises ValueError on a lone surrogate."""
     if text.isascii():
         return text
     try:
         return text.encode("utf-16-le", "surrogatepass").decode("utf-16-le")
     except UnicodeDecodeError:
-        half = next(each for each in text if "\ud800" <= each <= "\udfff")
-        raise ValueError(f"\\u{ord(half):04x} is half of a character, and the other half is missing") from None
+        surrogate = next(char for char in text if "\ud800" <= char <= "\udfff")
+        raise ValueError(f"\\u{ord(surrogate):04x} is half of a character, and the other half is missing") from None

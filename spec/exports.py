@@ -1,4 +1,4 @@
-"""`x-fairway.export`: what other regions may call of a service, and whether it fails over to them."""
+"""Defines `x-fairway.export`, which lets other regions call a service and lets it fail over to them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from spec.kinds import Flag, Text, TextList
 from spec.problems import KeyPath
 from spec.table import Field, Part, Table
 
-PORTS_MAX, REGIONS_MAX = 16, 64
+PORTS_MAX = 16
+REGIONS_MAX = 64
 REGION = Text(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?", "eu or us-east", what="the name of a region")
 
 TABLE = Table(
@@ -33,7 +34,7 @@ TABLE = Table(
 
 
 class _Export(Part):
-    """`true`, or its settings."""
+    """Reads either a boolean or a mapping of export settings."""
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         if not isinstance(value, dict):
@@ -47,7 +48,7 @@ class _Export(Part):
 
 
 def exported_ports(spec: objects.ServiceSpec) -> list[int]:
-    """Of a service with `export`."""
+    """Returns the TCP ports that an exported service offers to other regions."""
     declared = (port.target for port in spec.ports if port.protocol == "tcp")
     return sorted(set(spec.export.ports or ([spec.http.port] if spec.http.port else declared)))
 
@@ -57,12 +58,13 @@ def names_regions(policy: objects.Policy | objects.ServicePolicy) -> bool:
 
 
 def uses_regions(spec: objects.ServiceSpec) -> bool:
-    """Whether it takes feature level 8 to carry it out."""
+    """Returns whether the service is exported or its policy names a region. Both need feature level 8."""
     return spec.HasField("export") or names_regions(spec.policy)
 
 
 def _check_in_service(whole: Any, at: KeyPath) -> None:
-    spec, ports = whole.spec, exported_ports(whole.spec)
+    spec = whole.spec
+    ports = exported_ports(whole.spec)
     if not spec.networks:
         at.refuse("needs a network; it cannot be combined with network_mode")
     elif not 0 < len(ports) <= PORTS_MAX:

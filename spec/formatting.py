@@ -1,4 +1,4 @@
-"""Amounts and names as people read them: 512 MiB, 0.5 CPU, 4 s, web (tenant shop)."""
+"""Formats amounts and names for people: 512 MiB, 0.5 CPU, 4 s, web (tenant shop)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 
 def bytes_text(count: int) -> str:
-    """ "512 MiB", "1.5 GiB"; at most one digit after the point, cut and never rounded up."""
+    """Formats a size as "512 MiB" or "1.5 GiB", truncated to one decimal place."""
     value, unit = count, 0
     while value >= 1024 and unit < len(_UNITS) - 1:
         value //= 1024
@@ -21,13 +21,13 @@ def bytes_text(count: int) -> str:
 
 
 def cpu_text(millis: int) -> str:
-    """ "1.5 CPU" of 1500 thousandths."""
+    """Formats thousandths of a core: 1500 becomes "1.5 CPU"."""
     whole, rest = divmod(millis, 1000)
     return f"{whole}.{rest:03d}".rstrip("0") + " CPU" if rest else f"{whole} CPU"
 
 
 def duration_text(milliseconds: int) -> str:
-    """ "500 ms", "4 s", "2 min", "36 h", "365 days"."""
+    """Formats a duration as "500 ms", "4 s", "2 min", "36 h" or "365 days"."""
     if milliseconds < 1000:
         return f"{milliseconds} ms"
     if milliseconds < 120_000:
@@ -43,12 +43,12 @@ def utc_text(unix_ms: int) -> str:
 
 
 def share_text(millionths: int) -> str:
-    """ "12.5%" """
+    """Formats a share as a percentage, such as "12.5%"."""
     return f"{millionths / 10_000:g}%"
 
 
 def names_text(names: Sequence[str], noun: str, shown_max: int = 3) -> str:
-    """ "host-1 and host-2", or "7 hosts" where there are more than `shown_max`."""
+    """Lists names as "host-1 and host-2", or counts them as "7 hosts" if there are more than `shown_max`."""
     if len(names) > shown_max:
         return f"{len(names)} {noun}"
     if len(names) <= 1:
@@ -61,7 +61,7 @@ def plural(count: int, noun: str) -> str:
 
 
 def in_tenant(name: str, tenant: str) -> str:
-    """For lists that span tenants. The default tenant is left out."""
+    """Appends the tenant to a name, for lists that span tenants. Omits the default tenant."""
     return name if tenant in ("", "default") else f"{name} (tenant {tenant})"
 
 
@@ -74,17 +74,17 @@ _HINT = re.compile(rf"(?<![\w/.-])fairway (?=(?:{'|'.join(_IN_A_TENANT.split())}
 
 
 def for_tenant(text: str, tenant: str) -> str:
-    """With --tenant in the commands that a message suggests."""
+    """Adds --tenant to the commands that a message suggests."""
     return _HINT.sub(lambda _: f"fairway --tenant {shlex.quote(tenant)} ", text) if tenant else text
 
 
 def advice_in(tenant: str, text: str) -> str:
-    """The same for those who look at all tenants: the default one needs no option."""
+    """Adds --tenant to suggested commands in views of all tenants, where the default tenant needs no option."""
     return text if tenant == "default" else for_tenant(text, tenant)
 
 
 def program_text(command: Sequence[str]) -> str:
-    """For messages that viewers read: without the arguments, which may hold passwords."""
+    """Returns a command's program for messages shown to viewers. Omits the arguments, which may hold passwords."""
     return re.split(r"[\s=]", "".join(command[:1])[:80])[0]
 
 

@@ -1,6 +1,6 @@
-"""Stored kinds that are nothing but their fields: operators create, list and remove them, and other parts act on them.
+"""Defines forms: the fields of simple stored objects that operators create, list and remove.
 
-One table gives the options of `fairway KIND create` and the checks of client and daemon.
+One table supplies both the options of `fairway KIND create` and the validation in the client and the daemon.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ NAME = Text(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", what="a name; use at most 63 
 
 
 class Sealed(Text):
-    """A text in a field of bytes. The leader seals it before it is stored, and it is never shown."""
+    """Reads secret text into a bytes field. The leader seals it before storing it, and it is never shown."""
 
     def parse(self, value: Any) -> bytes:
         return text_of(value).removeprefix("\ufeff").strip().encode()
@@ -27,7 +27,7 @@ class Sealed(Text):
 
 
 class SealedLines(Sealed):
-    """The same for an option that may be repeated."""
+    """Reads a repeatable secret option, with one line per value."""
 
     def parse(self, value: Any) -> bytes:
         return b"\n".join(map(super().parse, value if isinstance(value, list) else [value]))
@@ -42,9 +42,12 @@ CA_PEM = Text(rule=_ca_problem, characters_max=65_536)
 
 
 class Form(Table):
-    """`needs`: keys that must be given. `rule` checks the fields together. `settle` sets what follows from the other
-    fields, on the leader. `warning` gives what the CLI says of one without problems, or nothing. `level`: the feature
-    level without which a leader would ignore some of its fields, or 0."""
+    """Describes the fields and validation of one kind of stored object.
+
+    `needs` lists the required keys. `rule` checks the fields against each other. `settle` fills in derived fields on
+    the leader. `warning` returns the CLI's warning about a valid object, or "". `level` returns the feature level below
+    which a leader would ignore some of the object's fields, or 0.
+    """
 
     def __init__(
         self,
@@ -56,11 +59,14 @@ class Form(Table):
         level: Callable[[Any], int] = lambda _: 0,
     ) -> None:
         super().__init__(Field("name", "meta.name", NAME, "Unique in the cluster"), *fields)
-        self.needs, self._rule, self._settle, self.warning = ("name", *needs), rule, settle, warning
+        self.needs = ("name", *needs)
+        self._rule = rule
+        self._settle = settle
+        self.warning = warning
         self.level = level
 
     def problems(self, message: Any) -> list[Problem]:
-        """Everything that is wrong with one, as client and daemon see it."""
+        """Returns all validation problems of the object. The client and the daemon both call it."""
         findings = Diagnostics()
         at = KeyPath(findings)
         for field in self.fields:
@@ -73,13 +79,13 @@ class Form(Table):
         return findings.problems
 
     def settle(self, message: Any) -> None:
-        """Before it is stored, and after `problems` has found none."""
+        """Fills in derived fields. Call it before storing the object, once `problems` has found none."""
         if self._settle is not None:
             self._settle(message)
 
 
 def table_of(place: str) -> Table:
-    """ "module:NAME"."""
+    """Imports the table named by "module:NAME"."""
     module, _, name = place.partition(":")
     found = getattr(importlib.import_module(module), name)
     assert isinstance(found, Table), place
@@ -87,7 +93,7 @@ def table_of(place: str) -> Table:
 
 
 def form_of(place: str) -> Form:
-    """The same, as spec/stored.py has it."""
+    """Imports the form named by "module:NAME", as listed in spec/stored.py."""
     found = table_of(place)
     assert isinstance(found, Form), place
     return found

@@ -1,4 +1,4 @@
-"""Fields that say how tasks are found to be well: `healthcheck`, and `x-fairway.probes`."""
+"""Defines the fields that check the health of tasks: `healthcheck` and `x-fairway.probes`."""
 
 from __future__ import annotations
 
@@ -39,20 +39,20 @@ _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
 def _test(value: Any, check: Any, at: KeyPath) -> None:
     if isinstance(value, list):
-        check.test.extend(text_of(each) for each in value)
+        check.test.extend(text_of(word) for word in value)
     elif text := text_of(value):
         check.test.extend(["CMD-SHELL", text])
 
 
 def _check_test(value: Any, at: KeyPath) -> None:
-    said = list(value)
-    if said[0] not in FORMS:
+    test = list(value)
+    if test[0] not in FORMS:
         at.refuse(f"must begin with {one_of(FORMS)}")
-    elif said[0] == "NONE" and len(said) > 1:
+    elif test[0] == "NONE" and len(test) > 1:
         at.refuse("takes nothing after NONE")
-    elif said[0] == "CMD" and len(said) < 2:
+    elif test[0] == "CMD" and len(test) < 2:
         at.refuse("has no command after CMD")
-    elif said[0] == "CMD-SHELL" and len(said) != 2:
+    elif test[0] == "CMD-SHELL" and len(test) != 2:
         at.refuse("takes one command line after CMD-SHELL")
 
 
@@ -79,13 +79,13 @@ HEALTHCHECK = Table(
 
 
 class Healthcheck(Part):
-    """With the defaults filled in; a check without `test` is the image's own, with other times."""
+    """Reads a health check and fills in Docker's defaults. Without `test`, it only adjusts the image's own check."""
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
-        said = {key: each for key, each in entries(value, at).items() if each is not None}
-        if not said or said == {"disable": False}:
+        settings = {key: setting for key, setting in entries(value, at).items() if setting is not None}
+        if not settings or settings == {"disable": False}:
             return
-        super().fill(said, message, name, at)
+        super().fill(settings, message, name, at)
         check = getattr(message, name)
         if list(check.test) == DISABLED:
             message.ClearField(name)
@@ -97,7 +97,7 @@ class Healthcheck(Part):
 
 
 def status_range(text: str) -> tuple[int, int]:
-    """ "204" -> (204, 204); "200-399" -> (200, 399). Raises ValueError."""
+    """Parses "204" as (204, 204) and "200-399" as (200, 399). Raises ValueError."""
     match = _EXPECTED.fullmatch(text)
     low, high = (int(match[1]), int(match[2] or match[1])) if match else (0, -1)
     if low > high:
@@ -132,10 +132,10 @@ def _command(name: str) -> Own:
     """Returns the kind of a command in the container: a list of words, or a line for the shell."""
 
     def fill(value: Any, probe: Any, at: KeyPath) -> None:
-        said = command(value, at) if isinstance(value, list) else [*_SHELL, text_of(value)]
-        if not any(said):
+        arguments = command(value, at) if isinstance(value, list) else [*_SHELL, text_of(value)]
+        if not any(arguments):
             at.refuse("has no command")
-        getattr(probe, name).extend(said)
+        getattr(probe, name).extend(arguments)
 
     def check(value: Any, at: KeyPath) -> None:
         if len(value) > WORDS_MAX or any(len(word) > 4096 for word in value):
@@ -198,11 +198,11 @@ _PRIMARY_PROBE = Table(
 
 class _Probe(Part):
     def check(self, value: Any, at: KeyPath) -> None:
-        ways = [name for name in WAYS[:3] if value.HasField(name)] + ["exec"] * bool(value.exec)
-        if len(ways) != 1:
+        methods = [name for name in WAYS[:3] if value.HasField(name)] + ["exec"] * bool(value.exec)
+        if len(methods) != 1:
             at.refuse(f"needs exactly one of {', '.join(WAYS)}")
-        elif ways != ["exec"] and not getattr(value, ways[0]).port:
-            at[ways[0]].refuse("needs port")
+        elif methods != ["exec"] and not getattr(value, methods[0]).port:
+            at[methods[0]].refuse("needs port")
         elif value.hand_over and self.table is not _PRIMARY_PROBE:
             at["hand_over"].refuse("is only for the primary probe")
         super().check(value, at)

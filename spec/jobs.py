@@ -1,4 +1,4 @@
-"""Fields that say what kind of service it is: replicated, global, stateful, or a job."""
+"""Defines the fields that make a service replicated, global, stateful, or a job."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.table import Field, Part, Table
 
-JOB_TRIES_MAX = 3  # of a task of a job after its first, where the file does not say
+JOB_TRIES_MAX = 3  # default number of retries for a job's task
 PARALLELISM_MAX = 10_000
 KEEP_MAX = 100
 MODES = {
@@ -29,7 +29,7 @@ _UNORDERED = Choice({"ordered": False, "unordered": True})
 
 
 def _stateful(value: Any, spec: Any, at: KeyPath) -> None:
-    """true, or a mapping with `order` and `restart`."""
+    """Reads `stateful`, which is a boolean or a mapping with `order` and `restart`."""
     if isinstance(value, dict):
         for key in value.keys() - {"order", "restart"}:
             at[key].refuse("is not supported by Fairway")
@@ -144,7 +144,7 @@ KIND = (
 
 
 def settle_job(spec: Any, said: Any, at: KeyPath) -> None:
-    """A job's tasks are tried again when they fail, a few times unless the file says otherwise."""
+    """Applies a job's restart defaults: failed tasks are retried JOB_TRIES_MAX times unless the file overrides it."""
     if spec.kind not in JOBS:
         return
     policy = entries(entries(said.get("deploy"), at).get("restart_policy"), at)

@@ -1,7 +1,7 @@
-"""Kinds of values: how one is read, what it may be, what it is called in a plan, and its part of the JSON schema.
+"""Defines value types ("kinds"), each with its parsing, validation, display in plans, and JSON schema.
 
-A kind reads what `docker-compose config` would print: texts, numbers, lists and mappings in their long forms. It writes
-into a field of a protobuf message, and checks that field again wherever the message comes from.
+A kind reads what `docker-compose config` would print: strings, numbers, lists and mappings in their long forms. It
+writes the value into a protobuf field, and validates that field separately, since a message may not come from a file.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from spec import formatting, values
 from spec.problems import KeyPath
 
 Schema = dict[str, Any]
-# What is wrong with a value, in words; empty where nothing is.
+# A rule returns an error message, or "" if the value is valid.
 Rule = Callable[[Any], str]
 
-LABEL_CHARACTERS_MAX = 60  # of a value in a plan
+LABEL_CHARACTERS_MAX = 60  # for a value shown in a plan
 
 
 def read_by(read: Callable[[str], object]) -> Rule:
-    """The rule that `read` takes a text without a ValueError."""
+    """Returns a rule that calls `read` and reports its ValueError, if any."""
 
     def problem(text: str) -> str:
         try:
@@ -37,7 +37,7 @@ _KIND_SCHEMA: Schema = {"type": ["string", "number", "boolean", "null"]}
 
 
 class Kind:
-    """One value in one field. Kinds of lists, mappings and messages override `fill`."""
+    """Reads, validates and displays one scalar field. Kinds for lists, mappings and messages override `fill`."""
 
     schema = _KIND_SCHEMA
 
@@ -45,18 +45,18 @@ class Kind:
         self.rule = rule
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
-        """Reads `value` of the file into the field `name` of `message`."""
+        """Reads `value` from the file into the field `name` of `message`."""
         try:
             setattr(message, name, self.parse(value))
         except ValueError as error:
             at.refuse(str(error))
 
     def parse(self, value: Any) -> Any:
-        """Raises ValueError with a sentence."""
+        """Converts a value from the file to its stored form. Raises ValueError with a message for the user."""
         return text_of(value)
 
     def check(self, value: Any, at: KeyPath) -> None:
-        """`value` as the message has it."""
+        """Validates a value as it is stored in the protobuf message."""
         if self.rule is not None and (problem := self.rule(value)):
             at.refuse(problem)
 
@@ -64,7 +64,7 @@ class Kind:
         return shortened(str(value))
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        """`old` and `new`: None where the field is not set."""
+        """Describes a change for a plan. `old` or `new` is None if the field is unset."""
         return [f"{label} {self._or_none(old)} -> {self._or_none(new)}"]
 
     def _or_none(self, value: Any) -> str:
@@ -72,7 +72,7 @@ class Kind:
 
 
 class Text(Kind):
-    """A text. `form`: the pattern it matches as a whole, and `like`: an example of one that does."""
+    """Reads a string. `form` is a pattern that all of it must match, and `like` an example for error messages."""
 
     def __init__(
         self,
@@ -85,7 +85,9 @@ class Text(Kind):
     ) -> None:
         super().__init__(rule)
         self._form = re.compile(form) if form else None
-        self._like, self._what, self._characters_max = like, what, characters_max
+        self._like = like
+        self._what = what
+        self._characters_max = characters_max
 
     def check(self, value: Any, at: KeyPath) -> None:
         if len(value) > self._characters_max:
@@ -121,11 +123,12 @@ class Flag(Kind):
 
 
 class Amount(Kind):
-    """A whole number of the message's own unit, within bounds. 0 in a message says nothing, and is never checked."""
+    """Reads a bounded integer in the field's unit. In a message, 0 normally means unset and is not validated."""
 
     def __init__(self, low: int, high: int, rule: Rule | None = None) -> None:
         super().__init__(rule)
-        self._low, self._high = low, high
+        self._low = low
+        self._high = high
 
     def parse(self, value: Any) -> int:
         number = self.number(text_of(value).strip())
@@ -134,7 +137,7 @@ class Amount(Kind):
         return number
 
     def number(self, text: str) -> int:
-        """Raises ValueError with a sentence."""
+        """Converts text to a number in the field's unit. Raises ValueError with a message for the user."""
         raise NotImplementedError
 
     def check(self, value: Any, at: KeyPath) -> None:
@@ -169,7 +172,7 @@ _DURATION_SCHEMA: Schema = {"type": ["string", "integer"], "description": 'like 
 
 
 class Duration(Amount):
-    """ "1m30s" in milliseconds, or another unit."""
+    """Reads a duration such as "1m30s", in units of `unit_ms` milliseconds."""
 
     schema = _DURATION_SCHEMA
 
@@ -188,7 +191,7 @@ _SIZE_SCHEMA: Schema = {"type": ["integer", "string"], "description": 'A size in
 
 
 class Size(Amount):
-    """ "64m" in bytes. `zero`: 0 in a file says nothing either, as in Docker, whatever `low` is."""
+    """Reads a size such as "64m" as bytes. With `zero`, 0 means unset, as in Docker, regardless of `low`."""
 
     schema = _SIZE_SCHEMA
 
@@ -210,13 +213,14 @@ _NUMBER_SCHEMA: Schema = {"type": ["number", "string"]}
 
 
 class Scaled(Amount):
-    """A number or a share in the message's own unit, by a function for each direction."""
+    """Reads a number or percentage as a scaled integer. `number` parses it and `shown` formats it."""
 
     schema = _NUMBER_SCHEMA
 
     def __init__(self, number: Callable[[str], int], shown: Callable[[int], str], high: int, *, low: int = 0) -> None:
         super().__init__(low, high)
-        self._number, self._shown = number, shown
+        self._number = number
+        self._shown = shown
 
     def number(self, text: str) -> int:
         return self._number(text)
@@ -226,11 +230,12 @@ class Scaled(Amount):
 
 
 class Choice(Kind):
-    """A word for each value of an enumeration, or of a flag."""
+    """Maps a fixed set of words to the values of an enum or a flag."""
 
     def __init__(self, choices: Mapping[str, Any], *, hints: Mapping[str, str] | None = None) -> None:
         super().__init__()
-        self.choices, self._hints = dict(choices), hints or {}
+        self.choices = dict(choices)
+        self._hints = hints or {}
         self.schema = word_of(choices)
         self._shown = {value: word for word, value in reversed(self.choices.items())}
 
@@ -253,32 +258,34 @@ class Choice(Kind):
 
 
 class TextList(Kind):
-    """A list of texts, each of the kind `each`."""
+    """Reads a list of scalars of the kind `each`, dropping duplicates."""
 
     def __init__(self, each: Kind | None = None, *, count_max: int = 256, what: str = "entries") -> None:
         super().__init__()
-        self._each, self._count_max, self._what = each or Text(), count_max, what
+        self._each = each or Text()
+        self._count_max = count_max
+        self._what = what
         self.schema = {"anyOf": [self._each.schema, {"type": "array", "items": self._each.schema}]}
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         target = getattr(message, name)
-        known = set(target)
-        for place, each in elements(value, at, single=True):
+        seen = set(target)
+        for place, item in elements(value, at, single=True):
             try:
-                found = self._each.parse(each)
+                parsed = self._each.parse(item)
             except ValueError as error:
                 place.refuse(str(error))
             else:
-                if found not in known:
-                    known.add(found)
-                    target.append(found)
+                if parsed not in seen:
+                    seen.add(parsed)
+                    target.append(parsed)
 
     def check(self, value: Any, at: KeyPath) -> None:
         if len(value) > self._count_max:
             at.refuse(f"has {len(value)} {self._what}; the limit is {self._count_max}")
             return
-        for index, each in enumerate(value):
-            self._each.check(each, at[index])
+        for index, item in enumerate(value):
+            self._each.check(item, at[index])
 
     def words(self, value: Any) -> str:
         return shortened(", ".join(map(self._each.words, value)))
@@ -291,7 +298,7 @@ _WORDS_SCHEMA: Schema = {"anyOf": [{"type": ["string", "null"]}, {"type": "array
 
 
 class Words(Kind):
-    """A command: a list of words, or a text that is split as a shell splits it. In a StringList, absent for null."""
+    """Reads a command into a StringList, from a list or a string with shell quoting. Null leaves it unset."""
 
     schema = _WORDS_SCHEMA
 
@@ -322,7 +329,7 @@ _PAIRS_SCHEMA: Schema = {
 
 
 class Pairs(Kind):
-    """Names with values: a mapping, or a list of "name=value". `rule` takes a name, `value_rule` a value."""
+    """Reads a mapping or a list of "name=value". `rule` validates the names and `value_rule` the values."""
 
     schema = _PAIRS_SCHEMA
 
@@ -336,12 +343,10 @@ class Pairs(Kind):
         value_required: bool = False,
     ) -> None:
         super().__init__(rule)
-        self._value_rule, self._count_max, self._secret, self._value_required = (
-            value_rule,
-            count_max,
-            secret,
-            value_required,
-        )
+        self._value_rule = value_rule
+        self._count_max = count_max
+        self._secret = secret
+        self._value_required = value_required
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         target = getattr(message, name)
@@ -367,14 +372,14 @@ class Pairs(Kind):
         return shortened(", ".join(f"{key}={value[key]}" for key in sorted(value)))
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        """`environment LOG: info -> debug`, `... added`, `... removed`. Values that look secret are not shown."""
+        """Describes each changed entry, as in `environment LOG: info -> debug`. Hides values that look secret."""
         was, now = old or {}, new or {}
         reasons = []
         for key in sorted({*was, *now}):
             before, after = was.get(key), now.get(key)
             if before == after:
                 continue
-            hidden = self._secret is not None and any(self._secret(key, each or "") for each in (before, after))
+            hidden = self._secret is not None and any(self._secret(key, text or "") for text in (before, after))
             if before is None:
                 reasons.append(f"{label} {key} added" + ("" if hidden else f": {quoted(after)}"))
             elif after is None:
@@ -386,7 +391,7 @@ class Pairs(Kind):
 
 
 class Own(Kind):
-    """A kind with functions of its own: for keys that say several things, or the same thing in several forms."""
+    """Delegates to custom functions, for keys that set several fields or accept several forms."""
 
     def __init__(
         self,
@@ -396,10 +401,15 @@ class Own(Kind):
         schema: Schema | None = None,
         none: str = "none",
     ) -> None:
-        """`fill` gets the message that holds the field, or the whole one where the field has no target. `none`: what
-        plans call a field that is not set."""
+        """Stores the functions, and `none`, the text that plans show for an unset field.
+
+        `fill` receives the message that holds the field, or the table's message if the field has no target.
+        """
         super().__init__()
-        self._fill, self._check, self._words, self._none = fill, check, words, none
+        self._fill = fill
+        self._check = check
+        self._words = words
+        self._none = none
         self.schema = schema if schema is not None else Kind.schema
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
@@ -420,7 +430,7 @@ class Own(Kind):
 
 
 def ignored(why: str) -> Own:
-    """A key that Compose files have and that changes nothing here: the person who wrote it is told."""
+    """Returns a kind that accepts a Compose key and warns that it has no effect."""
 
     def fill(value: Any, message: Any, at: KeyPath) -> None:
         if value:
@@ -434,12 +444,12 @@ def yes_or_no(value: Any) -> str:
 
 
 def word_of(choices: Iterable[str]) -> Schema:
-    """One of these words, or what has a variable in it."""
+    """Returns a schema that accepts one of the choices, or a string that contains a variable."""
     return {"anyOf": [{"enum": [*choices]}, {"type": "string", "pattern": r"\$"}]}
 
 
 def text_of(value: Any) -> str:
-    """One value as the text that it was written as. Raises ValueError for lists and mappings."""
+    """Converts a scalar back to text. Raises ValueError for lists and mappings."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, dict | list):
@@ -450,11 +460,11 @@ def text_of(value: Any) -> str:
 
 
 def elements(value: Any, at: KeyPath, *, single: bool = False) -> Iterable[tuple[KeyPath, Any]]:
-    """The elements of a list with their places; with `single`, one value is a list of one."""
+    """Returns the key path and value of each list element. With `single`, a scalar counts as a list of one."""
     if value is None:
         return []
     if isinstance(value, list):
-        return [(at[index], each) for index, each in enumerate(value)]
+        return [(at[index], item) for index, item in enumerate(value)]
     if single and not isinstance(value, dict):
         return [(at, value)]
     at.refuse("must be a list")
@@ -462,7 +472,7 @@ def elements(value: Any, at: KeyPath, *, single: bool = False) -> Iterable[tuple
 
 
 def entries(value: Any, at: KeyPath) -> Mapping[str, Any]:
-    """The entries of a mapping; none for null."""
+    """Returns the value if it is a mapping. Otherwise returns {}, and reports a problem unless it is null."""
     if isinstance(value, dict):
         return value
     if value is not None:
@@ -471,25 +481,25 @@ def entries(value: Any, at: KeyPath) -> Mapping[str, Any]:
 
 
 def pairs(value: Any, at: KeyPath) -> list[tuple[KeyPath, str, str | None]]:
-    """(place, name, value) of a mapping or a list of "name=value"; None where there is no value."""
-    listed = isinstance(value, list)
+    """Returns (key path, name, value or None) for each entry of a mapping or a list of "name=value"."""
+    is_list = isinstance(value, list)
     found = []
-    for key, each in enumerate(value) if listed else entries(value, at).items():
+    for key, item in enumerate(value) if is_list else entries(value, at).items():
         try:
-            text = text_of(each)
+            text = text_of(item)
         except ValueError as error:
             at[key].refuse(str(error))
             continue
-        name, equals, rest = text.partition("=") if listed else (str(key), each is not None, text)
+        name, equals, rest = text.partition("=") if is_list else (str(key), item is not None, text)
         found.append((at[key], name, rest if equals else None))
     return found
 
 
 def command(value: Any, at: KeyPath) -> list[str]:
-    """The words of a command line or of a list."""
+    """Returns the words of a command that is given as a string or a list."""
     try:
         if isinstance(value, list):
-            return [text_of(each) for each in value]
+            return [text_of(word) for word in value]
         return values.words(text_of(value))
     except ValueError as error:
         at.refuse(str(error))
@@ -497,7 +507,7 @@ def command(value: Any, at: KeyPath) -> list[str]:
 
 
 def one_of(names: Iterable[str]) -> str:
-    """ "a, b or c" """
+    """Joins names as "a, b or c"."""
     *others, last = names
     return f"{', '.join(others)} or {last}" if others else last
 
@@ -512,7 +522,7 @@ def quoted(text: str | None) -> str:
 
 
 def set_changes(label: str, old: Any, new: Any, shown: Callable[[Any], str]) -> list[str]:
-    """What has left a list, and what has come; `shown`: one element in words."""
-    was, now = ({shown(each) for each in side or ()} for side in (old, new))
-    removed = [f"{label} {each} removed" for each in sorted(was - now)]
-    return removed + [f"{label} {each} added" for each in sorted(now - was)]
+    """Describes the elements removed from and added to a list. `shown` formats one element."""
+    was, now = ({shown(item) for item in side or ()} for side in (old, new))
+    removed = [f"{label} {item} removed" for item in sorted(was - now)]
+    return removed + [f"{label} {item} added" for item in sorted(now - was)]

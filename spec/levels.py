@@ -29,7 +29,7 @@ from spec.volumes.storage import is_tracked
 
 FIRST_NEW_FIELD = 40  # in every message of proto/http.proto
 
-# First and last number of the fields that came with the level.
+# The first and last field numbers that COMPOSE_LEVEL added to each message.
 _FIELDS: dict[str, tuple[int, int]] = {
     "ServiceSpec": (70, 79),
     "ContainerSpec": (90, 99),
@@ -40,18 +40,21 @@ _FIELDS: dict[str, tuple[int, int]] = {
 
 
 def says_compose(spec: objects.ServiceSpec) -> bool:
-    """Whether it takes COMPOSE_LEVEL to carry it out."""
+    """Returns whether the service sets a field that needs COMPOSE_LEVEL."""
     parts: list[Message] = [spec, spec.container, *spec.container.mounts, *spec.depends_on, *spec.ports]
     return any(_says(part) for part in parts)
 
 
 def says_storage(spec: objects.ServiceSpec) -> bool:
-    """Whether it takes STORAGE_LEVEL to carry it out."""
+    """Returns whether the service mounts a file system that needs STORAGE_LEVEL."""
     return any(mount.file_system in STORAGE_LEVEL_FILE_SYSTEMS for mount in spec.container.mounts)
 
 
 def has_hostname_template(spec: objects.ServiceSpec) -> bool:
-    """Whether it takes DATA_LEVEL to carry it out. Older hosts pass on templates in variables as they always have."""
+    """Returns whether the host name is a template, which needs DATA_LEVEL.
+
+    Templates in variables need no level: older hosts pass them on unchanged, as they always have.
+    """
     return "{{" in spec.container.hostname
 
 
@@ -61,7 +64,7 @@ def _says(part: Message) -> bool:
 
 
 def has_new_keys(message: Message) -> bool:
-    """Of an Http, or a part of one."""
+    """Returns whether an Http message, or any part of it, sets a field numbered FIRST_NEW_FIELD or higher."""
     for field, value in message.ListFields():
         if field.number >= FIRST_NEW_FIELD:
             return True
@@ -72,7 +75,7 @@ def has_new_keys(message: Message) -> bool:
     return False
 
 
-# Each row has a level, a plural for messages, and whether a service uses it.
+# Each row has a level, the feature's name as a plural phrase, and a test of whether a service uses it.
 _OF_SERVICES: tuple[tuple[int, str, Callable[[objects.ServiceSpec], object]], ...] = (
     (WORKLOADS_LEVEL, "secrets and configs", lambda spec: spec.container.files),
     (COMPOSE_LEVEL, "routes and the mesh", lambda spec: spec.HasField("http")),
@@ -103,7 +106,7 @@ _OF_VOLUMES: tuple[tuple[int, str, Callable[[VolumeSpec], object]], ...] = (
 
 
 def levels_needed(app: AppSpec) -> Iterator[tuple[int, str]]:
-    """Yields each level that the app needs, with a plural that says what needs it."""
+    """Yields each level that the app needs, with the name of the feature as a plural phrase."""
     yield from ((level, what) for level, what, uses in _OF_SERVICES if any(map(uses, app.services.values())))
     yield from ((level, what) for level, what, uses in _OF_VOLUMES if any(map(uses, app.volumes.values())))
     if app.roll_back_on_failure:

@@ -1,4 +1,4 @@
-"""Fields of what runs before a container and beside it: `post_start`, `pre_stop` and `x-fairway.init_tasks`."""
+"""Defines the lifecycle fields: `post_start`, `pre_stop` and `x-fairway.init_tasks`."""
 
 from __future__ import annotations
 
@@ -51,9 +51,9 @@ class _Hooks(Parts):
 
 class _InitTasks(Parts):
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
-        for index, each in enumerate(value if isinstance(value, list) else ()):
-            if isinstance(each, dict) and not any(
-                text_of(each.get(key) and "set") for key in ("image", "command", "entrypoint")
+        for index, task in enumerate(value if isinstance(value, list) else ()):
+            if isinstance(task, dict) and not any(
+                text_of(task.get(key) and "set") for key in ("image", "command", "entrypoint")
             ):
                 at[index].refuse("needs an image or a command; without them it would be the service itself")
         super().fill(value, message, name, at)

@@ -1,4 +1,4 @@
-"""The field `logging`: what is kept of what tasks write, and where it is sent."""
+"""Defines `logging`, which sets how much task output is kept and where it is sent."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from spec.problems import KeyPath
 from spec.table import Field, Part, Table
 
 _FILES = objects.Logging.DRIVER_FILES
-# Docker's two drivers that write files on the host are one here; the format of the files is Fairway's.
+# Both of Docker's file drivers map to one driver, which writes Fairway's own format.
 DRIVERS = {"json-file": _FILES, "local": _FILES, "none": objects.Logging.DRIVER_NONE, **log_receivers.DRIVERS}
 _LABELLED = "`fairway logs` shows the task of each line"
 _WAITS = "tasks wait if the log cannot be written fast enough"
@@ -48,7 +48,7 @@ def _driver(value: Any, logging: Any, at: KeyPath) -> None:
 
 
 def _sent(value: Any, logging: Any, at: KeyPath) -> None:
-    """An option of a receiver, by its own name."""
+    """Stores a log receiver's option under the key that it has in the file."""
     logging.options[str(at.path[-1])] = text_of(value)
 
 
@@ -102,17 +102,17 @@ LOGGING = Table(
 
 class _Logging(Part):
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
-        said = entries(value, at)
-        driver = text_of(said.get("driver"))
-        options = entries(said.get("options"), at["options"])
+        settings = entries(value, at)
+        driver = text_of(settings.get("driver"))
+        options = entries(settings.get("options"), at["options"])
         kept = {
-            key: each
-            for key, each in options.items()
+            key: option
+            for key, option in options.items()
             if driver != "none" and (driver in log_receivers.DRIVERS or key not in log_receivers.ALL_OPTIONS)
         }
         for key in options.keys() - kept.keys():
             at["options"][key].warn(f"has no effect with the driver {driver or 'json-file'}")
-        super().fill({**said, "options": kept}, message, name, at)
+        super().fill({**settings, "options": kept}, message, name, at)
 
     def check(self, value: Any, at: KeyPath) -> None:
         super().check(value, at)

@@ -1,4 +1,4 @@
-"""`x-fairway.metrics`: where the tasks of a service serve metrics of their own."""
+"""Defines `x-fairway.metrics`, the endpoint at which a service's tasks serve their own metrics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fields of what a service's tasks see of the network: ports, networks, names."""
+"""Defines the network fields of a service: ports, networks and DNS."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ from spec.problems import KeyPath
 from spec.table import Field
 
 PROTOCOLS = ("tcp", "udp", "sctp")
-PORTS_MAX = 1000  # of one service
-NETWORKS_MAX = 256  # the same
+PORTS_MAX = 1000  # per service
+NETWORKS_MAX = 256  # per service
 HOST_GATEWAY = "host-gateway"
 DEFAULT_NETWORK = "default"
 NAME_SERVERS_MAX = 3
@@ -36,7 +36,7 @@ SEARCH_DOMAINS_MAX = 6
 FLOATING_MAX = 8
 MODES = {"ingress": objects.PortSpec.MODE_INGRESS, "host": objects.PortSpec.MODE_HOST}
 ENDPOINT_MODES = {"vip": objects.ENDPOINT_MODE_VIP, "dnsrr": objects.ENDPOINT_MODE_DNSRR}
-ANY_PORT = (32_768, 60_999)  # as Linux gives them out itself (ip_local_port_range)
+ANY_PORT = (32_768, 60_999)  # Linux's default ephemeral ports (ip_local_port_range)
 _PORT_KEYS = frozenset({"target", "published", "protocol", "mode", "host_ip", "name", "app_protocol"})
 _LABEL = r"[A-Za-z0-9_](?:[A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 DNS_NAME = rf"(?=.{{1,253}}$){_LABEL}(?:\.{_LABEL})*"
@@ -44,16 +44,16 @@ _PORT_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,60}[A-Za-z0-9])?")
 
 
 def clash(one: objects.PortSpec, other: objects.PortSpec) -> bool:
-    """Whether both publish one port at an address that both mean."""
+    """Returns whether both publish the same port on overlapping addresses."""
     if one.published_last or other.published_last:
-        return False  # there will be others
+        return False  # another port of the range can be chosen
     if not one.published or (one.published, one.protocol) != (other.published, other.protocol):
         return False
     return one.host_ip == other.host_ip or not one.host_ip or not other.host_ip
 
 
 def port_words(port: objects.PortSpec) -> str:
-    """ "8080 to 80/tcp" """
+    """Formats a port, such as "8080 to 80/tcp"."""
     where = f" at {port.host_ip}" if port.host_ip else ""
     where += " of the task's host" if port.mode == objects.PortSpec.MODE_HOST else ""
     number = f"{port.published}-{port.published_last}" if port.published_last else str(port.published)
@@ -73,16 +73,16 @@ def address_problem(text: str) -> str:
 
 
 def _ports(value: Any, spec: Any, at: KeyPath) -> None:
-    known = {port.SerializeToString() for port in spec.ports}
-    for place, each in elements(value, at):
+    seen = {port.SerializeToString() for port in spec.ports}
+    for place, entry in elements(value, at):
         try:
-            found = _port(each if isinstance(each, dict) else {"target": each}, place)
+            ports = _port(entry if isinstance(entry, dict) else {"target": entry}, place)
         except ValueError as error:
             place.refuse(str(error))
             continue
-        for port in found:
-            if (content := port.SerializeToString()) not in known:
-                known.add(content)
+        for port in ports:
+            if (content := port.SerializeToString()) not in seen:
+                seen.add(content)
                 place.became("ports", len(spec.ports))
                 spec.ports.append(port)
 
@@ -108,7 +108,9 @@ def _port(value: dict[str, Any], at: KeyPath) -> list[objects.PortSpec]:
             common.host_ip = "127.0.0.1"
     if len(targets) == 1 and (len(published) > 1 or (host_ip and not published)):
         first, last = (published[0], published[-1]) if published else ANY_PORT
-        common.target, common.published, common.published_last = targets[0], first, last
+        common.target = targets[0]
+        common.published = first
+        common.published_last = last
         return [common]
     if not published:
         if common.mode == objects.PortSpec.MODE_HOST:
@@ -126,26 +128,26 @@ def _port(value: dict[str, Any], at: KeyPath) -> list[objects.PortSpec]:
 
 
 def _expose(value: Any, spec: Any, at: KeyPath) -> None:
-    """Ports that are balanced on the service's virtual address and not published."""
-    for place, each in elements(value, at):
-        text, slash, protocol = text_of(each).partition("/")
+    """Reads `expose`: ports that are load-balanced on the service's virtual IP but not published."""
+    for place, entry in elements(value, at):
+        text, slash, protocol = text_of(entry).partition("/")
         protocol = protocol.lower() if slash else "tcp"
         known = {(port.protocol, port.target) for port in spec.ports}
         try:
-            found = port_range(text)
+            targets = port_range(text)
         except ValueError as error:
             place.refuse(str(error))
             continue
-        for target in found:
+        for target in targets:
             if (protocol, target) not in known:
                 place.became("ports", len(spec.ports))
                 spec.ports.add(protocol=protocol, target=target)
 
 
 def port_range(text: str) -> list[int]:
-    """ "8000-8002" -> [8000, 8001, 8002]. Raises ValueError."""
+    """Parses "8000-8002" as [8000, 8001, 8002]. Raises ValueError."""
     first, dash, last = text.strip().partition("-")
-    numbers = [int(each) if each.isascii() and each.isdigit() else 0 for each in (first, last if dash else first)]
+    numbers = [int(part) if part.isascii() and part.isdigit() else 0 for part in (first, last if dash else first)]
     if not all(0 < number < 65_536 for number in numbers):
         raise ValueError(f"{text!r} is not a port between 1 and 65535")
     if numbers[1] < numbers[0] or numbers[1] - numbers[0] >= PORTS_MAX:
@@ -213,19 +215,21 @@ _WITHOUT_EFFECT = {
 
 def _networks(value: Any, spec: Any, at: KeyPath) -> None:
     if isinstance(value, list):
-        value = {text_of(each): None for each in value}
+        value = {text_of(entry): None for entry in value}
     known = set(spec.networks)
-    for name, each in entries(value, at).items():
+    for name, entry in entries(value, at).items():
         if name not in known:
             spec.networks.append(name)
-        for key, below in entries(each, at[name]).items():
+        for key, setting in entries(entry, at[name]).items():
             if key == "aliases":
-                spec.network_aliases[name].values.extend(text_of(alias) for _, alias in elements(below, at[name][key]))
+                spec.network_aliases[name].values.extend(
+                    text_of(alias) for _, alias in elements(setting, at[name][key])
+                )
             elif key in ("ipv4_address", "ipv6_address"):
-                address = text_of(below)
+                address = text_of(setting)
                 spec.fixed_addresses[name].values.append(str(address_of(address) or address))
             elif key in _WITHOUT_EFFECT:
-                ignored(_WITHOUT_EFFECT[key]).fill(below, spec, "", at[name][key])
+                ignored(_WITHOUT_EFFECT[key]).fill(setting, spec, "", at[name][key])
             elif not key.startswith("x-"):
                 at[name][key].refuse("is not supported by Fairway")
 
@@ -252,7 +256,7 @@ class Networks(Own):
 
 
 class _Hosts(Own):
-    """ "NAME=ADDRESS" or "NAME:ADDRESS" in a list, or a mapping whose values may be lists."""
+    """Reads `extra_hosts` from a list of "NAME=ADDRESS" or "NAME:ADDRESS", or a mapping whose values may be lists."""
 
     def __init__(self) -> None:
         schema: Schema = {"type": ["array", "object"]}
@@ -264,8 +268,8 @@ class _Hosts(Own):
                 for _, address in elements(addresses, at[name], single=True):
                     self._add(name, text_of(address), container)
             return
-        for _, each in elements(value, at):
-            text = text_of(each)
+        for _, entry in elements(value, at):
+            text = text_of(entry)
             name, _, address = text.partition("=" if "=" in text else ":")
             self._add(name, address, container)
 
@@ -281,7 +285,7 @@ class _Hosts(Own):
                 )
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return set_changes(label, old, new, lambda each: f"{each.name}={each.address}")
+        return set_changes(label, old, new, lambda host: f"{host.name}={host.address}")
 
 
 _DOMAIN_SCHEMA: Schema = {"type": "string"}

@@ -1,4 +1,4 @@
-"""Recognises nginx, which takes each address of a name for a server of its own (net/dns/lookups.py). Pure."""
+"""Recognises nginx, which treats each address of a name as a separate server (net/dns/lookups.py). Pure."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ _IMAGE = re.compile(r"(^|/)nginx(-unprivileged)?([:@][^/]*)?$")
 
 
 def starts_nginx(command: Iterable[str], environment: Iterable[str] = ()) -> bool:
-    """Judges by a command, and by the variable that images inherit from the official one."""
-    return any(map(_PROGRAM.search, command)) or any(each.startswith("NGINX_VERSION=") for each in environment)
+    """Detects nginx from the command, or from the variable that images inherit from the official one."""
+    return any(map(_PROGRAM.search, command)) or any(entry.startswith("NGINX_VERSION=") for entry in environment)
 
 
 def names_nginx(spec: ContainerSpec) -> bool:
-    """Judges by a service alone, since the records of images from earlier versions do not tell."""
+    """Detects nginx from the spec alone, because image records from earlier versions lack this information."""
     return bool(_IMAGE.search(spec.image)) or starts_nginx([*spec.entrypoint.values, *spec.command.values])

@@ -1,4 +1,4 @@
-"""A leader's overload in words, for `status` and `doctor`. Pure."""
+"""Describes an overloaded leader for `status` and `doctor`. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from spec.formatting import duration_text
 
 
 def overload_texts(overload: Overload) -> Iterator[tuple[str, str]]:
-    """What is wrong, and what to do."""
+    """Yields a (problem, advice) pair for each sign of overload."""
     if overload.behind:
         left = _seconds(overload.pause_left_ms)
         silence = f"replaces no tasks of silent hosts, for at most {left}, and " if overload.pause_left_ms else ""

@@ -1,4 +1,4 @@
-"""Where the manual is on this host: messages that refer to a page name its file."""
+"""Locates the manual on this host, so that messages can refer to a page by its path."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import functools
 from pathlib import Path
 
 DOCS = Path(__file__).parent.parent / "docs"  # in the source tree and in an installed package
-_DEBIAN = Path("/usr/share/doc/fairway")  # packaging/install.sh links it to the folder above
+_DEBIAN = Path("/usr/share/doc/fairway")  # packaging/install.sh links it to DOCS
 
 
 class Page(enum.Enum):
-    """In a message it is the path: f"see {Page.UPGRADE}"."""
+    """Names a page of the manual, and formats as its path: f"see {Page.UPGRADE}"."""
 
     CERTIFICATES = "reference/certificates"
     DEVICES = "reference/devices"

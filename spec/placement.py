@@ -1,4 +1,4 @@
-"""Fields that say how many tasks there are, on which hosts, in which order, and what happens when one ends."""
+"""Defines the fields for replica counts, placement, start order and restarts."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from spec.table import Field, Part, Table
 
 REPLICAS_MAX = 10_000
 RESTART_DELAY_MS = 1_000
-SPREAD_MAX = 3  # the scheduler's ranking has room for so many counts
+SPREAD_MAX = 3  # the scheduler's ranking has room for this many counts
 AFFINITIES_MAX = 8
 WEIGHT_MAX = 100
 PRIORITY_MAX = 1_000
-GROUP_TASKS_MAX = 500  # that are placed at once
+GROUP_TASKS_MAX = 500  # a group's tasks are all placed at once
 CONDITIONS = {
     "any": objects.RestartPolicy.CONDITION_ANY,
     "on-failure": objects.RestartPolicy.CONDITION_ON_FAILURE,
@@ -52,7 +52,7 @@ class _Constraint(Text):
         try:
             found = parse_constraint(text)
         except ValueError:
-            return text  # which `check` refuses
+            return text  # `check` rejects it later
         return f"{found.key} {'==' if found.equal else '!='} {text.partition('=')[2].lstrip('=').strip()}"
 
 
@@ -61,11 +61,11 @@ CONSTRAINT = _Constraint(rule=constraint_problem)
 
 class _Replicas(Integer):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return []  # plans say it in a place of its own
+        return []  # plans show the replica count separately
 
 
 def _restart(value: Any, spec: Any, at: KeyPath) -> None:
-    """no, always, unless-stopped, on-failure or on-failure:ATTEMPTS"""
+    """Reads `restart`: no, always, unless-stopped, on-failure or on-failure:ATTEMPTS."""
     text = text_of(value)
     name, colon, attempts = text.partition(":")
     if text and (name not in _RESTART_WORDS or (colon and name != "on-failure")):
@@ -77,12 +77,12 @@ def _restart(value: Any, spec: Any, at: KeyPath) -> None:
 
 
 def _preferences(value: Any, placement: Any, at: KeyPath) -> None:
-    for place, each in elements(value, at):
-        said = entries(each, place)
-        if set(said) != {"spread"}:
+    for place, entry in elements(value, at):
+        preference = entries(entry, place)
+        if set(preference) != {"spread"}:
             place.refuse("needs spread, like spread: node.labels.zone")
         else:
-            placement.spread_over.append(text_of(said["spread"]).strip())
+            placement.spread_over.append(text_of(preference["spread"]).strip())
 
 
 def _check_spread(value: Any, at: KeyPath) -> None:
@@ -109,9 +109,9 @@ _AFFINITY = Table(
 
 def _affinities(anti: bool) -> Any:
     def fill(value: Any, spec: Any, at: KeyPath) -> None:
-        for place, each in elements(value, at):
+        for place, entry in elements(value, at):
             affinity = spec.placement.affinities.add(anti=anti)
-            _AFFINITY.read(each, affinity, place)
+            _AFFINITY.read(entry, affinity, place)
             if affinity.same == "host":
                 affinity.ClearField("same")
 
@@ -138,7 +138,7 @@ def _check_affinities(whole: Any, at: KeyPath) -> None:
 
 
 def _check_per_host(whole: Any, at: KeyPath) -> None:
-    """A service with one task on each host has nothing to spread."""
+    """Rejects spreading, packing and per-host limits for global services, which run one task on each host."""
     placement = whole.spec.placement
     if whole.spec.kind in FOLLOWING and (placement.spread_over or placement.per_node_max or placement.pack):
         at.refuse("has no effect with a global mode, which runs one task on each host")
@@ -146,14 +146,14 @@ def _check_per_host(whole: Any, at: KeyPath) -> None:
 
 def _depends_on(value: Any, spec: Any, at: KeyPath) -> None:
     if isinstance(value, list):
-        value = {text_of(each): {} for each in value}
-    for name, each in entries(value, at).items():
-        said = entries(each, at[name])
-        for key in said.keys() - {"condition", "required", "restart"}:
+        value = {text_of(entry): {} for entry in value}
+    for name, entry in entries(value, at).items():
+        settings = entries(entry, at[name])
+        for key in settings.keys() - {"condition", "required", "restart"}:
             at[name][key].refuse("is not supported by Fairway")
         try:
-            condition = Choice(DEPENDENCIES).parse(said.get("condition") or "service_started")
-            restart = Flag().parse(said.get("restart") or False)
+            condition = Choice(DEPENDENCIES).parse(settings.get("condition") or "service_started")
+            restart = Flag().parse(settings.get("restart") or False)
         except ValueError as error:
             at[name]["condition"].refuse(str(error))
             continue
@@ -173,8 +173,8 @@ class _Dependencies(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         shown = {value: word.removeprefix("service_").partition("_")[0] for word, value in DEPENDENCIES.items()}
         was, now = ({f"on {one.service} ({shown[one.condition]})" for one in side or ()} for side in (old, new))
-        return [f"{label} {each} removed" for each in sorted(was - now)] + [
-            f"{label} {each} added" for each in sorted(now - was)
+        return [f"{label} {text} removed" for text in sorted(was - now)] + [
+            f"{label} {text} added" for text in sorted(now - was)
         ]
 
 
@@ -189,8 +189,9 @@ def _priority(value: Any, precedence: Any, at: KeyPath) -> None:
 
 
 def _check_group(whole: Any, at: KeyPath) -> None:
-    """In a group nothing may wait for another member: neither would ever start."""
-    spec, services = whole.spec, whole.app.services
+    """Validates a group of services that start together. No member may wait for another, or neither would start."""
+    spec = whole.spec
+    services = whole.app.services
     group = spec.precedence.group
     if spec.HasField("stateful") and not spec.stateful.unordered:
         at.refuse("starts all tasks at once, and a stateful service one after the other: use order: unordered")
@@ -201,7 +202,7 @@ def _check_group(whole: Any, at: KeyPath) -> None:
     for name in sorted(members):
         if members[name].precedence.priority != spec.precedence.priority:
             at.refuse(f"must have the same priority for all services, unlike {name} is another")
-    count = sum(each.replicas for each in members.values() if each.kind not in FOLLOWING)
+    count = sum(member.replicas for member in members.values() if member.kind not in FOLLOWING)
     if count > GROUP_TASKS_MAX:
         at.refuse(f"has {count} tasks; the limit is {GROUP_TASKS_MAX}")
 

@@ -1,4 +1,4 @@
-"""Policies in files of their own: `fairway network policy apply`."""
+"""Defines standalone network policy files, for `fairway network policy apply`."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from spec.table import Field, Table
 
 
 def _selects(value: Any, policy: Any, at: KeyPath) -> None:
-    said = entries(value, at)
-    for key in said.keys() - {"service", "app", "labels"}:
+    selector = entries(value, at)
+    for key in selector.keys() - {"service", "app", "labels"}:
         hint = " (a policy selects services of its own tenant; set tenant of the policy)" if key == "tenant" else ""
         at[key].refuse(f"is not supported by Fairway{hint}")
     policy.selects.SetInParent()
-    SELECTOR.fill(said, policy.selects, "", at)
+    SELECTOR.fill(selector, policy.selects, "", at)
 
 
 def _check_selects(value: Any, at: KeyPath) -> None:
@@ -40,7 +40,7 @@ POLICY = Table(
 
 
 def check_policy(policy: Any, at: KeyPath) -> None:
-    """Everything that can be said of a policy alone."""
+    """Runs all checks of a policy that need no cluster state."""
     if not policy.meta.name:
         at.refuse("needs name")
     if policy.selects.tenant not in ("", policy.meta.tenant):

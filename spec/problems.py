@@ -1,4 +1,4 @@
-"""What is wrong in something that a user wrote: a path, as the file has it, and a sentence."""
+"""Collects problems in user input, each with its key path in the file and a message."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ Path = tuple[str | int, ...]
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """`message` goes on from the path: "must be at least 1"."""
+    """Describes one problem. `message` continues the sentence that the path starts: "must be at least 1"."""
 
     path: Path
     message: str
 
     def __str__(self) -> str:
-        """ "services.web.image: has no tag" """
+        """Formats the problem, such as "services.web.image: has no tag"."""
         return f"{path_text(self.path)}: {self.message}" if self.path else self.message
 
 
 def path_text(path: Path) -> str:
-    """("services", "web", "ports", 0) -> "services.web.ports[0]" """
+    """Formats ("services", "web", "ports", 0) as "services.web.ports[0]"."""
     text = ""
     for part in path:
         text += f"[{part}]" if isinstance(part, int) else f".{part}" if text else part
@@ -30,27 +30,27 @@ def path_text(path: Path) -> str:
 
 
 def no_file(path: str, bytes_max: int) -> bytes:
-    """Where there are no files beside what is read, as in fairwayd."""
+    """Raises FileNotFoundError. This is the default reader where no project files exist, as in fairwayd."""
     raise FileNotFoundError(path)
 
 
 @dataclass(slots=True)
 class Diagnostics:
-    """What was found while something was read or checked."""
+    """Holds the problems, warnings and shared state of one parsing or validation run."""
 
     problems: list[Problem] = field(default_factory=list)
     warnings: list[Problem] = field(default_factory=list)
-    unknown_keys: set[Path] = field(default_factory=set)  # those problems that are mistakes wherever the file is used
-    missing_here: set[Path] = field(default_factory=set)  # those of a file or variable that a deployer may have
-    pattern_instructions: int = 0  # that the regular expressions checked so far count for
-    read_file: Callable[[str, int], bytes] = no_file  # (absolute path, most bytes) -> content; raises OSError
-    variables: Mapping[str, str] = field(default_factory=dict)  # of whoever deploys
-    binds: list[tuple[Path, Any]] = field(default_factory=list)  # mounts of paths, which may lie beside the file
+    unknown_keys: set[Path] = field(default_factory=set)  # problems that are errors on any machine
+    missing_here: set[Path] = field(default_factory=set)  # problems with files or variables that a deployer may have
+    pattern_instructions: int = 0  # RE2 instructions charged for the patterns checked so far
+    read_file: Callable[[str, int], bytes] = no_file  # (absolute path, byte limit) -> content; raises OSError
+    variables: Mapping[str, str] = field(default_factory=dict)  # the deploying user's variables
+    binds: list[tuple[Path, Any]] = field(default_factory=list)  # bind mounts, which may refer to project files
     files: list[tuple[Path, Any]] = field(default_factory=list)  # secrets and configs, by their names in the file
-    origins: dict[Path, Path] = field(default_factory=dict)  # elements of a message's lists -> where the file has them
+    origins: dict[Path, Path] = field(default_factory=dict)  # a list element's path in the message -> in the file
 
     def written(self, problem: Problem) -> Problem:
-        """A problem of the message at its place in the file."""
+        """Returns the problem with its path in the protobuf message translated to its path in the file."""
         for length in range(len(problem.path), 2, -1):
             if origin := self.origins.get(problem.path[:length]):
                 return Problem((*origin, *problem.path[length:]), problem.message)
@@ -58,13 +58,17 @@ class Diagnostics:
 
 
 class KeyPath:
-    """A place in the file; what is refused there lands in `findings`. There is one for each field that is checked, so
-    the path is put together only where something is said."""
+    """Points at a key in the file, and records problems with that key in `findings`.
+
+    One is created for every checked field, so the full path is built only when it is needed.
+    """
 
     __slots__ = ("_above", "_steps", "findings")
 
     def __init__(self, findings: Diagnostics, path: Path = (), above: KeyPath | None = None) -> None:
-        self.findings, self._steps, self._above = findings, path, above
+        self.findings = findings
+        self._steps = path
+        self._above = above
 
     @property
     def path(self) -> Path:
@@ -77,7 +81,7 @@ class KeyPath:
         return KeyPath(self.findings, tuple(path), self)
 
     def became(self, section: str, index: int) -> None:
-        """Notes that this entry of a service's list is the element `index` of the list `section` of the message."""
+        """Records that this entry in the file became element `index` of the service's list `section`."""
         service = self.path[:2]
         self.findings.origins[(*service, section, index)] = self.path
 

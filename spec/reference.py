@@ -1,4 +1,4 @@
-"""The generated parts of docs/, made from the tables of fields: `python -m spec.reference [--check]`."""
+"""Generates parts of docs/ from the field tables: `python -m spec.reference [--check]`."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ MODULE = "spec.reference"
 SCHEMA = DOCS / "compose.schema.json"
 _BEGIN, _END = "<!-- {}: made by python -m {} -->", "<!-- end of {} -->"
 _SAME = "As in Docker"
-# Keys that belong to none of them are in the first section.
+# Keys that are not listed here go into the first section, "Containers".
 _SECTIONS: dict[str, tuple[Field, ...]] = {
     "Scheduling and scaling": (*KIND, *PLACEMENT, *SCALING),
     "Health and updates": (*HEALTH, *LIFECYCLE, *ROLLOUT),
@@ -52,7 +52,7 @@ _SECTIONS: dict[str, tuple[Field, ...]] = {
 
 
 def parts() -> dict[str, list[str]]:
-    """The generated parts by their names. Each is where a page has its name."""
+    """Returns the generated parts by name. Each goes between the markers with that name in a page."""
     return {
         **{f"options of {row.word}": _options(form_of(row.form)) for row in STORED if row.form},
         "options of a run": _options(runs.RUN),
@@ -71,7 +71,7 @@ def parts() -> dict[str, list[str]]:
 
 
 def _methods() -> list[str]:
-    """One row for each right and scope."""
+    """Returns a table of the API methods, with one row for each right and scope."""
     where = {Scope.OWN: "any grant", Scope.TENANT: "the tenant or app", Scope.CLUSTER: "the cluster"}
     rules = sorted(METHODS["fairway.v1.Control"].items())
     rows = ["| right | least role | needed for | gRPC methods |", "| --- | --- | --- | --- |"]
@@ -82,7 +82,7 @@ def _methods() -> list[str]:
 
 
 def _options(form: Table) -> list[str]:
-    """Of the command that creates an object."""
+    """Returns a table of the options of the command that creates an object."""
     rows = [f"| `--{field.key}` | {field.about} |" for field in form.fields if field.key != "name"]
     return ["| option | description |", "| --- | --- |", *rows]
 
@@ -104,7 +104,7 @@ def _described(rows: Iterable[tuple[str, Field]]) -> list[str]:
 
 
 def _keys() -> list[str]:
-    """One table for each section."""
+    """Returns the tables of Compose keys, one for each section."""
     elsewhere = {field.key for fields in _SECTIONS.values() for field in fields}
     sections = {
         "Containers": tuple(field for field in SERVICE.fields if field.key not in elsewhere),
@@ -123,7 +123,7 @@ def _table(rows: list[tuple[str, str]]) -> list[str]:
 
 
 def _rows(fields: Iterable[Field], before: str) -> Iterator[tuple[str, str]]:
-    """Keys that mean the same share a row."""
+    """Yields (keys, description) rows. Keys with the same description share a row."""
     found: dict[str, list[str]] = {}
     for field in fields:
         if field.about:
@@ -136,7 +136,7 @@ def _rows(fields: Iterable[Field], before: str) -> Iterator[tuple[str, str]]:
 
 
 def pages(generated: dict[str, list[str]], module: str) -> dict[Path, str]:
-    """The pages that have generated parts, with these as they are now."""
+    """Returns the up-to-date text of each page that has generated parts."""
     found: dict[Path, str] = {}
     texts = {path: path.read_text() for path in sorted(DOCS.rglob("*.md"))}
     for name, lines in generated.items():

@@ -1,4 +1,4 @@
-"""Names of images, read the way that Docker reads them."""
+"""Parses image references the way Docker does."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 
 @functools.lru_cache(NAMES_KEPT_MAX)  # planners ask several times for each service
 def normalise_reference(text: str) -> str:
-    """redis -> docker.io/library/redis:latest; raises ValueError where it is not the name of an image.
+    """Expands redis to docker.io/library/redis:latest. Raises ValueError if the reference is invalid.
 
-    A digest is kept: redis@sha256:... -> docker.io/library/redis@sha256:...
+    A digest is kept: redis@sha256:... becomes docker.io/library/redis@sha256:...
     """
     rest, at, digest = text.partition("@")
     if at and not _DIGEST.fullmatch(digest):
@@ -51,7 +51,7 @@ def normalise_reference(text: str) -> str:
 
 
 def reference_problem(text: str) -> str:
-    """What is wrong with the name of an image; empty where nothing is."""
+    """Returns why the image reference is invalid, or ""."""
     try:
         normalise_reference(text)
     except ValueError as error:
@@ -60,6 +60,6 @@ def reference_problem(text: str) -> str:
 
 
 def with_digest(name: str, digest: str) -> str:
-    """docker.io/library/redis:7 -> docker.io/library/redis@sha256:...; of a name that is normalised."""
+    """Replaces the tag or digest of a normalised reference, giving docker.io/library/redis@sha256:..."""
     repository, slash, last = name.partition("@")[0].rpartition("/")
     return f"{repository}{slash}{last.partition(':')[0]}@{digest}"

@@ -1,4 +1,4 @@
-"""Names and settings of registries (`fairway registry`), as client and daemon check them."""
+"""Validates registry names and settings (`fairway registry`) for the client and the daemon."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ CA_CHARACTERS_MAX = 256 << 10
 USER_CHARACTERS_MAX = 256
 PASSWORD_BYTES_MAX = 16 << 10
 HELPER_CHARACTERS_MAX = 1024
-# What Docker Hub's API is called; every other registry is where its name says.
+# Docker Hub is the only registry whose API host differs from its name.
 DOCKER_HUB_HOST = "registry-1.docker.io"
-LOCAL_REGISTRY = "local"  # among a tenant's registries: images that are loaded or built
+LOCAL_REGISTRY = "local"  # in a tenant's list of registries, stands for loaded and built images
 _HOST = r"(?:[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\])(?::[0-9]{1,5})?"
 _REGISTRY = re.compile(_HOST)
 _MIRROR = re.compile(rf"({_HOST})(/[a-z0-9._-]+)*/?")
 
 
 def registry_name(text: str) -> str:
-    """host[:port] of a registry, also where it is written as a URL; raises ValueError."""
+    """Returns the HOST[:PORT] of a registry, which may be given as a URL. Raises ValueError."""
     name = text.strip().removeprefix("https://").removeprefix("http://").rstrip("/")
     if name in ("index.docker.io/v1", "index.docker.io", DOCKER_HUB_HOST):
         return DEFAULT_REGISTRY
@@ -31,7 +31,7 @@ def registry_name(text: str) -> str:
 
 
 def parse_mirror(text: str) -> tuple[str, str]:
-    """The registry and the path before repositories of a mirror HOST[:PORT][/PATH]; raises ValueError."""
+    """Splits a mirror's HOST[:PORT][/PATH] into its registry and repository prefix. Raises ValueError."""
     plain = text.strip().removeprefix("https://").removeprefix("http://")
     match = _MIRROR.fullmatch(plain)
     if match is None:
@@ -41,14 +41,18 @@ def parse_mirror(text: str) -> tuple[str, str]:
 
 
 def admin_settings(registry: Registry) -> tuple[object, ...]:
-    """All but the login: these decide where the leader connects to, whom it trusts and what it runs as root."""
+    """Returns the settings other than the login.
+
+    They decide where the leader connects, whom it trusts and what it runs as root.
+    """
     mirrors = tuple(registry.mirrors)
     return registry.insecure, registry.ca_pem, mirrors, registry.credential_helper, registry.allow_internal
 
 
 def check_update(request: UpdateRegistryRequest) -> None:
-    """Raises ValueError for what is wrong whatever the cluster has stored."""
-    name, login = registry_name(request.registry), request.login
+    """Runs the checks of a registry update that need no cluster state. Raises ValueError."""
+    name = registry_name(request.registry)
+    login = request.login
     if len(request.ca_pem) > CA_CHARACTERS_MAX or (request.ca_pem and "BEGIN CERTIFICATE" not in request.ca_pem):
         raise ValueError(f"the CA for registry {name} is not a PEM certificate")
     if len(request.mirrors.mirrors) > MIRRORS_MAX:

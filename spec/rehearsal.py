@@ -1,4 +1,4 @@
-"""What the daemon and the command line say about a rehearsal."""
+"""Holds the messages about restore rehearsals that the daemon and the command line share."""
 
 END_COMMAND = "fairway cluster restore --end-rehearsal"
 HELD_BACK = "held back, since this cluster is a rehearsal"

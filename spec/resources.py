@@ -1,4 +1,4 @@
-"""Fields of what tasks may use and what the scheduler reserves for them."""
+"""Defines the fields for resource limits and reservations."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from spec.kinds import Amount, Integer, Schema, Size
 from spec.problems import KeyPath
 from spec.table import Field
 
-MEMORY_BYTES_MIN = 6 << 20  # as Docker: less does not start a container
+MEMORY_BYTES_MIN = 6 << 20  # Docker's minimum; a container cannot start with less
 CPU_MILLIS_MAX = 1024 * 1000
 
 
@@ -17,7 +17,7 @@ _CORES_SCHEMA: Schema = {"type": ["number", "string"]}
 
 
 class Cores(Amount):
-    """ "0.5" in thousandths."""
+    """Reads a number of cores, such as "0.5", as thousandths."""
 
     schema = _CORES_SCHEMA
 

@@ -1,4 +1,4 @@
-"""Fields that say how tasks are replaced: `deploy.update_config`, `deploy.rollback_config` and `x-fairway.rollout`."""
+"""Defines how tasks are replaced: `deploy.update_config`, `deploy.rollback_config` and `x-fairway.rollout`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from spec.values import decimal
 
 PARALLELISM_MAX = 10_000
 STEPS_MAX = 20
-KEEP_MS = 600_000  # of the older tasks of a blue/green change, where the file does not say
+KEEP_MS = 600_000  # default time for which old tasks are kept after a blue/green switch
 MILLION = 1_000_000
 YEAR_MS = 366 * 86_400_000
 METRIC_LABELS_MAX = 16
@@ -34,7 +34,7 @@ JOBS = (objects.SERVICE_KIND_JOB, objects.SERVICE_KIND_GLOBAL_JOB)
 
 
 def ratio_millionths(text: str) -> int:
-    """ "0.25" -> 250000. Raises ValueError."""
+    """Parses "0.25" as 250000. Raises ValueError."""
     value = decimal(text)
     if value is None or value > 1:
         raise ValueError(f"{text!r} is not a ratio between 0 and 1")
@@ -42,7 +42,7 @@ def ratio_millionths(text: str) -> int:
 
 
 def share_millionths(text: str) -> int:
-    """ "12.5%" -> 125000. Raises ValueError."""
+    """Parses "12.5%" as 125000. Raises ValueError."""
     number, percent, rest = text.strip().partition("%")
     value = decimal(number)
     if not percent or rest or value is None or not 0 < value <= 100:
@@ -51,7 +51,7 @@ def share_millionths(text: str) -> int:
 
 
 class _Unset(Choice):
-    """An enumeration whose first value says nothing."""
+    """Reads an enum whose zero value means unset."""
 
     def check(self, value: Any, at: KeyPath) -> None:
         if value:
@@ -138,7 +138,7 @@ def _number(text: str) -> int:
 
 
 def _check(value: Any, rollout: Any, at: KeyPath) -> None:
-    """With `of` it is a share and `max` a percentage, else a number."""
+    """Reads a canary's metric check. `max` is a percentage of the metric `of` if that is given, or else a number."""
     check = rollout.check
     check.SetInParent()
     if not isinstance(value, dict):
@@ -147,7 +147,7 @@ def _check(value: Any, rollout: Any, at: KeyPath) -> None:
     for key in ("port", "name", "max"):
         if key not in value:
             at.refuse(f"needs {key}")
-    metric = {key: each for key, each in value.items() if key not in ("max", "of")}
+    metric = {key: setting for key, setting in value.items() if key not in ("max", "of")}
     _METRIC.read(metric, check.metric, at)
     try:
         if "max" in value:
@@ -155,11 +155,11 @@ def _check(value: Any, rollout: Any, at: KeyPath) -> None:
     except ValueError as error:
         at["max"].refuse(str(error))
     if "of" in value:
-        said = value["of"] if isinstance(value["of"], dict) else {"name": value["of"]}
-        for key in said.keys() - {"name", "labels"}:
+        denominator = value["of"] if isinstance(value["of"], dict) else {"name": value["of"]}
+        for key in denominator.keys() - {"name", "labels"}:
             at["of"][key].refuse("is not supported by Fairway")
-        shared = {key: each for key, each in metric.items() if key not in ("name", "labels")}
-        _METRIC.read({**shared, **said}, check.of, at["of"])
+        shared = {key: setting for key, setting in metric.items() if key not in ("name", "labels")}
+        _METRIC.read({**shared, **denominator}, check.of, at["of"])
 
 
 def _check_check(value: Any, at: KeyPath) -> None:
@@ -264,7 +264,7 @@ def _check_rollout(whole: Any, at: KeyPath) -> None:
 
 
 class _Quiet(Part):
-    """Whose changes are not spelled out."""
+    """Reports a change in plans without listing the fields that differ."""
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         return [f"{label} changed"]

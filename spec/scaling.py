@@ -1,4 +1,4 @@
-"""Fields that bound and change the number of tasks: `x-fairway.autoscale` and `x-fairway.disruption_budget`."""
+"""Defines `x-fairway.autoscale` and `x-fairway.disruption_budget`, which adjust and bound the number of tasks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DAY_MS = 86_400_000
 
 
 def percent(text: str) -> int:
-    """ "70%" or "70" -> 70. Raises ValueError."""
+    """Parses "70%" or "70" as 70. Raises ValueError."""
     number = text.strip().removesuffix("%").strip()
     if not (number.isascii() and number.isdigit() and 0 < int(number[:6]) <= PERCENT_MAX):
         raise ValueError(f"{text!r} is not a share between 1% and {PERCENT_MAX}%")
@@ -29,7 +29,7 @@ def percent(text: str) -> int:
 
 
 def thousandths(text: str) -> int:
-    """ "0.5" -> 500. Raises ValueError."""
+    """Parses "0.5" as 500. Raises ValueError."""
     value = decimal(text)
     if value is None or not 1 <= value * 1000 <= 10**15:
         raise ValueError(f"{text!r} is not a number between 0.001 and 10^12")
@@ -51,8 +51,8 @@ class _Metric(Part):
     def check(self, value: Any, at: KeyPath) -> None:
         absent = [
             key
-            for key, said in (("port", value.port), ("name", value.name), ("target", value.target_thousandths))
-            if not said
+            for key, given in (("port", value.port), ("name", value.name), ("target", value.target_thousandths))
+            if not given
         ]
         if absent:
             at.refuse(f"needs {' and '.join(absent)}")
@@ -138,7 +138,8 @@ def _number(value: float) -> str:
 
 
 def _check_autoscale(whole: Any, at: KeyPath) -> None:
-    spec, resources = whole.spec, whole.spec.resources
+    spec = whole.spec
+    resources = whole.spec.resources
     scale = spec.autoscale
     if spec.kind != objects.SERVICE_KIND_REPLICATED:
         at.refuse("is for replicated services")
@@ -151,7 +152,10 @@ def _check_autoscale(whole: Any, at: KeyPath) -> None:
 
 
 def settle_replicas(spec: Any, said: bool, at: KeyPath) -> None:
-    """Where the file gives no number of tasks for a service that is scaled by its load, the cluster keeps it."""
+    """Checks an autoscaled service's replica count against its bounds.
+
+    If the file gives no count (`said` is false), sets it to 0, which makes the cluster keep the current one.
+    """
     if not spec.HasField("autoscale") or spec.kind != objects.SERVICE_KIND_REPLICATED:
         return
     scale = spec.autoscale
@@ -169,12 +173,12 @@ _BOUNDS = {
 
 
 def _budget(value: Any, spec: Any, at: KeyPath) -> None:
-    """One of two keys, a number of tasks or a share of them."""
+    """Reads either `max_unavailable` or `min_available`, as a number of tasks or a percentage."""
     if not isinstance(value, dict) or len(value) != 1 or not value.keys() <= _BOUNDS.keys():
         at.refuse("needs either max_unavailable or min_available")
         return
-    for key, each in value.items():
-        text = text_of(each).strip()
+    for key, bound in value.items():
+        text = text_of(bound).strip()
         try:
             if text.endswith("%"):
                 setattr(spec.disruption_budget, _BOUNDS[key][1], share_millionths(text))
@@ -192,7 +196,7 @@ def _check_budget(value: Any, at: KeyPath) -> None:
 
 
 def budget_words(budget: Any) -> str:
-    """ "max_unavailable 25%" """
+    """Formats a disruption budget, such as "max_unavailable 25%"."""
     for key, (count, share) in _BOUNDS.items():
         if budget.WhichOneof("bound") == count:
             return f"{key} {getattr(budget, count)}"

@@ -1,6 +1,7 @@
-"""The JSON schema of the Compose files that Fairway takes, for editors: `fairway schema compose`.
+"""Builds the JSON schema of Fairway's Compose files for editors: `fairway schema compose`.
 
-Draft 7 (https://json-schema.org/draft-07), which editors know. Of values it has the type; the checks know more.
+It uses draft 7 (https://json-schema.org/draft-07), which editors support. The schema covers the types of values;
+Fairway's own validation is stricter.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from spec.kinds import Flag, Pairs, Schema, word_of
 from spec.service import SERVICE
 from spec.table import mapping_schema
 
-_LINES_DEEP = 5  # below, what belongs to one key stands on one line
+_LINES_DEEP = 5  # values nested deeper than this are printed on one line
 _TEXT: Schema = {"type": "string"}
 _TEXTS: Schema = {"anyOf": [_TEXT, {"type": "array", "items": _TEXT}]}
 _FILE: dict[str, Schema] = {
@@ -23,7 +24,7 @@ _FILE: dict[str, Schema] = {
     "name": _TEXT,
     "labels": Pairs.schema,
 }
-# Keys of a service that the reading of Compose files resolves before its fields are looked at.
+# Service keys that the Compose loader resolves before the fields are read.
 _RESOLVED: dict[str, Schema] = {
     "env_file": {
         "anyOf": [
@@ -62,7 +63,7 @@ _RESOLVED: dict[str, Schema] = {
 
 
 def schema() -> dict[str, Any]:
-    """The whole schema, as JSON has it."""
+    """Returns the whole schema as JSON data."""
     service = SERVICE.schema()
     service["properties"] = dict(sorted({**service["properties"], **_RESOLVED}.items()))
     include = {
@@ -94,13 +95,13 @@ def _named(each: Schema) -> Schema:
 
 
 def text() -> str:
-    """The schema as it is published: a line for each key of a service."""
+    """Returns the schema in its published format, with one line for each service key."""
     return _lines(schema(), _LINES_DEEP, "") + "\n"
 
 
 def _lines(value: Any, deep: int, indent: str) -> str:
     if not deep or not isinstance(value, dict) or not value:
         return json.dumps(value, sort_keys=True)
-    further = indent + " "
-    parts = [f"{further}{json.dumps(key)}: {_lines(value[key], deep - 1, further)}" for key in sorted(value)]
+    inner = indent + " "
+    parts = [f"{inner}{json.dumps(key)}: {_lines(value[key], deep - 1, inner)}" for key in sorted(value)]
     return "{\n" + ",\n".join(parts) + f"\n{indent}}}"

@@ -1,4 +1,4 @@
-"""Variables whose values come from secrets: `x-fairway.secret_environment`."""
+"""Defines `x-fairway.secret_environment`, which sets environment variables from secrets."""
 
 from __future__ import annotations
 
@@ -46,7 +46,8 @@ def _fill(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
 
 
 def check_secret_variables(container: objects.ContainerSpec, service: KeyPath) -> None:
-    at, seen = service.below(SECRET_VARIABLES.path), set()
+    at = service.below(SECRET_VARIABLES.path)
+    seen = set()
     for file in container.files:
         if not (variable := file.variable):
             continue

@@ -1,4 +1,4 @@
-"""Selects some services of an app, with all that they need. Pure."""
+"""Selects some services of an app, together with their dependencies. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from spec.app import needed_services
 
 
 def with_dependencies(specs: Mapping[str, ServiceSpec], names: Iterable[str]) -> set[str]:
-    """Returns the names with those of their dependencies, also through others, as far as `specs` has them."""
+    """Returns the named services and their transitive dependencies, limited to those in `specs`."""
     needs = {name: {other for _, other in needed_services(spec)} for name, spec in specs.items()}
     return reachable(names, needs) & set(specs)
 
@@ -27,7 +27,7 @@ def reachable(starts: Iterable[str], edges: Mapping[str, set[str]]) -> set[str]:
 
 
 def part_of(app: AppSpec, names: Iterable[str]) -> AppSpec:
-    """Returns a copy with only these services and their dependencies, and without the volumes of only the others."""
+    """Returns a copy with only these services and their dependencies. Drops volumes that only other services mount."""
     part = deepcopy(app)
     for name in app.services.keys() - with_dependencies(app.services, names):
         del part.services[name]

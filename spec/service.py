@@ -1,4 +1,4 @@
-"""All fields of a service, in the order in which they are read, compared and documented."""
+"""Lists all fields of a service, in the order in which they are read, compared and documented."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ HINTS = {
 
 
 def _nothing(value: Any, message: Any, at: KeyPath) -> None:
-    """Of keys that are read before, or beside the service."""
+    """Skips a key that is read elsewhere."""
 
 
 SERVICE = Table(
@@ -100,7 +100,7 @@ SERVICE = Table(
 
 @dataclass(frozen=True, slots=True)
 class Whole:
-    """What a rule may look at."""
+    """Gives a field's rule access to the whole service and its app."""
 
     app: control.AppSpec
     name: str
@@ -111,33 +111,33 @@ _ONLY_WHERE_SET: tuple[Literal["placement", "precedence"], ...] = ("placement", 
 
 
 def read_service(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
-    """Fills `spec` with one service as the file has it, in the long forms of Compose."""
+    """Fills `spec` from one service in the file, which must be in Compose's long syntax."""
     spec.replicas = 1
     spec.container.stop_grace_ms = container.STOP_GRACE_MS
     spec.restart.delay_ms = RESTART_DELAY_MS
     spec.resources.SetInParent()
-    said = {key: each for key, each in entries(value, at).items() if each is not None}
-    if str(said.get("oom_score_adj")).startswith("-"):
+    settings = {key: setting for key, setting in entries(value, at).items() if setting is not None}
+    if str(settings.get("oom_score_adj")).startswith("-"):
         at["oom_score_adj"].warn(
             "has no effect below 0: tasks cannot protect themselves from the kernel's out-of-memory killer"
         )
-        del said["oom_score_adj"]
-    SERVICE.read(said, spec, at)
+        del settings["oom_score_adj"]
+    SERVICE.read(settings, spec, at)
     _settle_ports(spec, at)
-    deploy = entries(said.get("deploy"), at["deploy"])
-    _settle_kind(spec, said, deploy, at)
-    settle_job(spec, said, at)
-    settle_replicas(spec, "scale" in said or "replicas" in deploy, at)
-    settle_zones(spec, "scale" in said or "replicas" in deploy)
-    _settle_quota(spec, said, at)
-    _settle_swap(spec, said, at)
+    deploy = entries(settings.get("deploy"), at["deploy"])
+    _settle_kind(spec, settings, deploy, at)
+    settle_job(spec, settings, at)
+    settle_replicas(spec, "scale" in settings or "replicas" in deploy, at)
+    settle_zones(spec, "scale" in settings or "replicas" in deploy)
+    _settle_quota(spec, settings, at)
+    _settle_swap(spec, settings, at)
     for name in _ONLY_WHERE_SET:
-        if not getattr(spec, name).ListFields():  # the file says what holds without it
+        if not getattr(spec, name).ListFields():  # the file only repeats the defaults
             spec.ClearField(name)
 
 
 def check_service(whole: Whole, at: KeyPath) -> None:
-    """Everything that can be said without looking at the cluster."""
+    """Runs all checks of a service that need no cluster state."""
     SERVICE.check(whole.spec, at, whole)
     check_secret_variables(whole.spec.container, at)
     if not whole.spec.container.image:
@@ -145,7 +145,7 @@ def check_service(whole: Whole, at: KeyPath) -> None:
 
 
 def _settle_kind(spec: objects.ServiceSpec, said: Mapping[str, Any], deploy: Mapping[str, Any], at: KeyPath) -> None:
-    """A service with one task on each host has no number of its own. In a message it is passed over."""
+    """Clears a global service's replica count. A count in a file is rejected; one in an API message is ignored."""
     if spec.kind not in FOLLOWING:
         return
     spec.replicas = 0
@@ -155,7 +155,7 @@ def _settle_kind(spec: objects.ServiceSpec, said: Mapping[str, Any], deploy: Map
 
 
 def _settle_ports(spec: objects.ServiceSpec, at: KeyPath) -> None:
-    """As in Docker: with the host's network there is nothing to publish."""
+    """Drops published ports, with a warning, if the service uses the host's network. Docker does the same."""
     published = [port for port in spec.ports if port.published]
     if spec.container.host_network and published:
         at["ports"].warn("has no effect with network_mode: host, which opens all ports of the service on its host")
@@ -164,7 +164,7 @@ def _settle_ports(spec: objects.ServiceSpec, at: KeyPath) -> None:
 
 
 def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPath) -> None:
-    """CPU time within each period is another word for a limit."""
+    """Converts `cpu_quota`, the CPU time per period, to a CPU limit."""
     if str(said.get("cpu_quota")) == "-1":  # no limit
         return
     if "cpu_quota" not in said:
@@ -184,19 +184,20 @@ def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPat
 
 
 def _settle_swap(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPath) -> None:
-    """Docker's number is memory and swap together; 0 says nothing."""
-    at, limit_bytes = at["memswap_limit"], spec.resources.memory_limit_bytes
+    """Derives the swap limit from `memswap_limit`, which is memory plus swap, as in Docker. 0 means unset."""
+    at = at["memswap_limit"]
+    limit_bytes = spec.resources.memory_limit_bytes
     try:
         text = text_of(said.get("memswap_limit")).strip()
-        both_bytes = -1 if text == "-1" else values.size_bytes(text or "0")
+        total_bytes = -1 if text == "-1" else values.size_bytes(text or "0")
     except ValueError as error:
         at.refuse(str(error))
         return
-    if not both_bytes or (both_bytes < 0 and not limit_bytes):  # without a limit there is no bound anyway
+    if not total_bytes or (total_bytes < 0 and not limit_bytes):  # without a memory limit, swap is unlimited anyway
         return
     if not limit_bytes:
         at.refuse("has no effect without a memory limit; add deploy.resources.limits.memory")
-    elif 0 < both_bytes < limit_bytes:
+    elif 0 < total_bytes < limit_bytes:
         at.refuse("is less than the memory limit, which it includes")
     else:
-        spec.container.shares.swap_bytes = both_bytes - limit_bytes if both_bytes > 0 else -1
+        spec.container.shares.swap_bytes = total_bytes - limit_bytes if total_bytes > 0 else -1

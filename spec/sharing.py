@@ -1,4 +1,7 @@
-"""The fields `pid`, `ipc` and `network_mode`: tasks beside those of the same slot of another service, or their host."""
+"""Defines `pid`, `ipc` and `network_mode`.
+
+With these, a task shares namespaces with its host, or with the task in the same slot of another service.
+"""
 
 from __future__ import annotations
 
@@ -12,19 +15,23 @@ from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.table import Field
 
-OF_SERVICE, OF_CONTAINER = "service:", "container:"
+OF_SERVICE = "service:"
+OF_CONTAINER = "container:"
 BRIDGE_MODES = ("", "bridge", "default")
 
 
 def owner_of(text: str) -> str:
-    """ "service:db" -> "db"; empty where no service is named. "container:NAME" stays until all services are read."""
+    """Returns "db" for "service:db", or "" if no service is named.
+
+    Returns "container:NAME" unchanged, to be resolved once all services are read.
+    """
     if text.startswith(OF_CONTAINER):
         return text
     return text.removeprefix(OF_SERVICE) if text.startswith(OF_SERVICE) else ""
 
 
 def settle_containers(app: Any, at: KeyPath) -> None:
-    """Puts services in place of containers that are named by their `container_name`, or as APP-SERVICE-1."""
+    """Resolves each "container:NAME" to a service, by `container_name` or the default name APP-SERVICE-1."""
     for name, spec in app.services.items():
         for holder, field, key in (
             (spec.container.sharing, "processes", "pid"),
@@ -36,8 +43,8 @@ def settle_containers(app: Any, at: KeyPath) -> None:
                 continue
             owners = [
                 other
-                for other, each in app.services.items()
-                if container in (each.container_name, f"{app.name}-{other}-1", f"{app.name}_{other}_1")
+                for other, other_spec in app.services.items()
+                if container in (other_spec.container_name, f"{app.name}-{other}-1", f"{app.name}_{other}_1")
             ]
             setattr(holder, field, owners[0] if owners else "")
             if not owners:
@@ -72,27 +79,28 @@ def _network_mode(value: Any, spec: Any, at: KeyPath) -> None:
 
 
 def _owners(spec: Any) -> dict[str, str]:
-    """Key in the file -> the service whose namespace its tasks join there."""
+    """Maps each of `pid`, `ipc` and `network_mode` that names a service to that service."""
     container = spec.container
     found = {"pid": container.sharing.processes, "ipc": container.sharing.ipc, "network_mode": container.network_of}
     return {key: owner for key, owner in found.items() if owner}
 
 
 def owner_of_tasks(spec: Any) -> tuple[str, str]:
-    """(key, service) of the one whose tasks it must be beside; both empty where there is none."""
+    """Returns the key and name of the service whose namespaces the tasks join, or two empty strings."""
     return next(iter(_owners(spec).items()), ("", ""))
 
 
 def _rule(key: str) -> Callable[[Any, KeyPath], None]:
     def rule(whole: Any, at: KeyPath) -> None:
-        if owner_of_tasks(whole.spec)[0] == key:  # else it was checked, or will be, at another key
+        if owner_of_tasks(whole.spec)[0] == key:  # check only once, at the first key that names a service
             _check(whole, at)
 
     return rule
 
 
 def _check(whole: Any, at: KeyPath) -> None:
-    spec, app = whole.spec, whole.app
+    spec = whole.spec
+    app = whole.app
     owners = _owners(spec)
     owner = next(iter(owners.values()))
     if len({*owners.values()}) > 1:
@@ -112,9 +120,9 @@ def _check(whole: Any, at: KeyPath) -> None:
         at.refuse(f"shares the /dev/shm of {owner}: set shm_size there")
     if "network_mode" in owners:
         _check_network(spec, owner, at)
-    for each in sorted(spec.container.sysctls):
-        if ("ipc" in owners and ipc_sysctl(each)) or ("network_mode" in owners and each.startswith("net.")):
-            at.refuse(f"shares what {each} sets with {owner}: set it there")
+    for sysctl in sorted(spec.container.sysctls):
+        if ("ipc" in owners and ipc_sysctl(sysctl)) or ("network_mode" in owners and sysctl.startswith("net.")):
+            at.refuse(f"shares what {sysctl} sets with {owner}: set it there")
 
 
 def _check_network(spec: Any, owner: str, at: KeyPath) -> None:
@@ -149,7 +157,7 @@ def _check_host_network(whole: Any, at: KeyPath) -> None:
 
 
 def _flag() -> Own:
-    """Read with another row of the key."""
+    """Returns the kind for a flag that is set by another row with the same key."""
     return Own(lambda value, spec, at: None, words=yes_or_no, none="no")
 
 
@@ -181,6 +189,6 @@ SHARING = (
     Field("pid", "container.sharing.processes", Text(), label="processes shared with", rule=_rule("pid")),
     Field("ipc", "container.sharing.ipc", Text(), label="IPC shared with", rule=_rule("ipc")),
     Field("network_mode", "container.network_of", Text(), label="network shared with", rule=_rule("network_mode")),
-    # Set at a deploy, for the service that another one names.
+    # A deploy sets this on a service whose network another service joins.
     Field("network_mode", "container.network_shared", _flag(), label="network shared by others"),
 )

@@ -1,4 +1,4 @@
-"""Signers: keys, one of which must have signed a package for `fairway upgrade` (`fairway signer`)."""
+"""Defines signers (`fairway signer`): public keys, one of which must have signed a package for `fairway upgrade`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def raw_key(public_key: str) -> bytes:
 
 
 def _key_problem(text: str) -> str:
-    """Does not repeat it: it may be a private key."""
+    """Returns why the key is invalid, or "". Never quotes it, since it may be a private key."""
     return "" if _KEY.fullmatch(text) else "is no public Ed25519 key; `openssl pkey -in KEY -pubout` prints one"
 
 

@@ -1,4 +1,4 @@
-"""Fields of names and addresses that belong to a service's one task, and of `links`."""
+"""Defines links, and the container name and fixed addresses that only a single-task service can have."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from spec.placement import FOLLOWING
 from spec.problems import KeyPath
 from spec.table import Field
 
-ADDRESSES_MAX = 16  # of one service
+ADDRESSES_MAX = 16  # per service
 LINKS_MAX = 64
 
 
 def tasks_max(spec: Any) -> int:
-    """How many tasks a service has, or may get by its load; those of a global service are one on each host."""
+    """Returns the most tasks that a service can have, allowing for autoscaling. A global service counts as one."""
     if spec.kind in FOLLOWING:
         return 1
     return max(spec.replicas, spec.autoscale.replicas_max if spec.HasField("autoscale") else 0)
 
 
 def _others(whole: Any) -> Iterator[tuple[str, Any]]:
-    """The services before it, so that of two that clash one is named."""
+    """Yields the services whose names sort before this one, so that each conflict is reported only once."""
     return ((name, whole.app.services[name]) for name in sorted(whole.app.services) if name < whole.name)
 
 
@@ -63,16 +63,16 @@ def _check_taken(whole: Any, at: KeyPath) -> None:
 
 
 def _links(value: Any, spec: Any, at: KeyPath) -> None:
-    """SERVICE, or SERVICE:NAME."""
-    for _, each in elements(value, at):
-        service, _, name = text_of(each).partition(":")
+    """Reads links of the form SERVICE or SERVICE:NAME."""
+    for _, link in elements(value, at):
+        service, _, name = text_of(link).partition(":")
         spec.links.add(service=service, name=name or service)
 
 
 def _external_links(value: Any, spec: Any, at: KeyPath) -> None:
-    """CONTAINER, or CONTAINER:NAME."""
-    for _, each in elements(value, at):
-        container, _, name = text_of(each).partition(":")
+    """Reads external links of the form CONTAINER or CONTAINER:NAME."""
+    for _, link in elements(value, at):
+        container, _, name = text_of(link).partition(":")
         spec.links.add(service=container, name=name or container, external=True)
 
 
@@ -96,7 +96,7 @@ def _check_linked(whole: Any, at: KeyPath) -> None:
 
 class _Links(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return set_changes(label, old, new, lambda each: f"{each.name} to {each.service}")
+        return set_changes(label, old, new, lambda link: f"{link.name} to {link.service}")
 
 
 SINGLE_TASK = (

@@ -1,6 +1,6 @@
-"""The kinds of stored objects that operators name, one row each.
+"""Lists the kinds of stored objects that operators can refer to by name.
 
-`inspect`, completion and the subjects of events follow from the rows. Imports nothing heavy: every command reads them.
+The list drives `inspect`, completion and event subjects. Every command loads this module, so keep its imports light.
 """
 
 from __future__ import annotations
@@ -10,11 +10,15 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Stored:
-    """`word`: what the API calls one of them. `plural`: its table in the store, and its field in InspectReply.
+    """Describes one kind of stored object.
 
-    `listed_by`: the command that lists them; `WORD ls` where empty. `form`: "module:FORM" with the fields of a kind
-    that is nothing but these. `create`, `ls`, `show` and `rm` follow from it, with `about` and an `example`.
-    `lister`: "module:FUNCTION" of an `ls` that shows more than the fields."""
+    `word` is its name in the API. `plural` names its table in the store and its field in InspectReply. `listed_by` is
+    the command that lists it, by default `WORD ls`.
+
+    A kind that consists only of plain fields names them in `form`, as "module:FORM". Its `create`, `ls`, `show` and
+    `rm` commands are generated from that, with `about` and `example` as help. `lister` names a custom `ls` that shows
+    more than the fields, as "module:FUNCTION".
+    """
 
     word: str
     plural: str
@@ -30,7 +34,7 @@ class Stored:
 
     @property
     def family(self) -> str:
-        """The words before `ls`, of a kind with a form."""
+        """Returns the command group of a kind with a form: the words before `ls`."""
         return self.listed_by.removesuffix(" ls") or self.word
 
     @property
@@ -47,7 +51,7 @@ def with_article(word: str) -> str:
     return f"{'an' if word[0] in 'aeio' else 'a'} {word}"
 
 
-# In the order in which `inspect NAME` looks for a name.
+# `inspect NAME` searches the kinds in this order.
 STORED = (
     Stored("service", "services"),
     Stored("task", "tasks", "ps"),
@@ -103,5 +107,5 @@ STORED = (
     ),
     Stored("cluster", "clusters", "status"),
 )
-WORDS = {each.word: each for each in STORED}
-WORD_OF = {each.plural: each.word for each in STORED}
+WORDS = {kind.word: kind for kind in STORED}
+WORD_OF = {kind.plural: kind.word for kind in STORED}

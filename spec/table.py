@@ -1,8 +1,8 @@
-"""Tables of fields: each row defines one field of what users write, and everything else is derived from it.
+"""Provides field tables, in which each row is the single definition of a field that users can write.
 
-A row says where the field stands in the file, where in the protobuf message, what kind of value it is, and one line
-about it. From the table come the reading of files (`read`), the checks of client and daemon (`check`), the words of
-`fairway plan` (`changes`), the JSON schema (`schema`) and the reference in the docs (`rows`).
+A row gives the field's path in the file and in the protobuf message, its value type, and a one-line description. The
+table drives parsing (`read`), validation in the client and the daemon (`check`), the output of `fairway plan`
+(`changes`), the JSON schema (`schema`) and the reference documentation (`rows`).
 """
 
 from __future__ import annotations
@@ -16,19 +16,22 @@ from typing import Any
 from spec.kinds import Kind, Schema, elements, entries, set_changes
 from spec.problems import KeyPath
 
-EXTENSION = "x-fairway"  # the key for what Compose has no keys for
+EXTENSION = "x-fairway"  # holds the settings that Compose has no keys for
 NO_VALUE = "has no value; give it one, or remove the key"
 
 
 @dataclass(frozen=True)
 class Field:
-    """One row.
+    """Defines one field of a table.
 
-    `key`: the path in the file, below the table's own. `target`: the path in the message; empty: `kind` knows.
-    `about`: what it means on a cluster, in one line. `label`: what plans call it; the key's last part where empty.
-    `also`: other keys that mean the same. `restarts`: a change replaces the service's tasks. `rule`: checks the field
-    against the rest: (whole message, place). `needs_value`: without the key more is selected or allowed, so the key
-    without a value is refused instead of being ignored."""
+    `key` is its path in the file, relative to the table, and `also` lists aliases. `target` is its path in the message;
+    if that is empty, `kind` decides where the value goes. `about` is a one-line description. `label` is its name in
+    plans, by default the last part of the key.
+
+    `restarts` is true if a change replaces the service's tasks. `rule` checks the field against others, given the whole
+    message and the key path. `needs_value` rejects the key if it has no value; set it where ignoring the key would
+    select or allow more.
+    """
 
     key: str
     target: str
@@ -42,24 +45,24 @@ class Field:
 
     @cached_property
     def name(self) -> str:
-        """What plans call it."""
+        """Returns the field's name in plans."""
         return self.label or self.key.rpartition(".")[2].replace("_", " ")
 
     @cached_property
     def path(self) -> tuple[str, ...]:
-        """The steps of `key`."""
+        """Returns the components of `key`."""
         return tuple(self.key.split("."))
 
 
 class Table:
-    """Fields of one message. `hints`: what to write instead of keys that people try."""
+    """Holds the fields of one message. `hints` maps unsupported keys to advice on what to write instead."""
 
     def __init__(self, *fields: Field, hints: Mapping[str, str] | None = None) -> None:
         self.fields = fields
         self.hints = dict(hints or {})
         self._keys: dict[str, Any] = {}
         self._targets: dict[str, Any] = {}
-        self._readers: list[Field] = []  # of several rows with one key the first reads it
+        self._readers: list[Field] = []  # if several rows share a key, only the first reads it
         for field in fields:
             if _place(self._keys, field.path, field):
                 self._readers.append(field)
@@ -69,30 +72,32 @@ class Table:
                 _place(self._targets, field.target.split("."), field)
 
     def read(self, value: Any, message: Any, at: KeyPath) -> None:
-        """The file's `value` into `message`, in the order of the table; what is not in it is refused."""
+        """Reads `value` from the file into `message`, in table order. Rejects unknown keys."""
         self._refuse_unknown(self._keys, value, at, "")
         for field in self._readers:
             keys = (field.key, *field.also)
-            said = [(key, below) for key in keys if (below := _below(value, key.split("."))) is not None]
-            if said:
-                self._fill(field, said, message, at)
+            given = [(key, setting) for key in keys if (setting := _below(value, key.split("."))) is not None]
+            if given:
+                self._fill(field, given, message, at)
 
     def _fill(self, field: Field, said: Sequence[tuple[str, Any]], message: Any, at: KeyPath) -> None:
-        """Reads one field; several keys that mean it must agree."""
+        """Reads one field. If it is given under several aliases, their values must agree."""
         *path, name = field.target.split(".")
         for part in path:
             message = getattr(message, part)
-        first, known = "", None
+        first_key = ""
+        previous = None
         for key, value in said:
             place = at.below(key.split("."))
             try:
                 field.kind.fill(value, message, name, place)
             except ValueError as error:
                 place.refuse(str(error))
-            found = value_of(message, name) if len(said) > 1 else None
-            if first and found != known:
-                place.refuse(f"differs from {first}; remove one of them")
-            first, known = first or key, found
+            current = value_of(message, name) if len(said) > 1 else None
+            if first_key and current != previous:
+                place.refuse(f"differs from {first_key}; remove one of them")
+            first_key = first_key or key
+            previous = current
 
     def _refuse_unknown(self, known: Mapping[str, Any], value: Any, at: KeyPath, before: str) -> None:
         for key, below in entries(value, at).items():
@@ -112,11 +117,11 @@ class Table:
         return why_unknown(key, known)
 
     def check(self, message: Any, at: KeyPath, whole: Any = None) -> None:
-        """Everything that can be said of the message alone, and of it beside `whole`, which the rules get."""
+        """Validates the fields that are set. Their rules receive `whole`, which defaults to the message."""
         self._check(self._targets, message, at, message if whole is None else whole)
 
     def _check(self, known: Mapping[str, Any], message: Any, at: KeyPath, whole: Any) -> None:
-        for descriptor, value in message.ListFields():  # only what is set: most of a table is not
+        for descriptor, value in message.ListFields():  # skips unset fields, which are the majority
             found = known.get(descriptor.name)
             if isinstance(found, dict):
                 self._check(found, value, at, whole)
@@ -127,11 +132,11 @@ class Table:
                     found.rule(whole, place)
 
     def changes(self, before: Any, after: Any, *, restarts: bool = True) -> list[str]:
-        """What differs, in words: of the fields that replace tasks, or of the others."""
+        """Describes the changes that replace tasks, or the other changes if `restarts` is false."""
         return self.all_changes(before, after)[restarts]
 
     def all_changes(self, before: Any, after: Any) -> dict[bool, list[str]]:
-        """Both answers of `changes`, by `restarts`."""
+        """Describes all changes, grouped by whether they replace tasks."""
         reasons: dict[bool, list[str]] = {True: [], False: []}
         if before != after:
             for field, old, new in _differences(self._targets, before, after):
@@ -143,15 +148,15 @@ class Table:
         return list(dict.fromkeys(field.key for field, _, _ in _differences(self._targets, before, after)))
 
     def without_restarts(self) -> Iterator[str]:
-        """The targets of the fields whose changes leave tasks alone."""
+        """Yields the targets of the fields that can change without replacing tasks."""
         return (field.target for field in self.fields if field.target and not field.restarts)
 
     def schema(self) -> Schema:
-        """The JSON schema (draft 7) of the mapping in the file."""
+        """Returns the JSON schema (draft 7) of the table's mapping in the file."""
         return _schema(self._keys)
 
     def rows(self, before: str = "") -> Iterator[tuple[str, Field]]:
-        """Every field with its full key, those of tables within tables too."""
+        """Yields every field with its full key, including the fields of nested tables."""
         for field in self.fields:
             yield before + field.key, field
             inner = getattr(field.kind, "table", None)
@@ -160,14 +165,16 @@ class Table:
 
 
 class Part(Kind):
-    """A message of its own, by a table of its own."""
+    """Reads a nested message that has its own table."""
 
     between = "."
 
     def __init__(self, table: Table, *, prepare: Callable[[Any], None] | None = None, short: str = "") -> None:
-        """`prepare` sets what holds where the file says nothing. `short`: the key that a lone value stands for."""
+        """Takes `prepare`, which sets defaults, and `short`, the key that a value other than a mapping is given to."""
         super().__init__()
-        self.table, self._prepare, self._short = table, prepare, short
+        self.table = table
+        self._prepare = prepare
+        self._short = short
         self.schema = table.schema()
         if short:
             self.schema = {"anyOf": [Kind.schema, self.schema]}
@@ -196,7 +203,7 @@ class Part(Kind):
 
 
 class Parts(Part):
-    """A list of messages. `shown`: one of them in words."""
+    """Reads a list of nested messages. `shown` formats one of them for plans."""
 
     between = "[]."
 
@@ -211,19 +218,21 @@ class Parts(Part):
         what: str = "entries",
     ) -> None:
         super().__init__(table, prepare=prepare, short=short)
-        self._count_max, self._shown, self._what = count_max, shown, what
+        self._count_max = count_max
+        self._shown = shown
+        self._what = what
         self.schema = {"type": "array", "items": self.schema}
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
-        for place, each in elements(value, at):
-            self.read(each, getattr(message, name).add(), place)
+        for place, item in elements(value, at):
+            self.read(item, getattr(message, name).add(), place)
 
     def check(self, value: Any, at: KeyPath) -> None:
         if len(value) > self._count_max:
             at.refuse(f"has {len(value)} {self._what}; the limit is {self._count_max}")
             return
-        for index, each in enumerate(value):
-            self.table.check(each, at[index])
+        for index, item in enumerate(value):
+            self.table.check(item, at[index])
 
     def words(self, value: Any) -> str:
         return ", ".join(map(self._shown, value)) if self._shown is not None else super().words(value)
@@ -235,7 +244,7 @@ class Parts(Part):
 
 
 def why_unknown(key: str, known: Iterable[str]) -> str:
-    """What is wrong with a key that is not among those known; empty for x- keys, which are for others to read."""
+    """Returns the error message for an unknown key, or "" for an x- key that is meant for another tool."""
     if key == EXTENSION:
         return "has no effect here: it belongs to the file, a service, a network, a volume or a secret"
     if key.startswith("x-"):
@@ -245,14 +254,14 @@ def why_unknown(key: str, known: Iterable[str]) -> str:
 
 
 def value_of(message: Any, name: str) -> Any:
-    """A field; None where it is not set."""
+    """Returns the field's value, or None if it is unset."""
     if message.DESCRIPTOR.fields_by_name[name].has_presence:
         return getattr(message, name) if message.HasField(name) else None
     return getattr(message, name) or None
 
 
 def _place(tree: dict[str, Any], path: Sequence[str], field: Field) -> bool:
-    """False where another field is there."""
+    """Inserts the field into the tree at `path`. Returns False if another field is already there."""
     *before, last = path
     for part in before:
         tree = tree.setdefault(part, {})
@@ -260,7 +269,7 @@ def _place(tree: dict[str, Any], path: Sequence[str], field: Field) -> bool:
 
 
 def _differences(known: Mapping[str, Any], left: Any, right: Any) -> Iterator[tuple[Field, Any, Any]]:
-    """In the order of the table. Looks only at what is set: most of a table is not."""
+    """Yields (field, old, new) for each difference, in table order. Skips unset fields, which are the majority."""
     old = {descriptor.name: value for descriptor, value in left.ListFields()}
     new = {descriptor.name: value for descriptor, value in right.ListFields()}
     for name in filter((old | new).__contains__, known):
@@ -274,7 +283,7 @@ def _differences(known: Mapping[str, Any], left: Any, right: Any) -> Iterator[tu
 
 
 def _below(value: Any, path: Sequence[str]) -> Any:
-    """What the file has at a path; None where it has nothing."""
+    """Returns the value at a path of nested mappings, or None."""
     for key in path:
         value = value.get(key) if isinstance(value, dict) else None
     return value

@@ -1,7 +1,7 @@
-"""The keys that take Swarm's templates: `hostname`, `environment` and the `name` of a volume. Pure.
+"""Expands Swarm templates in `hostname`, `environment` and the `name` of a volume. Pure.
 
-Hosts fill in the first two when they create a container, so the stored spec keeps the text as written. A volume whose
-name differs from task to task is a volume of a stateful service.
+Hosts expand the first two when they create a container, so the stored spec keeps the text as written. A volume name
+that differs from task to task makes a replicated service stateful.
 """
 
 from __future__ import annotations
@@ -34,18 +34,22 @@ def hostname_problem(name: str) -> str:
 
 
 def texts_with_braces(container: objects.ContainerSpec) -> list[str]:
-    """Those that its host may have to fill in."""
+    """Returns the host name and variable values that may be templates for the host to expand."""
     texts = [container.hostname, *(value for variables in _environments(container) for value in variables.values())]
     return [text for text in texts if "{{" in text]
 
 
 def filled_container(container: objects.ContainerSpec, subject: Subject) -> objects.ContainerSpec:
-    """A variable that cannot be filled in stays as written. Raises TemplateError where the host name cannot."""
-    filled, budget = deepcopy(container), Budget()
+    """Returns a copy of the container with its templates expanded.
+
+    A variable that cannot be expanded stays as written. Raises TemplateError if the host name cannot be expanded.
+    """
+    filled = deepcopy(container)
+    budget = Budget()
     filled.hostname = filled_hostname(container.hostname, subject) if container.hostname else ""
     for variables in _environments(filled):
         for name in sorted(variables):
-            with contextlib.suppress(TemplateError):  # the deploy has warned of it
+            with contextlib.suppress(TemplateError):  # the deploy has already warned about it
                 variables[name] = fill(variables[name], subject, budget)
     return filled
 
@@ -79,9 +83,11 @@ def check_hostname(whole: Any, at: KeyPath) -> None:
 
 
 def settle_templates(app: control.AppSpec, at: KeyPath) -> None:
-    """Settles the names of volumes in place, and warns of placeholders that stay as written. `at`: the whole file."""
+    """Resolves volume names in place, and warns of templates that are not expanded. `at` is the file's root."""
     for name, spec in app.services.items():
-        place, subject, budget = at["services"][name], _sample(app, name), Budget()
+        place = at["services"][name]
+        subject = _sample(app, name)
+        budget = Budget()
         for variable, text in sorted(spec.container.environment.items()):
             try:
                 if "{{" in text:
@@ -93,7 +99,8 @@ def settle_templates(app: control.AppSpec, at: KeyPath) -> None:
             place["volumes"].warn("Swarm templates are not filled in for paths; use one in the name of a volume")
     separate: set[str] = set()
     for key in sorted(app.volumes):
-        volume, place = app.volumes[key], at["volumes"][key]
+        volume = app.volumes[key]
+        place = at["volumes"][key]
         if any(map(placeholders_in, volume.driver_options.values())):
             place["driver_opts"].warn("Swarm templates are not filled in here: all tasks mount the path as written")
         if "{{" in volume.shared_name:
@@ -107,16 +114,17 @@ def settle_templates(app: control.AppSpec, at: KeyPath) -> None:
 
 
 def _volumes_of(app: control.AppSpec, service: str) -> set[str]:
-    """Those with a name that Fairway keeps itself."""
+    """Returns the service's named volumes that Fairway manages itself."""
     mounts = app.services[service].container.mounts
     named = {mount.source for mount in mounts if mount.kind == objects.Mount.KIND_VOLUME}
     return {key for key in named if key in app.volumes and not app.volumes[key].driver_options}
 
 
 def _settle_volume(app: control.AppSpec, key: str, at: KeyPath) -> list[str]:
-    """Returns the keys of the volumes of which each task is to have its own. Raises TemplateError."""
+    """Resolves a templated volume name, and returns the keys of the per-task volumes. Raises TemplateError."""
     volume = app.volumes[key]
-    text, used = volume.shared_name, placeholders_in(volume.shared_name)
+    text = volume.shared_name
+    used = placeholders_in(volume.shared_name)
     users = [name for name in sorted(app.services) if key in _volumes_of(app, name)]
     names = {name: fill(text, _sample(app, name)) for name in users}
     if not used:
@@ -141,7 +149,7 @@ def _settle_volume(app: control.AppSpec, key: str, at: KeyPath) -> list[str]:
 
 
 def _own_copy(app: control.AppSpec, key: str, service: str) -> str:
-    """Gives a service a volume of its own in place of `key`, whatever other services there are, and returns its key."""
+    """Replaces the volume `key` with a copy for this service, regardless of other services. Returns the new key."""
     own = f"{key}-{service}"
     if own in app.volumes:
         raise TemplateError(f"the volume of {service} is called {own}, and the file has another one of that name")

@@ -1,8 +1,8 @@
-"""Swarm's templates, such as `{{.Task.Slot}}`: which texts are one, and what they stand for in a task. Pure.
+"""Recognises and expands Swarm templates, such as `{{.Task.Slot}}`. Pure.
 
-The language is a part of Go's text/template: placeholders, literals, pipes, `if`, comments and the functions below.
-Compose files also hold templates of other programs, so a text counts only if it names one of Swarm's placeholders and
-all the rest is understood.
+The language is a subset of Go's text/template: placeholders, literals, pipes, `if`, comments and the functions below.
+Compose files also hold templates for other programs, so a string is expanded only if it names one of Swarm's
+placeholders and all of it can be parsed.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-CHARACTERS_MAX = 128 << 10  # of a result
-WORK_CHARACTERS_MAX = 1 << 20  # that the functions in one container's templates take as arguments
-_TOKEN_CHARACTERS, _SPELLING_CHARACTERS = 16, 512  # what a token and a comparison of spellings count for
+CHARACTERS_MAX = 128 << 10  # per expanded template
+WORK_CHARACTERS_MAX = 1 << 20  # total length of the function arguments in one container's templates
+_TOKEN_CHARACTERS, _SPELLING_CHARACTERS = 16, 512  # the budget charged for a token and for a spelling comparison
 NESTING_LEVELS_MAX = 16
-SPELLINGS_MAX = 4  # of one text, that are compared with the placeholders
+SPELLINGS_MAX = 4  # names per string that are checked for being misspelled placeholders
 LABELS = ".Service.Labels"
 PLACEHOLDERS = (
     ".Service.ID",
@@ -45,7 +45,7 @@ _Expression = Callable[[Values], Any]
 
 
 class TemplateError(ValueError):
-    """A text names a placeholder of Swarm and cannot be filled in. The message quotes no literal text."""
+    """Reports a template that cannot be expanded. The message never quotes its literal text."""
 
 
 @dataclass
@@ -68,7 +68,7 @@ class _Labels(dict[str, str]):
 
 @dataclass(frozen=True)
 class Subject:
-    """The task that a template is filled in for. The defaults stand in for one that does not exist yet."""
+    """Describes the task for which a template is expanded. The defaults stand in for one that does not exist yet."""
 
     app: str
     service: str
@@ -76,7 +76,7 @@ class Subject:
     image: str = ""
     service_id: str = "0" * 26
     task_id: str = "0" * 26
-    slot: str = "1"  # of a global service: the id of the node
+    slot: str = "1"  # the node id, for a global service
     node_id: str = "0" * 26
     node_name: str = "node-name"
     architecture: str = "x86_64"
@@ -92,7 +92,7 @@ class Subject:
 
 
 def fill(text: str, subject: Subject, budget: Budget | None = None) -> str:
-    """`text` itself where it is no template of Swarm. Raises TemplateError."""
+    """Expands a Swarm template, and returns any other text unchanged. Raises TemplateError."""
     budget = budget or Budget()
     if not _mentions_placeholder(text, budget):
         if _ESCAPE.search(text):
@@ -102,7 +102,7 @@ def fill(text: str, subject: Subject, budget: Budget | None = None) -> str:
 
 
 def render(text: str, values: Values, escape: Callable[[str], str]) -> str:
-    """The same language with other placeholders. `escape` gets all that is not literal text. Raises TemplateError."""
+    """Expands a template with custom placeholders, escaping the result of each expression. Raises TemplateError."""
     return _evaluated(_Parser(text, Budget(), tuple(values), escape), values)
 
 
@@ -114,7 +114,7 @@ def _evaluated(parser: _Parser, values: Values) -> str:
 
 
 def placeholders_in(text: str) -> frozenset[str]:
-    """Those that a template uses; none where the text is no template that Fairway understands."""
+    """Returns the placeholders that a template uses, or none if the text cannot be parsed as a Swarm template."""
     if not _mentions_placeholder(text, Budget()):
         return frozenset()
     parser = _Parser(text, Budget())
@@ -126,7 +126,7 @@ def placeholders_in(text: str) -> frozenset[str]:
 
 
 def _mentions_placeholder(text: str, budget: Budget) -> bool:
-    """Also one that is misspelled."""
+    """Returns whether the text names a Swarm placeholder, even a misspelled one."""
     if "{{" not in text:
         return False
     names = list(dict.fromkeys(_MENTION.findall(text, text.index("{{"))))
@@ -140,13 +140,15 @@ def _mentions_placeholder(text: str, budget: Budget) -> bool:
 
 
 class _Parser:
-    """Turns a text into a function of the values. Raises TemplateError."""
+    """Compiles a template into a function of the placeholder values. Raises TemplateError."""
 
     def __init__(
         self, text: str, budget: Budget, known: Collection[str] = PLACEHOLDERS, escape: Callable[[str], str] = str
     ) -> None:
-        self._budget, self._known, self._escape = budget, known, escape
-        self.words: list[str] = []  # all within braces, as far as it has read
+        self._budget = budget
+        self._known = known
+        self._escape = escape
+        self.words: list[str] = []  # all tokens read so far
         self._pieces = self._split(text)
 
     def whole(self) -> _Expression:
@@ -156,8 +158,9 @@ class _Parser:
         return body
 
     def _split(self, text: str) -> Iterator[str | list[str]]:
-        """Literal texts, and the tokens of each pair of braces."""
-        position, trims = 0, False
+        """Yields literal text as strings, and the content of each pair of braces as a list of tokens."""
+        position = 0
+        trims = False
         while True:
             start = text.find("{{", position)
             literal = text[position:] if start < 0 else text[position:start]
@@ -167,7 +170,8 @@ class _Parser:
                 return
             trims = text[start + 2 : start + 3] == "-" and text[start + 3 : start + 4].isspace()
             yield literal.rstrip() if trims else literal
-            position, tokens = start + 2 + trims, list[str]()
+            position = start + 2 + trims
+            tokens = list[str]()
             while not tokens or tokens[-1] not in ("}}", "-}}"):
                 if (match := _TOKEN.match(text, position)) is None:
                     raise TemplateError("a pair of braces is not closed, or holds a sign that Fairway does not know")
@@ -180,7 +184,7 @@ class _Parser:
                 yield tokens
 
     def _block(self, level: int) -> tuple[_Expression, list[str]]:
-        """Up to the end of the text, or to the `else` or `end` whose tokens it returns."""
+        """Parses up to an `else`, an `end` or the end of the text. Returns the expression and the closing tokens."""
         parts: list[_Expression] = []
         ending: list[str] = []
         for piece in self._pieces:
@@ -209,7 +213,7 @@ class _Parser:
 
 
 def _pipeline(tokens: list[str], level: int, known: Collection[str], budget: Budget) -> _Expression:
-    """`a | f b` is `f b (a)`."""
+    """Compiles a pipeline, in which `a | f b` means `f b (a)`."""
     found: list[_Expression] = []
     stages: list[list[list[str]]] = [[]]  # each is a list of operands, each of which is a list of tokens
     depth = 0
@@ -228,7 +232,7 @@ def _pipeline(tokens: list[str], level: int, known: Collection[str], budget: Bud
         raise TemplateError("an expression is incomplete")
     for first, *others in stages:
         if first[0] in _FUNCTIONS:
-            arguments = [*(_operand(each, level, known, budget) for each in others), *found]
+            arguments = [*(_operand(argument, level, known, budget) for argument in others), *found]
             found = [_call(_FUNCTIONS[first[0]], arguments, budget)]
             continue
         operand = _operand(first, level, known, budget)
@@ -266,7 +270,7 @@ def _call(function: Callable[..., Any], arguments: list[_Expression], budget: Bu
         budget.spend(len(value) if isinstance(value, str) else 1)
         return value
 
-    return lambda values: function(*(counted(each(values)) for each in arguments))
+    return lambda values: function(*(counted(argument(values)) for argument in arguments))
 
 
 def _label(labels: Mapping[str, str], name: str) -> str:
@@ -276,14 +280,15 @@ def _label(labels: Mapping[str, str], name: str) -> str:
 
 
 def _text(value: object) -> str:
-    """As Go prints it."""
+    """Formats a value as Go prints it."""
     if isinstance(value, _Labels):
         return value.text
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _joined(texts: Iterable[str], between: str = "") -> str:
-    kept, length = [], 0
+    kept = []
+    length = 0
     for text in texts:
         length += len(text) + len(between)
         if length > CHARACTERS_MAX:
@@ -318,8 +323,8 @@ def _slice(text: str, start: int = 0, end: int | None = None) -> str:
 
 
 _FUNCTIONS: Mapping[str, Callable[..., Any]] = {
-    "and": lambda first, *more: next((each for each in (first, *more) if not each), (first, *more)[-1]),
-    "or": lambda first, *more: next((each for each in (first, *more) if each), (first, *more)[-1]),
+    "and": lambda first, *more: next((value for value in (first, *more) if not value), (first, *more)[-1]),
+    "or": lambda first, *more: next((value for value in (first, *more) if value), (first, *more)[-1]),
     "not": operator.not_,
     "eq": lambda one, other, *more: _text(one) in map(_text, (other, *more)),
     "ne": lambda one, other: _text(one) != _text(other),

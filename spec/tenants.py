@@ -1,4 +1,4 @@
-"""What a tenant is granted and what its quota limits: the options of `fairway tenant` and `fairway quota`."""
+"""Defines a tenant's grants and quota, which are the options of `fairway tenant` and `fairway quota`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 
 
 def port_range(text: str) -> range:
-    """Of "8080" or "9000-9099". Raises ValueError."""
+    """Parses "8080" or "9000-9099". Raises ValueError."""
     found = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
     first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
     if not 1 <= first <= last <= 65_535:
@@ -37,7 +37,7 @@ def port_range(text: str) -> range:
 
 
 def ceilings_of(tenant: Tenant) -> dict[str, int]:
-    """By the NAME in its options --max-NAME."""
+    """Returns the tenant's per-task limits, keyed by the NAME in their --max-NAME options."""
     return {
         "processes": tenant.processes_max or PROCESSES_DEFAULT,
         "rtprio": tenant.realtime_priority_max,
@@ -69,8 +69,8 @@ def _app_domain(text: str) -> str:
 
 
 def app_domains(tenant: Any) -> dict[str, str]:
-    """Domain -> the app that it is reserved for."""
-    return {domain: app for app, _, domain in (each.partition("=") for each in tenant.app_domains)}
+    """Maps each reserved domain to its app."""
+    return {domain: app for app, _, domain in (entry.partition("=") for entry in tenant.app_domains)}
 
 
 def _cidr(text: str) -> str:
@@ -88,7 +88,7 @@ def _registry(text: str) -> str:
 
 
 class _Normalized(Text):
-    """Stored in the one spelling that `normalize` gives, so that grants compare as texts."""
+    """Stores text in the canonical form that `normalize` returns, so that grants can be compared as strings."""
 
     def __init__(self, normalize: Callable[[str], str]) -> None:
         super().__init__(rule=read_by(normalize), characters_max=512)
@@ -193,34 +193,34 @@ QUOTA = Table(
 )
 
 SETTINGS = Table(*TENANT.fields, *(replace(field, target=f"quota.{field.target}") for field in QUOTA.fields))
-# What is kept from other tenants, or applies only behind the walls of an isolated one.
+# These settings reserve something against other tenants, or take effect only in an isolated tenant.
 _KEYS_OF_ISOLATED = (
     "domain app-domain port-range address issuer registry hosts exclusive-hosts "
     "max-processes max-rtprio max-memlock max-drain-wait"
 )
 ISOLATED_ONLY_FIELDS = tuple(field for field in TENANT.fields if field.key in _KEYS_OF_ISOLATED.split())
-# Of a new tenant: the cluster has only so many of these, and one tenant could take them all.
+# A new tenant's quota. These resources are finite, and one tenant could otherwise take them all.
 INITIAL_QUOTA = {"tasks": 2000, "networks": 256, "services": 1024, "routes": 1000, "files": 1000}
 INITIAL_STORE_BYTES = 64 << 20  # from feature level 9
 INITIAL_WRITTEN_BYTES = 50 << 30
-# Of a new tenant in a strict cluster, whose tasks may have half of the hosts' memory, or this minimum.
+# Defaults for a new tenant in a strict cluster. Its tasks may use half of the hosts' memory, or at least the minimum.
 STRICT_TASK_MEMORY_BYTES = 512 << 20
 STRICT_MEMORY_BYTES_MIN = 1 << 30
 
 
 def needs_isolation_level(quota: Quota) -> bool:
-    """Whether the quota has a limit that hosts below feature level 9 would store and ignore."""
+    """Returns whether the quota has a limit that hosts below feature level 9 would store and ignore."""
     return quota.HasField("store_bytes") or quota.HasField("written_bytes")
 
 
 def message_and_field(tenant: Tenant, field: Field) -> tuple[Any, str]:
-    """The message that has a field of SETTINGS, and its name there."""
+    """Returns the message that holds a field of SETTINGS, and the field's name in it."""
     within, _, name = field.target.rpartition(".")
     return tenant.quota if within else tenant, name
 
 
 def domain_owners(tenants: Iterable[Tenant]) -> dict[str, tuple[str, str]]:
-    """Granted domain -> its tenant, and the app that it is reserved for or ""."""
+    """Maps each granted domain to (tenant, app). The app is "" unless the domain is reserved for one."""
     found: dict[str, tuple[str, str]] = {}
     for tenant in tenants:
         apps = dict.fromkeys(tenant.domains, "") | app_domains(tenant)

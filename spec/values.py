@@ -1,4 +1,4 @@
-"""Text to numbers with units, as Compose writes them. Every function raises ValueError with a sentence."""
+"""Parses Compose values such as durations, sizes and signals. Errors are ValueErrors with a message for the user."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NANOSECONDS = {
     "d": 86_400_000_000_000,
     "w": 604_800_000_000_000,
 }
-_DIGITS_MAX = 100  # before the point; making an integer of a Decimal takes quadratic time
+_DIGITS_MAX = 100  # before the decimal point; converting a Decimal to an integer takes quadratic time
 _SIZE = re.compile(rf"(\d{{1,{_DIGITS_MAX}}}(?:\.\d+)?)\s*([kmgt]?)(?:i?b)?", re.IGNORECASE)
 _SIZE_SHIFT = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40}
 DURATION_MS_MAX = 365 * 86_400_000
@@ -39,7 +39,8 @@ CAPABILITIES = frozenset(["ALL", *KERNEL_CAPABILITIES.split()])
 
 def duration_ns(text: str, part: re.Pattern[str], as_written: str) -> Decimal:
     """Adds up a duration. `part` matches one number with its unit, in the spellings that the caller accepts."""
-    total, position = Decimal(0), 0
+    total = Decimal(0)
+    position = 0
     while match := part.match(text, position):
         total += Decimal(match.group(1)) * NANOSECONDS[match.group(2)]
         position = match.end()
@@ -49,7 +50,7 @@ def duration_ns(text: str, part: re.Pattern[str], as_written: str) -> Decimal:
 
 
 def duration_ms(text: str) -> int:
-    """ "1m30s" -> 90000. A unit is required, as in Compose; "0" needs none."""
+    """Parses "1m30s" as 90000. As in Compose, every duration but "0" needs a unit."""
     total = duration_ns(text.strip(), _DURATION_PART, text) / NANOSECONDS["ms"]
     if total > DURATION_MS_MAX:
         raise ValueError(f"{text!r} is longer than a year")
@@ -57,7 +58,7 @@ def duration_ms(text: str) -> int:
 
 
 def size_bytes(text: str) -> int:
-    """ "512m" -> 536870912. Units are powers of 1024: b, k, m, g, t, also kb or kib."""
+    """Parses "512m" as 536870912. Units are powers of 1024: b, k, m, g and t, also written like kb or kib."""
     match = _SIZE.fullmatch(text.strip())
     if match is None:
         raise ValueError(f'{text!r} is not a size; write it like "64m" or "2g"')
@@ -68,7 +69,7 @@ def size_bytes(text: str) -> int:
 
 
 def decimal(text: str) -> Decimal | None:
-    """None where it is no finite number, or below 0."""
+    """Parses a non-negative decimal. Returns None if it is invalid, infinite or too large."""
     try:
         value = Decimal(text.strip())
     except InvalidOperation:
@@ -77,7 +78,7 @@ def decimal(text: str) -> Decimal | None:
 
 
 def cpu_millis(text: str) -> int:
-    """ "0.5" -> 500, thousandths of a core."""
+    """Parses a number of cores as thousandths: "0.5" becomes 500."""
     value = decimal(text)
     if value is None:
         raise ValueError(f'{text!r} is not a number of cores; write it like "0.5"')
@@ -97,7 +98,7 @@ def words(text: str) -> list[str]:
         raise ValueError(f"{text!r} cannot be split into words: {str(error).lower()}") from error
 
 
-# Those of Linux, on whichever system the command line runs.
+# These are Linux's signals, listed here because the command line may run on another system.
 _SIGNAL_NAMES = (
     "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU URG "
     "XCPU XFSZ VTALRM PROF WINCH IO PWR SYS"
@@ -106,7 +107,7 @@ _SIGNALS = {**dict(enumerate(_SIGNAL_NAMES.split(), 1)), 34: "RTMIN", 64: "RTMAX
 
 
 def signal_name(text: str) -> str:
-    """ "9", "KILL" or "SIGKILL" -> "SIGKILL"; real-time ones as "SIGRTMIN+3"."""
+    """Normalizes "9", "KILL" or "SIGKILL" to "SIGKILL". Real-time signals have the form "SIGRTMIN+3"."""
     name = text.strip().upper()
     if name.isdigit():
         if not name.isascii() or int(name) not in _SIGNALS:
@@ -122,7 +123,7 @@ def signal_name(text: str) -> str:
 
 
 def capability(text: str) -> str:
-    """ "cap_net_admin" -> "NET_ADMIN"."""
+    """Normalizes "cap_net_admin" to "NET_ADMIN"."""
     name = text.strip().upper().removeprefix("CAP_")
     if name not in CAPABILITIES:
         raise ValueError(f"{text!r} is not a capability of Linux")

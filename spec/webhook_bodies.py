@@ -1,4 +1,4 @@
-"""The headers and body templates that users give to a webhook. Pure."""
+"""Parses a webhook's custom headers and renders its body template. Pure."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from urllib.parse import quote_plus
 
 from spec.templates import TemplateError, render
 
-JSON, TEXT = "application/json", "text/plain; charset=utf-8"
+JSON = "application/json"
+TEXT = "text/plain; charset=utf-8"
 _HEADER = re.compile(r"([A-Za-z0-9!#$%&'*+.^_`|~-]+):[ \t]*([!-~][ -~]*)")
 _OWN_HEADERS = ("host", "content-length", "transfer-encoding", "connection", "accept-encoding", "x-fairway-signature")
-_ESCAPES: Mapping[str, Callable[[str], str]] = {  # by a part of the content type
+_ESCAPES: Mapping[str, Callable[[str], str]] = {  # keyed by a substring of the content type
     "json": lambda text: json.dumps(text)[1:-1],
     "x-www-form-urlencoded": quote_plus,
     "xml": html.escape,
@@ -24,7 +25,7 @@ _ESCAPES: Mapping[str, Callable[[str], str]] = {  # by a part of the content typ
 
 @dataclass(frozen=True)
 class Placeholders:
-    """`{{.Title}}` and the others. The defaults are examples, with which a new template is tried."""
+    """Holds the values for placeholders such as `{{.Title}}`. The defaults are samples for testing a new template."""
 
     status: str = "firing"
     title: str = 'a "title"'
@@ -41,15 +42,15 @@ class Placeholders:
 
 
 def headers_in(text: str) -> dict[str, str]:
-    """By their names in lower case. Raises ValueError, which quotes no value."""
-    found = {}
+    """Parses header lines into a dictionary with lower-case names. Raises ValueError, which never quotes a value."""
+    headers = {}
     for line in filter(None, map(str.strip, text.split("\n"))):
         if (match := _HEADER.fullmatch(line)) is None:
             raise ValueError("must be 'Name: value' in printable ASCII")
-        if (name := match[1].lower()) in _OWN_HEADERS or name in found:
-            raise ValueError(f"{match[1]} is {'given twice' if name in found else 'set by Fairway'}")
-        found[name] = match[2]
-    return found
+        if (name := match[1].lower()) in _OWN_HEADERS or name in headers:
+            raise ValueError(f"{match[1]} is {'given twice' if name in headers else 'set by Fairway'}")
+        headers[name] = match[2]
+    return headers
 
 
 def content_type(template: str, headers: Mapping[str, str]) -> str:
@@ -57,14 +58,14 @@ def content_type(template: str, headers: Mapping[str, str]) -> str:
 
 
 def filled(template: str, headers: Mapping[str, str], values: Placeholders) -> str:
-    """Values are escaped as the content type needs it. Raises TemplateError."""
+    """Renders the template, escaping values to suit the content type. Raises TemplateError."""
     kind = content_type(template, headers).lower()
     escape = next((escape for part, escape in _ESCAPES.items() if part in kind), str)
     return render(template, {f".{name.title()}": value for name, value in asdict(values).items()}, escape)
 
 
 def template_problem(template: str, headers: Mapping[str, str]) -> str:
-    """Quotes no literal text, which may hold a key."""
+    """Returns why the template is invalid, or "". Never quotes its literal text, which may hold a key."""
     try:
         for status in ("firing", "resolved"):
             body = filled(template, headers, Placeholders(status))

@@ -1,4 +1,4 @@
-"""Webhooks: where alerts and events of the cluster are sent (`fairway webhook`)."""
+"""Defines webhooks, which receive the cluster's alerts and events (`fairway webhook`)."""
 
 from __future__ import annotations
 
@@ -43,8 +43,10 @@ _NEEDED_BY = {Webhook.TYPE_EMAIL: ("to", "from"), Webhook.TYPE_TEMPLATE: ("templ
 
 
 def address_problem(host: str) -> str:
-    """Why nothing is sent to an IP address; a name is checked when it is resolved. The metadata service of a cloud has
-    the host's credentials."""
+    """Returns why nothing may be sent to an IP address, or "". Host names are checked when they are resolved.
+
+    A cloud's metadata service is off limits because it holds the host's credentials.
+    """
     value = address_in(host)
     if value is None:
         return ""
@@ -59,7 +61,7 @@ def port_of(url: str) -> int:
 
 
 def origin_of(url: str) -> str:
-    """Scheme, host and port, as `fairway allow log-receiver` takes them. The rest of the URL may be secret."""
+    """Returns the scheme, host and port for `fairway allow log-receiver`. The rest of the URL may be secret."""
     parts = urlsplit(url)
     return str(Address("tcp" if parts.scheme in MAIL_PORTS else parts.scheme, "", parts.hostname or "", port_of(url)))
 
@@ -69,21 +71,25 @@ def names_alerts(event: str) -> bool:
 
 
 def gets_alerts(webhook: Webhook) -> bool:
-    """For a heartbeat, the same words say which alerts stop it."""
+    """Returns whether alerts are sent to the webhook. A heartbeat's events instead name the alerts that stop it."""
     return any(map(names_alerts, webhook.events)) and webhook.type != Webhook.TYPE_HEARTBEAT
 
 
 def level_for(webhook: Webhook) -> int:
-    """An older leader would send JSON to it, or nothing, and would store a password in the clear."""
+    """Returns the feature level that the webhook needs, or 0.
+
+    An older leader would send it JSON or nothing, and would store a password in plaintext.
+    """
     newer = (webhook.type, webhook.sealed_template, webhook.sealed_headers, webhook.sealed_password, webhook.ca_pem)
     return MONITORING_LEVEL if any(newer) or any(map(names_alerts, webhook.events)) else 0
 
 
 def _url_problem(text: str) -> str:
-    """Says nothing of the URL that may be secret."""
+    """Returns why the URL is invalid, or "". Never quotes the parts that may be secret."""
     try:
         url = urlsplit(text)
-        host, port = url.hostname or "", url.port
+        host = url.hostname or ""
+        port = url.port
     except ValueError:
         return "is not a URL"
     if url.scheme not in PORTS or not host or port == 0 or not text.isascii() or not text.isprintable():
@@ -135,7 +141,7 @@ def _route_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:
 
 def _content_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:
     if webhook.type == Webhook.TYPE_EMAIL:
-        for key, address in (("from", webhook.sender), *(("to", each) for each in webhook.recipients)):
+        for key, address in (("from", webhook.sender), *(("to", recipient) for recipient in webhook.recipients)):
             if address and not _MAIL_ADDRESS.fullmatch(address):
                 yield key, f"{address!r} is not one address like ops@example.com"
     elif webhook.type == Webhook.TYPE_TELEGRAM:
@@ -184,8 +190,8 @@ def _settle(webhook: Any) -> None:
     if webhook.type == Webhook.TYPE_HEARTBEAT:
         webhook.interval_ms = webhook.interval_ms or HEARTBEAT_INTERVAL_MS
     if not webhook.events:
-        usual = {Webhook.TYPE_JSON: WARNING, Webhook.TYPE_HEARTBEAT: CRITICAL_ALERTS}
-        webhook.events.append(usual.get(webhook.type, ALERT))
+        default_events = {Webhook.TYPE_JSON: WARNING, Webhook.TYPE_HEARTBEAT: CRITICAL_ALERTS}
+        webhook.events.append(default_events.get(webhook.type, ALERT))
 
 
 WEBHOOK = Form(

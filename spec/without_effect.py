@@ -1,4 +1,4 @@
-"""Keys that Compose files have and that change nothing on a cluster: the app runs, and whoever deploys it is told."""
+"""Lists the Compose keys that have no effect on a cluster. A deploy accepts them with a warning."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fields for services in several zones: `x-fairway.on_disconnect` and `x-fairway.replicas_per_zone`."""
+"""Defines the fields for multi-zone services: `x-fairway.on_disconnect` and `x-fairway.replicas_per_zone`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _COUNT = Integer(0, REPLICAS_MAX)
 
 
 def is_kept(spec: objects.ServiceSpec) -> bool:
-    """Its tasks stay on a host that is cut off."""
+    """Returns whether the service's tasks stay on a disconnected host."""
     return spec.on_disconnect == ON_DISCONNECT_KEEP
 
 
@@ -29,7 +29,7 @@ def _owner(spec: objects.ServiceSpec) -> str:
 
 
 def _check_kept(whole: Any, at: KeyPath) -> None:
-    """Volumes with leases are refused by the leader, which knows those of other apps too."""
+    """Validates `on_disconnect: keep`. The leader rejects volumes with leases, since it also knows other apps'."""
     spec = whole.spec
     if not is_kept(spec):
         return
@@ -42,10 +42,10 @@ def _check_kept(whole: Any, at: KeyPath) -> None:
 
 
 def _fill_counts(value: Any, zones: Any, at: KeyPath) -> None:
-    said = entries(value, at)
-    if not said:
+    counts = entries(value, at)
+    if not counts:
         at.refuse("names no zone; write it like {home: 1, cloud: 2}")
-    for zone, count in said.items():
+    for zone, count in counts.items():
         try:
             zones.counts[zone] = _COUNT.parse(count)
         except ValueError as error:
@@ -53,7 +53,8 @@ def _fill_counts(value: Any, zones: Any, at: KeyPath) -> None:
 
 
 def _check_counts(whole: Any, at: KeyPath) -> None:
-    spec, counts = whole.spec, whole.spec.zones.counts
+    spec = whole.spec
+    counts = whole.spec.zones.counts
     if len(counts) > ZONES_MAX:
         at.refuse(f"has {len(counts)} zones; the limit is {ZONES_MAX}")
     elif not all(0 < len(zone) <= ZONE_CHARACTERS_MAX and zone.isprintable() for zone in counts):
@@ -69,7 +70,7 @@ def _check_counts(whole: Any, at: KeyPath) -> None:
 
 
 def counts_text(counts: Mapping[str, int]) -> str:
-    """ "cloud 2, home 1" """
+    """Formats the replicas per zone, such as "cloud 2, home 1"."""
     return ", ".join(f"{zone} {counts[zone]}" for zone in sorted(counts))
 
 

@@ -1,1 +1,1 @@
-"""What users write for ingress and mesh: routes, issuers of certificates, faults."""
+"""Defines the settings for ingress and mesh: routes, certificate issuers and fault injection."""

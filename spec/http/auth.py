@@ -1,4 +1,4 @@
-"""The keys below `auth` of a route."""
+"""Defines the keys under a route's `auth`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from spec.problems import KeyPath
 from spec.table import Field, Part
 
 REFRESH_MS = 60_000
-KEY_SET_BYTES_MAX = 32 << 10  # as the proxies get it
+KEY_SET_BYTES_MAX = 32 << 10  # in the form sent to the proxies
 _NEEDED_HEADERS = (
     "x-fairway-",
     "x-envoy-",
@@ -28,9 +28,9 @@ _URL_CHARACTERS = r"[A-Za-z0-9/._~!$&'()*+,;=:@%?-]*"
 
 
 def header_prefix(name: str) -> str:
-    """ "remote-" of "Remote-*"; empty where it is the name of one header."""
+    """Returns "remote-" for "Remote-*". Returns "" for a plain name, or a prefix of a header that the proxy needs."""
     prefix = name.lower()[:-1] if name.endswith("-*") else ""
-    return "" if any(each.startswith(prefix) for each in _NEEDED_HEADERS) else prefix
+    return "" if any(header.startswith(prefix) for header in _NEEDED_HEADERS) else prefix
 
 
 def key_set_name(auth: JwtAuth) -> str:
@@ -38,12 +38,12 @@ def key_set_name(auth: JwtAuth) -> str:
 
 
 def newer_auth(route: Route, content_of: ContentOf) -> str:
-    """Which values of its older keys need feature level 7, as a plural; empty where none does."""
+    """Names the values of older `auth` keys that need feature level 7, as a plural phrase. Returns "" if none do."""
     if any(map(header_prefix, route.external_auth.headers)):
         return "header prefixes in auth.external"
     try:
         newer = route.HasField("basic_auth") and read_users(content_of(route.basic_auth) or b"").newer
-    except ValueError:  # which the check of the content reports
+    except ValueError:  # the content check reports this
         newer = False
     return "htpasswd files with more than passwords and {SHA} hashes" if newer else ""
 

@@ -1,4 +1,4 @@
-"""What the port behind a route speaks, and the routes that carry TCP instead of HTTP."""
+"""Defines the protocol and TLS settings of backends, and the routes that carry TCP instead of HTTP."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from spec.problems import KeyPath
 from spec.table import Field, Part
 
 _WITH_TLS = ("https", "h2")
-# An allow list, so that no later key of HTTP routes is accepted and ignored.
+# This is an allow list, so that TCP routes do not silently ignore keys that are added to HTTP routes later.
 _OF_TCP = {"name", "hosts", "tcp", "tls", "port", "backends", "backend_tls", "allow_from", "idle_timeout", "access_log"}
 
 
@@ -21,7 +21,10 @@ class Speaks(NamedTuple):
 
 
 def speaks(http: Http, way: Any = None) -> Speaks:
-    """`way`: a route, backend or mirror that leads to the service. What it does not say, the service does."""
+    """Returns the protocol and TLS settings for reaching a service.
+
+    `way` is a route, backend or mirror that leads to the service. Its settings override those of the service.
+    """
     own = way.backend_tls if way is not None and way.HasField("backend_tls") else None
     if way is not None and way.protocol:
         return Speaks(way.protocol == PORT_PROTOCOL_HTTP2, own)
@@ -39,7 +42,7 @@ class _Protocol(Choice):
 
 
 class _Unless(Flag):
-    """For a field that says the opposite of its key, so that its default is the safe one."""
+    """Stores the negation of a flag, so that an unset field has the safe meaning."""
 
     def parse(self, value: Any) -> bool:
         return not super().parse(value)
@@ -110,35 +113,35 @@ def passes_through(route: Any) -> bool:
 
 
 def check_tcp(table: Checked, route: Any, at: KeyPath) -> None:
-    """`table`: that of routes."""
+    """Validates a TCP route. `table` is the table of route fields."""
     if not route.HasField("tcp"):
         return
-    others = tuple(each.key for each in table.fields if each.key not in _OF_TCP and "." not in each.target)
-    for key in table.given(route, others):
+    http_keys = tuple(field.key for field in table.fields if field.key not in _OF_TCP and "." not in field.target)
+    for key in table.given(route, http_keys):
         at.below(key.split(".")).refuse("has no effect on a TCP route, whose requests the proxy does not read")
     if not route.hosts:
         at["tcp"].refuse("needs hosts; to take every connection, publish a port instead")
     if any(host.rpartition(".")[2].isdigit() for host in route.hosts):
         at["tcp"].refuse("needs host names, since clients send no address as SNI")
-    ended = [(at["tls"], route.HasField("tls")), (at["tcp"]["alpn"], route.tcp.alpn)]
-    ended.append((at["backend_tls"], route.HasField("backend_tls")))
-    for index, each in enumerate(route.backends):
+    termination_settings = [(at["tls"], route.HasField("tls")), (at["tcp"]["alpn"], route.tcp.alpn)]
+    termination_settings.append((at["backend_tls"], route.HasField("backend_tls")))
+    for index, backend in enumerate(route.backends):
         place = at["backends"][index]
-        ended.append((place["backend_tls"], each.HasField("backend_tls")))
-        for key in _given_for_http(each):
+        termination_settings.append((place["backend_tls"], backend.HasField("backend_tls")))
+        for key in _given_for_http(backend):
             place[key].refuse("has no effect on a TCP route")
-    for place in (place for place, given in ended if given and passes_through(route)):
+    for place in (place for place, given in termination_settings if given and passes_through(route)):
         place.refuse("has no effect with passthrough, where the service ends TLS")
     if route.tcp.tls == TcpRoute.TLS_TERMINATE and not route.HasField("tls"):
         at["tcp"].refuse("needs tls, for the certificate with which the proxy ends TLS")
 
 
 def _given_for_http(backend: Any) -> list[str]:
-    return [each.name for each, _ in backend.ListFields() if each.name not in {"service", "weight", *_OF_TCP}]
+    return [field.name for field, _ in backend.ListFields() if field.name not in {"service", "weight", *_OF_TCP}]
 
 
 def tcp_tls(http: Http, route: Any, way: Any) -> BackendTls | None:
-    """To the service, on a TCP route. `way`: the route itself, or one of its backends."""
+    """Returns the TLS settings from proxy to service on a TCP route. `way` is the route or one of its backends."""
     if passes_through(route):
         return None
     return speaks(http if way.port in (0, http.port) else Http(), way).tls

@@ -1,6 +1,7 @@
-"""A certificate that a route brings in secrets: its parts in the order of TLS, and its dates. Pure.
+"""Reads a route's certificate from secrets, orders its chain for TLS, and finds its validity period. Pure.
 
-No message repeats the content. `cryptography` is slow to load, so import this module only when there is a certificate.
+Error messages never quote the content. `cryptography` is slow to load, so import this module only when there is a
+certificate.
 """
 
 from __future__ import annotations
@@ -30,7 +31,11 @@ _UNREADABLE = (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion,
 
 @dataclass(frozen=True)
 class Bundle:
-    """`pem`: the site's certificate, its issuers, and its key. `not_after_unix_ms`: its own end, or its issuer's."""
+    """Holds a certificate that is ready to serve.
+
+    `pem` contains the leaf certificate, its issuers and its key. `not_after_unix_ms` is the expiry of the leaf or of
+    its intermediate issuer, whichever comes first.
+    """
 
     pem: bytes
     names: frozenset[str]
@@ -38,21 +43,21 @@ class Bundle:
     not_after_unix_ms: int
 
 
-_kept: dict[tuple[bytes, ...], Bundle] = {}  # by the digests of the files: every plan of the proxy asks again
+_kept: dict[tuple[bytes, ...], Bundle] = {}  # cached by file digests, because every proxy plan needs them again
 
 
 def bundle_in(*contents: bytes) -> Bundle:
-    """From files that have the parts in any order, among any other text. Raises ValueError."""
-    digests = tuple(hashlib.sha256(each).digest() for each in contents)
+    """Builds a bundle from PEM blocks in any order, ignoring other text. Raises ValueError."""
+    digests = tuple(hashlib.sha256(content).digest() for content in contents)
     if (bundle := _kept.get(digests)) is None:
-        if sum(len(each.pem) for each in list(_kept.values())) > KEPT_BYTES_MAX:
+        if sum(len(cached.pem) for cached in list(_kept.values())) > KEPT_BYTES_MAX:
             _kept.clear()
         bundle = _kept[digests] = _read(contents)
     return bundle
 
 
 def served_pem(*contents: bytes) -> list[bytes]:
-    """For a proxy, which must go on serving whatever an earlier release took."""
+    """Returns the ordered PEM, or the raw files if invalid: a proxy must keep serving what older versions accepted."""
     try:
         return [bundle_in(*contents).pem]
     except ValueError:
@@ -60,28 +65,28 @@ def served_pem(*contents: bytes) -> list[bytes]:
 
 
 def _read(contents: Sequence[bytes]) -> Bundle:
-    blocks = list(dict.fromkeys(each for content in contents for each in _blocks(content)))
+    blocks = list(dict.fromkeys(block for content in contents for block in _blocks(content)))
     if len(blocks) > BLOCKS_MAX:
         raise ValueError(f"has more than {BLOCKS_MAX} certificates and keys")
     try:
-        certificates = list(dict.fromkeys(each for block in blocks for each in _certificates(*block)))
-        issuers = {each.issuer for each in certificates if each.issuer != each.subject}
-        sites = sorted(filter(_names, certificates), key=lambda each: each.subject in issuers and _is_ca(each))
+        certificates = list(dict.fromkeys(cert for block in blocks for cert in _certificates(*block)))
+        issuers = {cert.issuer for cert in certificates if cert.issuer != cert.subject}
+        leaves = sorted(filter(_names, certificates), key=lambda cert: cert.subject in issuers and _is_ca(cert))
     except _UNREADABLE:
         raise ValueError("has a certificate that is damaged") from None
-    if not sites:
+    if not leaves:
         raise ValueError("has no certificate in PEM with subject alternative names")
-    leaf, key_pem = _pair(sites, [_pem(*each) for each in blocks if each[0].endswith("PRIVATE KEY")][:KEYS_MAX])
+    leaf, key_pem = _pair(leaves, [_pem(*block) for block in blocks if block[0].endswith("PRIVATE KEY")][:KEYS_MAX])
     chain = _chain(leaf, certificates)
-    # Clients find their own way around an old cross-signed certificate further up, but not around the issuer.
-    signers = [each for each in chain[1:] if each.subject == leaf.issuer != each.issuer]
-    end = min(leaf.not_valid_after_utc, max(each.not_valid_after_utc for each in signers or [leaf]))
-    pem = b"".join(each.public_bytes(Encoding.PEM) for each in chain) + key_pem
+    # Clients can bypass an expired cross-signed certificate further up the chain, but not the direct issuer.
+    signers = [cert for cert in chain[1:] if cert.subject == leaf.issuer != cert.issuer]
+    end = min(leaf.not_valid_after_utc, max(cert.not_valid_after_utc for cert in signers or [leaf]))
+    pem = b"".join(cert.public_bytes(Encoding.PEM) for cert in chain) + key_pem
     return Bundle(pem, _names(leaf), int(leaf.not_valid_before_utc.timestamp()) * 1000, int(end.timestamp()) * 1000)
 
 
 def check_certificate(hosts: Sequence[str], *contents: bytes) -> None:
-    """Raises ValueError."""
+    """Raises ValueError unless the files hold a usable certificate and key for all `hosts`."""
     covered = bundle_in(*contents).names
     for host in hosts:
         if not covered & {host, f"*.{host.partition('.')[2]}"}:
@@ -89,7 +94,7 @@ def check_certificate(hosts: Sequence[str], *contents: bytes) -> None:
 
 
 def is_in_order(*contents: bytes) -> bool:
-    """Whether hosts before 0.6.0 can serve it: they take the blocks as they come."""
+    """Returns whether hosts older than 0.6.0, which do not reorder PEM blocks, can serve these files."""
     given, ordered = chain_and_key(*contents), chain_and_key(bundle_in(*contents).pem)
     if re.search(r"^[ \t]|----- +\S", "".join(given), re.MULTILINE):
         return False
@@ -101,7 +106,10 @@ def is_in_order(*contents: bytes) -> bool:
 
 
 def _blocks(content: bytes) -> Iterator[tuple[str, str]]:
-    """Label and base64. Line breaks get lost, indented or escaped on the way through variables and forms."""
+    """Yields the label and base64 of each PEM block.
+
+    Tolerates line breaks that were lost, indented or escaped on the way through variables and forms.
+    """
     for found in _BLOCK.finditer(pem_text(content)):
         yield found[1], re.sub(r"\s|\\[rn]", "", found[2])
 
@@ -137,7 +145,7 @@ def _is_ca(certificate: x509.Certificate) -> bool:
 
 
 def _public_key(key_pem: bytes) -> object:
-    """The proxy checks the private part, which takes up to a second here."""
+    """Returns a private key's public part. Leaves RSA validation to the proxy, as it takes up to a second here."""
     return load_pem_private_key(key_pem, None, unsafe_skip_rsa_key_validation=True).public_key()
 
 
@@ -154,14 +162,17 @@ def _pair(sites: Sequence[x509.Certificate], keys: Sequence[bytes]) -> tuple[x50
     if not pairs:
         raise ValueError("the key does not belong to any certificate with subject alternative names")
     first = pairs[0][0]
-    renewals = (each for each in pairs if _renews(each[0], first))
-    site, public, key_pem = max(renewals, key=lambda each: each[0].not_valid_after_utc, default=pairs[0])
+    renewals = (pair for pair in pairs if _renews(pair[0], first))
+    site, public, key_pem = max(renewals, key=lambda pair: pair[0].not_valid_after_utc, default=pairs[0])
     _check_kind(public)
     return site, key_pem
 
 
 def _renews(new: x509.Certificate, old: x509.Certificate) -> bool:
-    """People append a renewal to their file. A self-signed placeholder is none."""
+    """Returns whether `new` renews `old`, since people often append a renewal to the same file.
+
+    A self-signed placeholder does not renew a certificate issued by a CA.
+    """
     later = new.not_valid_before_utc > old.not_valid_before_utc and new.not_valid_after_utc > old.not_valid_after_utc
     return later and _names(new) >= _names(old) and (new.issuer != new.subject or old.issuer == old.subject)
 
@@ -181,12 +192,15 @@ def _check_kind(public: object) -> None:
 
 
 def _chain(leaf: x509.Certificate, certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]:
-    """Without other roots and sites. An intermediate that seems unrelated stays: clients compare names loosely."""
+    """Returns the leaf followed by its issuers, without unrelated roots and leaves.
+
+    Keeps intermediates that seem unrelated, because clients compare names loosely.
+    """
     by_subject: dict[x509.Name, list[x509.Certificate]] = {}
-    for each in certificates:
-        if each != leaf and _is_ca(each):
-            by_subject.setdefault(each.subject, []).append(each)
+    for cert in certificates:
+        if cert != leaf and _is_ca(cert):
+            by_subject.setdefault(cert.subject, []).append(cert)
     chain = [leaf]
-    for each in chain:  # which grows
-        chain += sorted(by_subject.pop(each.issuer, ()), key=lambda one: one.subject == one.issuer)
-    return chain + [each for rest in by_subject.values() for each in rest if each.subject != each.issuer]
+    for cert in chain:  # also visits the issuers appended below
+        chain += sorted(by_subject.pop(cert.issuer, ()), key=lambda issuer: issuer.subject == issuer.issuer)
+    return chain + [cert for rest in by_subject.values() for cert in rest if cert.subject != cert.issuer]

@@ -1,4 +1,4 @@
-"""Faults: timed experiments in which the proxies delay, fail or slow down requests (`fairway chaos fault`)."""
+"""Defines timed experiments in which the proxies delay, fail or slow down requests (`fairway chaos fault`)."""
 
 from __future__ import annotations
 

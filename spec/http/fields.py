@@ -1,4 +1,4 @@
-"""The kinds of values that the keys of routes share."""
+"""Defines the value types that route keys share."""
 
 from __future__ import annotations
 
@@ -22,8 +22,12 @@ class HostName(Text):
 
 
 class Checked(Table):
-    """`needs`: keys that must be given. `apart`: groups of keys that exclude each other. `rule`: (message, place).
-    `guards`: keys that must not be empty, as the message cannot tell that from absent, which allows all."""
+    """Extends a table with checks that span several keys.
+
+    `needs` lists the required keys, and `apart` the groups of mutually exclusive keys. `rule` is a further check of the
+    message. `guards` lists access restrictions that must not be empty: the message cannot tell empty from absent, and
+    an absent restriction allows everything.
+    """
 
     def __init__(
         self,
@@ -34,16 +38,19 @@ class Checked(Table):
         rule: Callable[[Any, KeyPath], None] | None = None,
     ) -> None:
         super().__init__(*fields)
-        self._needs, self._apart, self._guards, self._rule = needs, apart, guards, rule
+        self._needs = needs
+        self._apart = apart
+        self._guards = guards
+        self._rule = rule
         self._by_key = {field.key: field for field in fields}
 
     def read(self, value: Any, message: Any, at: KeyPath) -> None:
         for key in self._guards if isinstance(value, dict) else ():
-            said = value.get(key, True)
-            if said in (None, [], {}) or (isinstance(said, dict) and None in said.values()):
-                below = [each.path[1] for each in self.fields if each.key.startswith(f"{key}.")]
+            setting = value.get(key, True)
+            if setting in (None, [], {}) or (isinstance(setting, dict) and None in setting.values()):
+                subkeys = [field.path[1] for field in self.fields if field.key.startswith(f"{key}.")]
                 at[key].refuse(
-                    f"needs {one_of(below)}, with a value" if below else "is empty; leave it out to allow all"
+                    f"needs {one_of(subkeys)}, with a value" if subkeys else "is empty; leave it out to allow all"
                 )
         super().read(value, message, at)
 
@@ -70,7 +77,7 @@ def _set_fields(message: Any) -> set[str]:
 
 
 class FileName(Kind):
-    """The name of a secret or config of the file. The proxy reads it; no task does."""
+    """Reads the name of a secret or config in the Compose file that is for the proxy rather than for tasks."""
 
     def __init__(self, kind: objects.FileKind.ValueType) -> None:
         super().__init__()
@@ -78,11 +85,12 @@ class FileName(Kind):
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         file = getattr(message, name)
-        file.name, file.kind = text_of(value), self._kind
+        file.name = text_of(value)
+        file.kind = self._kind
         at.findings.files.append((at.path, file))
 
     def check(self, value: Any, at: KeyPath) -> None:
-        if value.kind != self._kind or not value.name:  # or a page could show a secret
+        if value.kind != self._kind or not value.name:  # otherwise a page could expose a secret
             at.refuse(f"must name a {'secret' if self._kind == objects.FILE_KIND_SECRET else 'config'}")
 
 
@@ -109,7 +117,8 @@ def _value_problem(value: str) -> str:
     return "contains a control character" if re.search(r"[\x00-\x08\x0a-\x1f\x7f]", value) else ""
 
 
-SECRET, CONFIG = FileName(objects.FILE_KIND_SECRET), FileName(objects.FILE_KIND_CONFIG)
+SECRET = FileName(objects.FILE_KIND_SECRET)
+CONFIG = FileName(objects.FILE_KIND_CONFIG)
 PORT = Integer(1, 65_535)
 HEADER = Text(rule=header_problem, characters_max=256)
 PATH = Text(r"/[A-Za-z0-9/._~!$&'()+,=:@%-]*", "/api", what="a path", characters_max=1024, rule=_path_problem)

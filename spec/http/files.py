@@ -1,4 +1,4 @@
-"""The secrets and configs that routes name, and what must be in them. No message repeats their content."""
+"""Lists and validates the secrets and configs that routes use. Error messages never quote their content."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from spec.problems import KeyPath
 
 PAGE_BYTES_MAX = 64 << 10
 WARNINGS_MAX = 5  # of one file
-ContentOf = Callable[[objects.FileMount], bytes | None]  # None: not known here
+ContentOf = Callable[[objects.FileMount], bytes | None]  # returns None if the content is not available here
 
 
 def files_of_route(route: Route) -> list[objects.FileMount]:
-    """Without its certificate, which belongs to the host name."""
+    """Returns the route's secrets and configs, except its certificate and key, which belong to the host name."""
     files = [route.basic_auth, route.jwt_auth.keys, route.jwt_auth.ca, route.respond.page, route.transcode.descriptors]
-    files += [each.backend_tls.ca for each in _ways(route)]
-    return [each for each in (*files, *(page.page for page in route.error_pages)) if each.name]
+    files += [backend.backend_tls.ca for backend in _ways(route)]
+    return [file for file in (*files, *(page.page for page in route.error_pages)) if file.name]
 
 
 def _ways(route: Route) -> list[Route | RouteBackend | RouteMirror]:
@@ -37,21 +37,21 @@ def proxy_files(http: Http) -> Iterator[objects.FileMount]:
         yield http.backend_tls.ca
     for route in http.routes:
         yield from files_of_route(route)
-        yield from (each for each in (route.tls.certificate, route.tls.key) if each.name)
+        yield from (file for file in (route.tls.certificate, route.tls.key) if file.name)
 
 
 def all_files(spec: objects.ServiceSpec) -> list[objects.FileMount]:
-    """Those of its tasks and those of its routes."""
+    """Returns the secrets and configs of a service's tasks and routes."""
     return [*spec.container.files, *proxy_files(spec.http)]
 
 
 def text_in(content: bytes) -> str:
-    """Raises ValueError."""
+    """Decodes text and normalizes its line endings. Raises ValueError."""
     return decoded(content, len(content)).replace("\r\n", "\n")
 
 
 def check_contents(route: Route, content_of: ContentOf, at: KeyPath) -> None:
-    """Of the files whose content is known."""
+    """Validates the route's secrets and configs whose content is available."""
     checks: list[tuple[KeyPath, Callable[..., object], list[objects.FileMount]]] = [
         (at["tls"], partial(_check_certificate, list(route.hosts)), [route.tls.certificate, route.tls.key]),
         (at["auth"]["basic"], partial(_check_users, route.basic_auth.name, at["auth"]["basic"]), [route.basic_auth]),
@@ -59,14 +59,14 @@ def check_contents(route: Route, content_of: ContentOf, at: KeyPath) -> None:
         (at["auth"]["jwt"]["ca"], _check_authorities, [route.jwt_auth.ca]),
         (at["transcode"], partial(_check_descriptors, list(route.transcode.services)), [route.transcode.descriptors]),
         (at["respond"], _check_page, [route.respond.page]),
-        *((at["error_pages"][index], _check_page, [each.page]) for index, each in enumerate(route.error_pages)),
+        *((at["error_pages"][index], _check_page, [entry.page]) for index, entry in enumerate(route.error_pages)),
     ]
     check_authorities(route, content_of, at)
     for key in ("backends", "mirrors"):
-        for index, each in enumerate(getattr(route, key)):
-            check_authorities(each, content_of, at[key][index])
+        for index, backend in enumerate(getattr(route, key)):
+            check_authorities(backend, content_of, at[key][index])
     for place, check, files in checks:
-        contents = [content_of(each) for each in files if each.name]
+        contents = [content_of(file) for file in files if file.name]
         if contents and all(contents):
             try:
                 check(*contents)
@@ -75,7 +75,7 @@ def check_contents(route: Route, content_of: ContentOf, at: KeyPath) -> None:
 
 
 def check_authorities(way: Http | Route | RouteBackend | RouteMirror, content_of: ContentOf, at: KeyPath) -> None:
-    """Those of its `backend_tls`."""
+    """Validates the CA certificates in `backend_tls`, if their content is available."""
     file = way.backend_tls.ca
     if not file.name or (content := content_of(file)) is None:
         return
@@ -86,7 +86,7 @@ def check_authorities(way: Http | Route | RouteBackend | RouteMirror, content_of
 
 
 def authorities_in(content: bytes) -> str:
-    """Its certificates in PEM, and nothing else. Raises ValueError."""
+    """Returns only the PEM certificates in the content. Raises ValueError."""
     return chain_and_key(content)[0]
 
 
@@ -126,7 +126,7 @@ def _check_descriptors(services: list[str], content: bytes) -> None:
         files = FileDescriptorSet.FromString(content).file
     except DecodeError:
         raise ValueError("is not the output of `protoc --include_imports --descriptor_set_out`") from None
-    known = {f"{file.package}.{each.name}".lstrip(".") for file in files for each in file.service}
+    known = {f"{file.package}.{service.name}".lstrip(".") for file in files for service in file.service}
     if missing := [name for name in services if name not in known]:
         raise ValueError(f"has no service {missing[0]}")
 

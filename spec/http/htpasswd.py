@@ -1,6 +1,6 @@
-"""Reads the users of basic authentication as Apache, nginx, Traefik and Caddy keep them. Pure.
+"""Reads basic authentication users in the formats of Apache, nginx, Traefik and Caddy. Pure.
 
-No message repeats the content of the file.
+Error messages never quote the file.
 """
 
 from __future__ import annotations
@@ -12,12 +12,14 @@ from dataclasses import dataclass, field
 
 from spec.encodings import decoded
 
-SHA1, PLAIN = "{SHA}", "{PLAIN}"
+SHA1 = "{SHA}"
+PLAIN = "{PLAIN}"
 BCRYPT_COST_MAX, ROUNDS_MAX = 15, 1_000_000  # each takes about two seconds
-_C, _B64 = "[./0-9A-Za-z]", "[+/0-9A-Za-z]"
+_C = "[./0-9A-Za-z]"
+_B64 = "[+/0-9A-Za-z]"
 _ROUNDS = r"(?:rounds=(?P<rounds>[1-9][0-9]{3,8})\$)?"
 _DES = rf"{_C}{{12}}[.26AEIMQUYcgkosw]"  # the last character has four bits
-# By the names that passlib gives them.
+# The keys are passlib's scheme names.
 SCHEMES = {
     "ldap_sha1": re.compile(rf"\{{SHA\}}{_B64}{{27}}="),
     "ldap_salted_sha1": re.compile(rf"\{{SSHA\}}(?:{_B64}{{4}}){{8,11}}(?:{_B64}{{4}}|{_B64}{{3}}=|{_B64}{{2}}==)?"),
@@ -47,7 +49,11 @@ _IF_PASSWORD = f"If it is a password, write {PLAIN} before it"
 
 @dataclass
 class Users:
-    """`hashes`: by user, each of one of SCHEMES. `newer`: builds below feature level 7 would misread the file."""
+    """Holds a parsed htpasswd file.
+
+    `hashes` maps each user to a hash in one of SCHEMES. `newer` is true if builds below feature level 7 would misread
+    the file.
+    """
 
     hashes: dict[str, str] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
@@ -56,7 +62,7 @@ class Users:
 
 
 def scheme_of(hashed: str) -> str:
-    """Empty where it is of none."""
+    """Returns the name of the hash's scheme, or "" if it is unknown."""
     return next((name for name, form in SCHEMES.items() if form.fullmatch(hashed)), "")
 
 
@@ -65,11 +71,12 @@ def sha1_of(password: bytes) -> str:
 
 
 def read_users(content: bytes) -> Users:
-    """Leaves out the lines with problems. Raises ValueError where it is no text."""
-    users, lines = Users(), dict[str, int]()
+    """Parses an htpasswd file, collecting the problems of invalid lines. Raises ValueError if it is not text."""
+    users = Users()
+    lines = dict[str, int]()
     for number, line in enumerate(decoded(content, len(content)).split("\n"), start=1):
         name, _, rest = line.removesuffix("\r").partition(":")
-        user = name.strip().removeprefix("\ufeff")  # of a second file that was appended
+        user = name.strip().removeprefix("\ufeff")  # the BOM of an appended file
         users.newer |= user != name and bool(line.strip())
         if not line.strip() or user.startswith("#"):
             continue
@@ -85,7 +92,7 @@ def read_users(content: bytes) -> Users:
 
 
 def _hash_in(rest: str, line: str, users: Users) -> str:
-    """`rest`: all that follows the user. After a hash, a colon begins a comment."""
+    """Returns the hash for `rest`, the text after "USER:", or "" if unusable. A colon after a hash starts a comment."""
     if "\r" in rest.rstrip():
         users.problems.append(f"{line} has a carriage return without a line feed; save the file with LF or CRLF")
     if rest.startswith(PLAIN) and (password := rest.removeprefix(PLAIN)):
@@ -107,7 +114,7 @@ def _hash_in(rest: str, line: str, users: Users) -> str:
             f"{_IF_PASSWORD}"
         )
         return ""
-    if _DES_LIKE.fullmatch(first):  # in a stored file it stays a password, which somebody may be using
+    if _DES_LIKE.fullmatch(first):  # files that are already stored keep it as a password, which may be in use
         users.problems.append(f"{line} looks like a hash of crypt(3) (`htpasswd -d`); {_ADVICE}. {_IF_PASSWORD}")
     elif _DIGEST_LIKE.fullmatch(first):
         users.warnings.append(f"{line} looks like a hash of no known kind, and is taken as a password. {_IF_PASSWORD}")
@@ -115,7 +122,7 @@ def _hash_in(rest: str, line: str, users: Users) -> str:
 
 
 def _unwrapped(text: str) -> str:
-    """Compose labels double each $, Caddy had Base64 around bcrypt, and LDAP puts {CRYPT} first."""
+    """Undoes the doubled $ of Compose labels, older Caddy's Base64 around bcrypt, and LDAP's {CRYPT} prefix."""
     if re.fullmatch(rf"JDJ{_B64}{{77}}", text):
         return base64.b64decode(text).decode("latin-1")
     text = re.sub(r"^\{CRYPT\}(?=\$)", "", text)

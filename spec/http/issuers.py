@@ -1,4 +1,4 @@
-"""Issuers: ACME servers that routes get their certificates from (`fairway issuer`)."""
+"""Defines issuers, the ACME servers from which routes get their certificates (`fairway issuer`)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _check(issuer: http.Issuer, at: KeyPath) -> None:
 
 
 def binding_key(text: str) -> str:
-    """In base64url without padding. CAs hand it out in either alphabet."""
+    """Converts an account binding key to unpadded base64url. CAs hand it out in either base64 alphabet."""
     return text.rstrip("=").replace("+", "-").replace("/", "_")
 
 
@@ -49,7 +49,7 @@ def _binding_key_problem(text: str) -> str:
 
 
 def _level(issuer: http.Issuer) -> int:
-    """An older leader would store these secrets in the clear."""
+    """Returns the feature level that the issuer needs. An older leader would store its secrets in plaintext."""
     return RELEASES_LEVEL if issuer.sealed_env else MONITORING_LEVEL if issuer.sealed_eab_key else 0
 
 

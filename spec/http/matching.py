@@ -1,4 +1,4 @@
-"""Which route a request takes: the rules that the proxy is configured by, for `fairway route test`. Pure."""
+"""Matches requests to routes by the same rules as the proxy, for `fairway route test`. Pure."""
 
 from __future__ import annotations
 
@@ -13,24 +13,24 @@ from spec.http.service import ANY_HOST
 @dataclass(frozen=True)
 class Request:
     method: str
-    path: str  # as paths.decided_as gives it
+    path: str  # as returned by paths.decided_as
     headers: Mapping[str, str]  # names in lower case
     query: Mapping[str, str]
 
 
 def names_covering(host: str) -> list[str]:
-    """What routes may have in `hosts` to take a host name, the most specific first."""
+    """Returns the `hosts` entries that would match a host name, most specific first."""
     labels = host.split(".")
     return [host, *(".".join(["*", *labels[cut:]]) for cut in range(1, len(labels))), ANY_HOST]
 
 
 def is_within(host: str, domain: str) -> bool:
-    """Whether every name that `host` matches is the domain or one of its subdomains."""
+    """Returns whether every name that `host` matches is the domain or one of its subdomains."""
     return f".{host}".endswith(f".{domain}")
 
 
 def mismatch(route: Route, request: Request) -> str:
-    """Why the request does not take the route; empty where it does."""
+    """Returns why the request does not match the route, or "" if it does."""
     path = request.path.partition(";")[0]
     if route.exact_path and path != route.exact_path:
         return f"the path is not {route.exact_path}"

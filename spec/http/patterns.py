@@ -1,4 +1,4 @@
-"""Regular expressions of routes (RE2), and what replaces their matches in redirects and rewrites. Pure."""
+"""Validates the regular expressions (RE2) of routes, and their replacements in redirects and rewrites. Pure."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ from spec.problems import KeyPath
 from spec.table import Field, Parts
 
 PATTERN_CHARACTERS_MAX = 512
-MATCH_INSTRUCTIONS_MAX = 32_768  # of a pattern that only matches
-REPLACE_INSTRUCTIONS_MAX = 1_000  # finding groups costs up to this much for each byte
-APP_INSTRUCTIONS_MAX = 500_000  # of all patterns of an app, which the leader compiles on its loop
-_COUNTED_INSTRUCTIONS_MIN = 100  # even the smallest pattern takes as long to compile
-_FAILURE_INSTRUCTIONS = 200_000  # RE2 gives up on a huge pattern only at its limit of memory
-REDIRECTS_MAX, GROUP_NUMBER_MAX = 16, 9
+MATCH_INSTRUCTIONS_MAX = 32_768  # for a pattern without a replacement
+REPLACE_INSTRUCTIONS_MAX = 1_000  # capturing groups costs up to this much per byte
+APP_INSTRUCTIONS_MAX = 500_000  # for all patterns of an app, since the leader compiles them on its event loop
+_COUNTED_INSTRUCTIONS_MIN = 100  # smaller patterns take just as long to compile
+_FAILURE_INSTRUCTIONS = 200_000  # charged for a failure: RE2 gives up on a huge pattern only at its memory limit
+REDIRECTS_MAX = 16
+GROUP_NUMBER_MAX = 9
 _NOT_IN_RE2 = re.compile(r"(?<!\\)(?:\(\?<?[=!]|\(\?P=|\\[1-9])")
 _REFERENCE = re.compile(r"\$(\$|\w+|\{\w+\})")
 _ABSOLUTE = re.compile(r"(?i)(?:https?\0?:|\0:)?//")  # NUL stands for a group
@@ -27,7 +28,7 @@ _DOMAIN = r"[\w-]+(?:\.[\w-]+)+"
 
 
 def compiled(pattern: str) -> Any:
-    """Raises ValueError."""
+    """Compiles a pattern with RE2. Raises ValueError with a message for the user."""
     try:
         return compile_re2(pattern)
     except ValueError as error:
@@ -37,7 +38,7 @@ def compiled(pattern: str) -> Any:
 
 
 class _Pattern(Text):
-    """Checks a pattern. Once those of an app have cost too much, the app is refused and no other is compiled."""
+    """Validates a pattern. Once an app exceeds its instruction budget, rejects it and compiles no more patterns."""
 
     def __init__(self, instructions_max: int) -> None:
         super().__init__(characters_max=PATTERN_CHARACTERS_MAX)
@@ -65,7 +66,7 @@ def _may_compile(pattern: str, at: KeyPath) -> bool:
 
 
 def pieces(pattern: str, replacement: str) -> list[str | int]:
-    """Text, and the numbers of groups. Raises ValueError."""
+    """Splits a replacement into literal text and group numbers. Raises ValueError."""
     regex = compiled(pattern)
     found: list[str | int] = []
     for index, part in enumerate(_REFERENCE.split(replacement)):
@@ -84,31 +85,31 @@ def pieces(pattern: str, replacement: str) -> list[str | int]:
 
 
 def sees_path_only(pattern: str) -> bool:
-    """Of a redirect: whether it is matched against path and query, and not against the whole URL."""
+    """Returns whether a redirect's pattern is matched against the path and query rather than the whole URL."""
     return bool(re.match(r"(?:\(\?[a-zA-Z]+\))?\^(?:\((?:\?:|\?P?<\w+>)?)*\\?/", pattern))
 
 
 @dataclass(frozen=True)
 class Destinations:
-    """The host names that a redirect may lead to, besides that of the request. The proxy checks each answer."""
+    """Describes the host names that a redirect may lead to, besides the request's. The proxy checks each response."""
 
     absolute: bool  # the replacement begins with a scheme or //
-    name: str  # this one
-    domain: str  # this one and all below it
-    before: str  # and those that have labels of the request's host name between these two
+    name: str  # an exact host name
+    domain: str  # a domain, including its subdomains
+    before: str  # also allowed: `before`, then labels of the request's host name, then `after`
     after: str
-    group: int | None  # the first in the host name
+    group: int | None  # the first capture group used in the host name
 
 
 def destinations(rule: UrlPattern) -> Destinations:
     parts = pieces(rule.pattern, rule.replacement)
-    text = "".join(each.lower() if isinstance(each, str) else "\0" for each in parts)
+    text = "".join(part.lower() if isinstance(part, str) else "\0" for part in parts)
     start = _ABSOLUTE.match(text)
     rest = text[start.end() :] if start else text
     first, *others = re.split(r"[/?#]|:[\d\0]*(?:[/?#]|$)", rest)[0].split("\0")
     skipped = start[0].count("\0") if start else 0
-    group = [each for each in parts if isinstance(each, int)][skipped] if others else None
-    last = next((each for each in reversed(others) if each), "")
+    group = [part for part in parts if isinstance(part, int)][skipped] if others else None
+    last = next((part for part in reversed(others) if part), "")
     if not last and (first[-1:].isalnum() or first.endswith("]")):  # only a port or a path may follow
         return Destinations(bool(start), first, "", "/", "/", group)
     domain = re.fullmatch(rf"(?:-[\w-]*\.|\.)?({_DOMAIN})", last)
@@ -116,7 +117,7 @@ def destinations(rule: UrlPattern) -> Destinations:
 
 
 def _is_in_path(pattern: str, group: int) -> bool:
-    """Whether the group begins behind the slash that ends the host name."""
+    """Returns whether the capture group starts after the slash that ends the host name."""
     slashes = 2 if sees_path_only(pattern) else 0
     for piece in re.findall(r"\\.|\[\^?\]?(?:\\.|[^\]])*\]|\(\?(?!P?<)|.", pattern):
         slashes += piece in ("/", r"\/")
@@ -127,18 +128,18 @@ def _is_in_path(pattern: str, group: int) -> bool:
 
 
 def redirect_of(route: Route, url: str) -> UrlPattern | None:
-    """The first of its `redirects` that changes the URL."""
+    """Returns the first of the route's `redirects` that changes the URL, or None."""
     for rule in route.redirects:
         subject = "/" + url.split("/", 3)[3] if sees_path_only(rule.pattern) else url
         parts = pieces(rule.pattern, rule.replacement)
-        template = "".join(each if isinstance(each, str) else rf"\g<{each}>" for each in parts)
+        template = "".join(part if isinstance(part, str) else rf"\g<{part}>" for part in parts)
         if compiled(rule.pattern).sub(template, subject) not in (subject, url):
             return rule
     return None
 
 
 def check_replacement(change: Any, at: KeyPath) -> bool:
-    """Of a redirect or a rewrite: whether it has a valid one."""
+    """Validates the replacement of a redirect or rewrite. Returns whether it and its pattern are usable."""
     if change.replacement and not change.pattern:
         at["replacement"].refuse("needs pattern")
     if not _may_compile(change.pattern, at):
@@ -146,7 +147,7 @@ def check_replacement(change: Any, at: KeyPath) -> bool:
     try:
         compiled(change.pattern)
     except ValueError:
-        return False  # the check of that key says so
+        return False  # the check of `pattern` reports this
     try:
         return bool(change.pattern and pieces(change.pattern, change.replacement))
     except ValueError as error:
@@ -174,7 +175,8 @@ def _replacement_problem(text: str) -> str:
 
 
 PATH_PATTERN = _Pattern(MATCH_INSTRUCTIONS_MAX)
-PATTERN, REPLACEMENT = _Pattern(REPLACE_INSTRUCTIONS_MAX), Text(rule=_replacement_problem, characters_max=1024)
+PATTERN = _Pattern(REPLACE_INSTRUCTIONS_MAX)
+REPLACEMENT = Text(rule=_replacement_problem, characters_max=1024)
 REDIRECTS = Field(
     "redirects",
     "redirects",

@@ -1,4 +1,4 @@
-"""The blocks of PEM files, without parsing them."""
+"""Extracts blocks from PEM files without parsing their content."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _PEM = re.compile(r"-----BEGIN ([A-Z ]+)-----[^-]+-----END \1-----")
 
 
 def pem_text(content: bytes) -> str:
-    """Raises ValueError."""
+    """Decodes a PEM file and normalizes its line endings. Raises ValueError if it is not text."""
     try:
         return decoded(content, len(content)).replace("\r\n", "\n")
     except ValueError:
@@ -18,7 +18,7 @@ def pem_text(content: bytes) -> str:
 
 
 def chain_and_key(*contents: bytes) -> tuple[str, str]:
-    """In PEM, with the certificates in the order in which they come."""
-    blocks = [found for content in contents for found in _PEM.finditer(pem_text(content))]
-    chain = dict.fromkeys(f"{each[0]}\n" for each in blocks if each[1] == "CERTIFICATE")
-    return "".join(chain), next((f"{each[0]}\n" for each in blocks if each[1].endswith("PRIVATE KEY")), "")
+    """Returns the certificates in their original order and the first private key, both as PEM."""
+    blocks = [match for content in contents for match in _PEM.finditer(pem_text(content))]
+    chain = dict.fromkeys(f"{block[0]}\n" for block in blocks if block[1] == "CERTIFICATE")
+    return "".join(chain), next((f"{block[0]}\n" for block in blocks if block[1].endswith("PRIVATE KEY")), "")

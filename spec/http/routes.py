@@ -1,4 +1,4 @@
-"""The fields of one HTTP route: which requests it takes, and what happens to them."""
+"""Defines the fields of an HTTP route: which requests it matches, and how it handles them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,8 @@ from spec.problems import KeyPath
 from spec.rollout import MILLION, share_millionths
 from spec.table import Field, Part, Parts, Table
 
-CLUSTER_ISSUER, LETS_ENCRYPT = "cluster", "letsencrypt"
+CLUSTER_ISSUER = "cluster"
+LETS_ENCRYPT = "letsencrypt"
 DAY_MS = 86_400_000
 
 
@@ -40,7 +41,7 @@ class _Method(Text):
 
 
 def _host_problem(name: str) -> str:
-    """Hosts know each other by certificates for these names."""
+    """Rejects empty names and those under .fairway, which hosts use in certificates to identify each other."""
     return "names below .fairway are reserved" if name.rpartition(".")[2] == "fairway" else not_empty(name)
 
 
@@ -103,7 +104,7 @@ _REDIRECT = Checked(
     Field("scheme", "scheme", Choice({"http": "http", "https": "https"}), "`http` or `https`"),
     *_URL,
     Field("port", "port", PORT, "New port"),
-    Field("status", "status", Choice({str(each): each for each in (301, 302, 303, 307, 308)}), "Default: 302"),
+    Field("status", "status", Choice({str(code): code for code in (301, 302, 303, 307, 308)}), "Default: 302"),
     apart=(("path", "prefix"),),
 )
 _REWRITE = Checked(
@@ -189,7 +190,7 @@ OF_FORWARDING = (
 
 
 def forwards(route: Any) -> bool:
-    """Whether its requests go to a service."""
+    """Returns whether the route sends requests to a service."""
     return not route.HasField("redirect") and not route.HasField("respond")
 
 
@@ -204,7 +205,7 @@ def _check_route(route: Any, at: KeyPath) -> None:
     for key in ("redirect", "rewrite"):
         if getattr(route, key).prefix and (route.exact_path or route.path_pattern):
             at[key]["prefix"].refuse("needs a route that matches by path")
-    if route.backends and not any(each.weight for each in route.backends):
+    if route.backends and not any(backend.weight for backend in route.backends):
         at["backends"].refuse("needs a weight above 0")
     if route.HasField("tls") and not route.hosts:
         at["tls"].refuse("needs hosts")
@@ -294,20 +295,20 @@ ROUTE: Checked = Checked(
 
 
 def match_of(route: Any) -> tuple[object, ...]:
-    """Two routes of a host name that agree in this take the same requests."""
+    """Returns the route's match conditions. Routes of a host name with equal conditions match the same requests."""
     headers = frozenset((name.lower(), value) for name, value in route.headers.items())
     path = (route.path.rstrip("/"), route.exact_path, route.path_pattern)
     return (*path, frozenset(route.methods), headers, frozenset(route.query.items()), route.HasField("tcp"))
 
 
 def precedence(route: Any) -> tuple[int, ...]:
-    """Of the routes of a host name, the lowest is tried first."""
+    """Returns a sort key for the routes of a host name. The lowest is tried first."""
     path = (not route.HasField("tcp"), not route.exact_path, not route.path_pattern, -len(route.path.rstrip("/")))
     return (*path, not route.methods, -len(route.headers), -len(route.query))
 
 
 def match_text(route: Any) -> str:
-    """ "GET /api x-version=2" """
+    """Formats the route's match conditions, such as "GET /api x-version:2"."""
     if route.HasField("tcp"):
         return "TCP"
     path = (

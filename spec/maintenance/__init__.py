@@ -1,1 +1,1 @@
-"""Maintenance runs and their schedules."""
+"""Defines maintenance runs and their schedules."""

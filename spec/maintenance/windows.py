@@ -1,7 +1,7 @@
-"""Maintenance windows such as "second Tuesday 02:00-05:00", and blackout dates. Pure.
+"""Parses and evaluates maintenance windows, such as "second Tuesday 02:00-05:00", and blackout dates. Pure.
 
-Times are those of the wall clock. One that the clock skips comes as long after midnight as on other days; of one that
-comes twice the first counts.
+Times are wall-clock times. A time that a clock change skips falls as long after midnight as it does on other days. If a
+time occurs twice, the first occurrence counts.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ _DAY = timedelta(days=1)
 
 @dataclass(frozen=True)
 class Window:
-    """`week`: which of these weekdays of a month; 0: all. `start` and `end` count from the midnight before it."""
+    """Describes a recurring window.
+
+    `week` selects the nth such weekday of the month; 0 means all, and -1 the last. `start` and `end` are offsets from
+    the midnight before the window opens.
+    """
 
     weekdays: frozenset[int]
     week: int
@@ -40,7 +44,7 @@ class Window:
 
 
 def parse_window(text: str) -> Window:
-    """Raises ValueError."""
+    """Parses a window such as "Mon-Fri 22:00-01:00". Raises ValueError."""
     plain = re.sub(r" ?([-,]) ?", r"\1", " ".join(text.lower().replace("\N{EN DASH}", "-").split()))
     found = _WINDOW.fullmatch(plain)
     if found is None:
@@ -71,7 +75,7 @@ def _weekday(word: str) -> int:
 
 
 def parse_blackout(text: str) -> tuple[date, date]:
-    """Its first and last day. Raises ValueError."""
+    """Returns the first and last day of a date or date range. Raises ValueError."""
     first, dots, last = text.partition("..")
     try:
         begin, end = date.fromisoformat(first.strip()), date.fromisoformat((last if dots else first).strip())
@@ -83,15 +87,15 @@ def parse_blackout(text: str) -> tuple[date, date]:
 
 
 class Calendar:
-    """Raises ValueError where one of the texts cannot be read."""
+    """Combines windows and blackout dates in a time zone. Raises ValueError if any of them is invalid."""
 
     def __init__(self, windows: Iterable[str], zone: str = "", blackouts: Iterable[str] = ()) -> None:
         self._windows = sorted(map(parse_window, windows), key=lambda window: (window.start, -window.end))
         self._zone = parse_zone(zone)
-        self._blackouts = [parse_blackout(each) for each in blackouts]
+        self._blackouts = [parse_blackout(blackout) for blackout in blackouts]
 
     def next_window(self, unix_ms: int) -> tuple[int, int]:
-        """Start and end of the first window that ends after that time and touches no blackout; (0, 0): none."""
+        """Returns the start and end of the first window that ends after `unix_ms` and avoids blackouts, or (0, 0)."""
         yesterday = self._local(unix_ms).date() - _DAY
         for day in (yesterday + ahead * _DAY for ahead in range(DAYS_AHEAD_MAX)):
             midnight = datetime.combine(day, time(), self._zone)
@@ -99,19 +103,19 @@ class Calendar:
                 if not window.opens_on(day):
                     continue
                 start, end = (int((midnight + since).timestamp()) * 1000 for since in (window.start, window.end))
-                if end <= start:  # the clock skips all of it
+                if end <= start:  # a clock change skips the whole window
                     end = start + int((window.end - window.start).total_seconds()) * 1000
                 if end > unix_ms and not self.blacked_out(start, end):
                     return start, end
         return 0, 0
 
     def blacked_out(self, start_unix_ms: int, end_unix_ms: int) -> bool:
-        """Whether any of that time is on a blackout date."""
+        """Returns whether the interval overlaps a blackout date."""
         first, last = self._local(start_unix_ms).date(), self._local(end_unix_ms - 1).date()
         return any(begin <= last and first <= end for begin, end in self._blackouts)
 
     def text(self, unix_ms: int) -> str:
-        """ "Tue 2027-01-12 02:00 CET" """
+        """Formats a time in the calendar's zone, such as "Tue 2027-01-12 02:00 CET"."""
         return self._local(unix_ms).strftime("%a %Y-%m-%d %H:%M %Z")
 
     def _local(self, unix_ms: int) -> datetime:

@@ -1,1 +1,1 @@
-"""What users write about volumes and mounts."""
+"""Defines the settings of volumes and mounts."""

@@ -1,4 +1,4 @@
-"""Names anonymous volumes, and says where a task has them."""
+"""Names anonymous volumes and finds their mount points in a task."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def normal_target(target: str) -> str:
     return posixpath.normpath("/" + target.lstrip("/"))
 
 
-LAYER_TARGET = "/"  # of a volume with the files that a task has left in its writable layer
+LAYER_TARGET = "/"  # marks a volume that holds the files that a task left in its writable layer
 
 
 def target_key(target: str) -> str:
@@ -36,8 +36,10 @@ def anonymous_targets(mounts: Iterable[Mount], image_volumes: Iterable[str]) -> 
 def writable_files(mounts: Iterable[Mount]) -> dict[str, Mount]:
     """Returns the single project files of which a task has its own copy, by mount point. A copy that the task changes
     after its start becomes an anonymous volume."""
-    copied = (each for each in mounts if each.kind == Mount.KIND_SHIPPED and each.shipped.file and not each.read_only)
-    return {normal_target(each.target): each for each in copied}
+    files = (
+        mount for mount in mounts if mount.kind == Mount.KIND_SHIPPED and mount.shipped.file and not mount.read_only
+    )
+    return {normal_target(mount.target): mount for mount in files}
 
 
 def anonymous_name(owner: Anonymous) -> str:

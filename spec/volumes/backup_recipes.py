@@ -1,8 +1,8 @@
-"""The commands that `x-fairway: {backup: postgres}` and its like stand for. Pure.
+"""Defines the dump and load scripts behind backup recipes such as `x-fairway: {backup: postgres}`. Pure.
 
 They run in `sh` with the tools and variables of the official images. A `load` must read the dumps of all earlier
-releases. It meets a server that has just initialised an empty volume, and that is restarted afterwards. The
-accounts of that server have the present passwords, and keep them. What a `load` prints is shown to the operator.
+releases. It runs against a server that has just initialised an empty volume and is restarted afterwards. That server's
+accounts have the current passwords, and keep them. The output of a `load` is shown to the operator.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from proto.data_backups_pb2 import BackupHooks
 from proto.objects_pb2 import ContainerSpec
 
 SUBPATH = "FAIRWAY_SUBPATH"  # in the environment of a recipe's `load`: the folder of the volume that the task mounts
-# The images whose layout tests/volumes restores. Other makers' images have other folders and variables.
+# tests/volumes restores the layouts of these images. Other publishers' images use different folders and variables.
 _OF_IMAGES = {
     **dict.fromkeys(("library/postgres", "postgis/postgis", "timescale/timescaledb", "pgvector/pgvector"), "postgres"),
     "library/mariadb": "mariadb",
     **dict.fromkeys(("valkey/valkey", "library/redis"), "valkey"),
 }
-_DATABASES = {"timescaledb-ha", *(each.partition("/")[2] for each in _OF_IMAGES)}
+_DATABASES = {"timescaledb-ha", *(image.partition("/")[2] for image in _OF_IMAGES)}
 
 _COMMON = r"""
 fail() { echo "error: $*" >&2; exit 1; }
@@ -49,10 +49,14 @@ old_passwords() {
 
 @dataclass(frozen=True)
 class Recipe:
-    """Scripts, each of which follows `setup`. `exclude`: the files that the dump stands for. The folders of database
-    servers are recognised by their content (storage/server_folders.py).
-    `file_names`: if set, the dump is an archive of such files, which the host unpacks before the service starts
-    (storage/file_dumps.py); `load` is then only for hosts with an older build."""
+    """Holds the backup scripts for one kind of database. `setup` is prepended to each of the others.
+
+    `exclude` lists the files that the dump replaces. The folders of database servers are recognised by their content
+    instead (storage/server_folders.py).
+
+    If `file_names` is set, the dump is an archive of such files, which the host unpacks before the service starts
+    (storage/file_dumps.py). Only hosts with an older build then use `load`.
+    """
 
     setup: str
     dump: str
@@ -60,11 +64,11 @@ class Recipe:
     load: str
     exclude: tuple[str, ...] = ()
     file_names: tuple[str, ...] = ()
-    in_memory: bool = False  # the server holds all its data there
+    in_memory: bool = False  # the server holds all its data in memory
 
 
 # While the official images initialise a volume, a temporary server runs that does not listen on TCP.
-# The variables of clients may be meant for another server, so the server's own lock file says where it listens.
+# Client variables may point at another server, so the address is read from the server's own lock file.
 _POSTGRES = Recipe(
     setup=r"""
 for name in $(env | sed -n 's/^\(PG[A-Z_]*\)=.*/\1/p'); do
@@ -94,7 +98,7 @@ END
 pg_dumpall $option --clean --if-exists --quote-all-identifiers -l template1 && end_of_dump
 """,
     ready="retry listens",
-    # TimescaleDB's triggers and jobs must rest during the load. Setting that for all roles covers every database.
+    # TimescaleDB's triggers and jobs must be paused during the load. Setting that for all roles covers every database.
     load=r"""
 accounts="FROM pg_authid WHERE rolpassword IS NOT NULL"
 present=$(sql -d template1 -c "SELECT array_agg(rolname) $accounts") &&
@@ -163,7 +167,7 @@ old_passwords "$(sql -e "SELECT IFNULL(GROUP_CONCAT(DISTINCT User SEPARATOR ', '
 """,
 )
 # The load is a full synchronisation from a second server, which works with and without an append-only file.
-# That server gets the modules of the first, which an entrypoint or a file of settings may have named.
+# The second server loads the modules of the first, which may come from an entrypoint or a configuration file.
 _VALKEY = Recipe(
     setup=r"""
 password=${VALKEYCLI_AUTH:-${REDISCLI_AUTH:-${FAIRWAY_REQUIREPASS:-${VALKEY_PASSWORD:-$REDIS_PASSWORD}}}}
@@ -211,7 +215,7 @@ order save
     in_memory=True,
 )
 _SQLITE_NAMES = ("*.db", "*.sqlite", "*.sqlite3")
-# The dump is a tar archive of consistent copies, and last an empty file that shows it to be whole. Folders and
+# The dump is a tar archive of consistent copies, ending with an empty file that proves it complete. Folders and
 # links with the names of databases are in it too, since `exclude` leaves them out of the volume's other files.
 _SQLITE = Recipe(
     setup=r"""
@@ -283,12 +287,12 @@ def recipe_for(image: str) -> str:
 
 
 def is_database(image: str) -> bool:
-    """Returns whether the image has the name of a database server, whoever has made it."""
+    """Returns whether the image is named after a database server, regardless of its publisher."""
     return _maker_and_name(image)[1] in _DATABASES
 
 
 def _maker_and_name(image: str) -> tuple[str, str]:
-    """Ignores the registry, which may be a mirror."""
+    """Returns the image's publisher and name. Ignores the registry, which may be a mirror."""
     *_, maker, name = f"library/{image.partition('@')[0]}".split("/")
     is_registry = "." in maker or ":" in maker or maker == "localhost"
     return "library" if is_registry else maker, name.partition(":")[0]
@@ -299,12 +303,12 @@ def has_dump(hooks: BackupHooks) -> bool:
 
 
 def with_commands(hooks: BackupHooks, container: ContainerSpec, volume_path: str) -> BackupHooks:
-    """A copy with the commands of its recipe. `volume_path`: where the container has the volume."""
+    """Returns a copy of `hooks` with its recipe's commands filled in. `volume_path` is the volume's mount point."""
     filled = deepcopy(hooks)
     if (recipe := RECIPES.get(hooks.recipe)) is None:
         return filled
     environment = {"FAIRWAY_VOLUME": volume_path, "FAIRWAY_MOUNTS": "\n".join(_mounts_within(container, volume_path))}
-    words = [word for each in container.command.values for word in (each.split() if each.startswith("--") else [each])]
+    words = [word for arg in container.command.values for word in (arg.split() if arg.startswith("--") else [arg])]
     for option, value in itertools.pairwise(words):
         if option in ("--port", "--requirepass"):
             environment[f"FAIRWAY_{option[2:].upper()}"] = value
@@ -320,6 +324,10 @@ def with_commands(hooks: BackupHooks, container: ContainerSpec, volume_path: str
 
 
 def _mounts_within(container: ContainerSpec, volume_path: str) -> list[str]:
-    """Relative patterns for `find`. What is mounted there is no part of the volume, and a load must not change it."""
-    top, targets = PurePosixPath(volume_path), (PurePosixPath(each.target) for each in container.mounts)
-    return [glob.escape(str(each.relative_to(top))).replace("\\", "\\\\") for each in targets if top in each.parents]
+    """Returns relative `find` patterns for the mounts nested in the volume.
+
+    Their content is not part of the volume, so a load must not change it.
+    """
+    top = PurePosixPath(volume_path)
+    targets = (PurePosixPath(mount.target) for mount in container.mounts)
+    return [glob.escape(str(path.relative_to(top))).replace("\\", "\\\\") for path in targets if top in path.parents]

@@ -1,4 +1,4 @@
-"""What users say about backups: `x-fairway.backup` of a volume and of a service, and how a target is reached."""
+"""Defines `x-fairway.backup` for volumes and services, and validates the access settings of backup targets."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from spec.volumes.storage import DRIVERS, STORAGE, Can, driver_of
 
 # Kinds of snapshots in a repository.
 LIVE, SNAPSHOT, STOPPED, DUMP, STATE, IMAGE = "live", "snapshot", "stopped", "dump", "state", "image"
-FILES = "files"  # of a volume, beside its dump
+FILES = "files"  # a volume's files that are backed up alongside its dump
 KIND_WORDS = {
     LIVE: "live copy",
     SNAPSHOT: "snapshot",
@@ -29,8 +29,8 @@ KIND_WORDS = {
     STATE: "cluster state",
 }
 ORIGINAL = "original"  # the history of a cluster that was never restored
-ID_CHARACTERS = 8  # of the id of a snapshot, as restic shortens it
-PASSWORD_BYTES_MIN = 12  # as for the passphrase of a backup, which it also is
+ID_CHARACTERS = 8  # the length of restic's short snapshot ids
+PASSWORD_BYTES_MIN = 12  # the password also serves as a backup passphrase, so it has the same minimum
 ACCESS_BYTES_MAX = 128 << 10
 
 _PERIODS = {"hourly": "hour", "daily": "day", "weekly": "week", "monthly": "month", "yearly": "year"}
@@ -92,7 +92,7 @@ def check_policy(policy: BackupPolicy, at: KeyPath) -> None:
 
 
 class VolumeKeys(Part):
-    """`x-fairway` of a volume. Its `backup` is no part of the storage, so a plain folder stays one."""
+    """Reads a volume's `x-fairway`. Keeps `backup` out of the storage settings, so that a plain folder stays plain."""
 
     def __init__(self) -> None:
         super().__init__(Table(*STORAGE.fields, Field("backup", "", Part(POLICY), "[Backups](data-backups.md)")))
@@ -101,7 +101,7 @@ class VolumeKeys(Part):
         if isinstance(value, dict) and "backup" in value:
             message.backup.SetInParent()
             POLICY.read(value["backup"], message.backup, at["backup"])
-            value = {key: each for key, each in value.items() if key != "backup"} or None
+            value = {key: setting for key, setting in value.items() if key != "backup"} or None
         super().fill(value, message, name, at)
 
 
@@ -145,7 +145,7 @@ class _Pattern(Text):
 
 
 _HOOKS = Table(
-    Field("recipe", "recipe", Choice({each: each for each in RECIPES}), "Stands for `dump` and `load` of a database"),
+    Field("recipe", "recipe", Choice({name: name for name in RECIPES}), "Stands for `dump` and `load` of a database"),
     Field("before", "before", _Hook(), "Runs in the task before a backup; if it fails, so does the backup"),
     Field("after", "after", _Hook(), "Runs in the task afterwards, also when the backup has failed"),
     Field("dump", "dump", _Hook(), "Its output is backed up, with the volume's other files"),
@@ -181,7 +181,7 @@ BACKUP_HOOKS = Field(
 
 
 def restore_words(run: BackupRun) -> str:
-    """Of a restore or drill that has worked."""
+    """Describes a successful restore or drill."""
     took = duration_text(max(run.result.finished_unix_ms - run.started_unix_ms, 1000) // 1000 * 1000)
     started = ", and its service worked on it" * run.staged
     if run.result.unchecked:
@@ -197,12 +197,12 @@ def needs_recovery_level(hooks: BackupHooks) -> bool:
 
 
 def is_relative_path(path: str) -> bool:
-    """Whether it is in its shortest form, and stays below the folder that it begins in."""
+    """Returns whether the path is relative and normalized, and so cannot escape its base folder."""
     return "\0" not in path and {"", ".", ".."}.isdisjoint(path.split("/"))
 
 
 def literal_pattern(path: str) -> str:
-    """The pattern that matches only this path."""
+    """Returns a glob pattern that matches only this path."""
     return re.sub(r"[*?\[\\]", r"\\\g<0>", path)
 
 
@@ -211,33 +211,33 @@ def is_folder(repository: str) -> bool:
 
 
 def location_of(repository: str) -> str:
-    """Without a password."""
+    """Returns the repository's location with any password masked."""
     return _PASSWORD_IN_URL.sub(r"\1:***@", repository)
 
 
 def secrets_of(access: BackupAccess) -> list[str]:
-    """What no message may contain."""
-    in_urls = (_PASSWORD_IN_URL.search(each) for each in (access.repository, *access.environment.values()))
+    """Returns the secret values that must never appear in a message."""
+    in_urls = (_PASSWORD_IN_URL.search(text) for text in (access.repository, *access.environment.values()))
     values = (value for name, value in access.environment.items() if re.search("KEY|SECRET|PASS|TOKEN|SAS", name))
-    return [each for each in (access.password, *values, *(found[2] for found in in_urls if found)) if each]
+    return [text for text in (access.password, *values, *(match[2] for match in in_urls if match)) if text]
 
 
 def access_problems(access: BackupAccess) -> Iterator[str]:
-    """They quote no secret."""
+    """Yields the problems in a target's access settings, without quoting any secret."""
     backend = access.repository.partition(":")[0]
     if not is_folder(access.repository) and (backend not in _BACKENDS or ":" not in access.repository):
-        yield f"the repository must be an absolute path, or begin with {', '.join(f'{each}:' for each in _BACKENDS)}"
+        yield f"the repository must be an absolute path, or begin with {', '.join(f'{kind}:' for kind in _BACKENDS)}"
     if len(access.password.encode()) < PASSWORD_BYTES_MIN or "\n" in access.password:
         yield f"the password must be one line of at least {PASSWORD_BYTES_MIN} bytes"
     for name in sorted(access.environment):
         if not _VARIABLE.fullmatch(name):
             yield f"the variable {name[:64]!r} is not a setting of a backend of restic"
-    if any(not re.fullmatch(r"[a-z0-9]+\.[a-z0-9.-]+=.*", each) for each in access.options):
+    if any(not re.fullmatch(r"[a-z0-9]+\.[a-z0-9.-]+=.*", option) for option in access.options):
         yield "an option must look like s3.region=eu-west-1"
     if (access.ssh_key or access.known_hosts) and backend != "sftp":
         yield "an SSH key and known hosts are for sftp: repositories"
     if any(
-        "\0" in each for each in (access.repository, access.password, *access.environment.values(), *access.options)
+        "\0" in text for text in (access.repository, access.password, *access.environment.values(), *access.options)
     ):
         yield "a value contains a NUL character"
     if access.ByteSize() > ACCESS_BYTES_MAX:
@@ -245,6 +245,6 @@ def access_problems(access: BackupAccess) -> Iterator[str]:
 
 
 def unreadable_words(snapshot_ids: Sequence[str]) -> str:
-    """Nothing tells whose backups they were."""
-    names = names_text([each[:ID_CHARACTERS] for each in snapshot_ids], "snapshots")
+    """Returns a warning about damaged snapshots. There is no way to tell what they were backups of."""
+    names = names_text([snapshot_id[:ID_CHARACTERS] for snapshot_id in snapshot_ids], "snapshots")
     return f"the repository has damaged snapshots ({names}), which may be newer than this backup"

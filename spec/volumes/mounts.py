@@ -1,4 +1,4 @@
-"""Fields of what containers find in their file system: volumes, folders of the host, tmpfs, secrets and configs."""
+"""Defines what containers mount: volumes, host folders, tmpfs, secrets and configs."""
 
 from __future__ import annotations
 
@@ -18,11 +18,12 @@ from spec.volumes.remote_options import shown_options
 from spec.volumes.remotes import remote_problem
 from spec.volumes.storage import BLOCK
 
-MOUNTS_MAX = 256  # of one service
+MOUNTS_MAX = 256  # per service
 FILES_MAX = 100  # secrets and configs of one service
 TMPFS_BYTES_MIN = 4096
 PATH_CHARACTERS_MAX = 4096
-_TMPFS_MODE_MAX, _FILE_MODE_MAX = 0o7777, 0o777
+_TMPFS_MODE_MAX = 0o7777
+_FILE_MODE_MAX = 0o777
 _ID_MAX = 2**31 - 1
 KINDS = {"volume": objects.Mount.KIND_VOLUME, "bind": objects.Mount.KIND_BIND, "tmpfs": objects.Mount.KIND_TMPFS}
 _OTHER_KINDS = {
@@ -35,12 +36,12 @@ FILE_WORDS = {objects.FILE_KIND_SECRET: "secret", objects.FILE_KIND_CONFIG: "con
 
 
 def _is_absolute(source: str) -> bool:
-    """A client on Windows has paths with a drive, until it has packed their files."""
+    """Returns whether the path is absolute. A Windows client's paths have a drive letter until it packs their files."""
     return source.startswith("/") or PurePath(source).is_absolute()
 
 
 def target_path(text: str) -> str:
-    """The path in the container, in its shortest form. Raises ValueError."""
+    """Validates and normalizes a mount point in the container. Raises ValueError."""
     if not text.startswith("/"):
         raise ValueError(f"{text!r} is not an absolute path in the container")
     path = posixpath.normpath("/" + text.lstrip("/"))
@@ -50,8 +51,8 @@ def target_path(text: str) -> str:
 
 
 def _volumes(value: Any, container: Any, at: KeyPath) -> None:
-    for place, each in elements(value, at):
-        mount = _mount(each, place) if isinstance(each, dict) else None
+    for place, entry in elements(value, at):
+        mount = _mount(entry, place) if isinstance(entry, dict) else None
         if mount is not None:
             added = _add(mount, container, place)
             if added is not None and added.kind == objects.Mount.KIND_BIND:
@@ -78,7 +79,7 @@ def _mount(value: dict[str, Any], at: KeyPath) -> objects.Mount | None:
     options = entries(value.get(kind), at[kind])
     _OPTIONS[kind](options, mount, at[kind])
     for other in KINDS.keys() - {kind}:
-        if set(value.get(other) or ()) - {"selinux"}:  # which Compose keeps below `bind` for volumes too
+        if set(value.get(other) or ()) - {"selinux"}:  # Compose puts `selinux` under `bind` even for volumes
             at[other].refuse(f"belongs to type {other}, not {kind}")
     return mount
 
@@ -118,7 +119,7 @@ def _tmpfs_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
 
 
 def _mode(value: Any, high: int) -> int:
-    """A number, or its octal digits. Raises ValueError."""
+    """Parses a file mode from a number or a string of octal digits. Raises ValueError."""
     text = text_of(value).strip()
     try:
         mode = int(text, 8) if isinstance(value, str | bool) else int(value)
@@ -141,9 +142,9 @@ def _known(options: Any, known: set[str], hints: dict[str, str], at: KeyPath) ->
 
 
 def _tmpfs(value: Any, container: Any, at: KeyPath) -> None:
-    """PATH, or PATH:size=64m,mode=1777."""
-    for place, each in elements(value, at, single=True):
-        target, _, options = text_of(each).partition(":")
+    """Reads tmpfs mounts of the form PATH or PATH:size=64m,mode=1777."""
+    for place, entry in elements(value, at, single=True):
+        target, _, options = text_of(entry).partition(":")
         mount = objects.Mount(kind=objects.Mount.KIND_TMPFS)
         try:
             mount.target = target_path(target)
@@ -156,7 +157,7 @@ def _tmpfs(value: Any, container: Any, at: KeyPath) -> None:
 
 
 def tmpfs_option(mount: objects.Mount, option: str) -> None:
-    """Raises ValueError."""
+    """Applies one tmpfs option to the mount. Raises ValueError."""
     name, _, value = option.partition("=")
     if name == "size":
         mount.tmpfs_size_bytes = values.size_bytes(value)
@@ -169,8 +170,8 @@ def tmpfs_option(mount: objects.Mount, option: str) -> None:
 
 
 def _add(mount: objects.Mount, container: Any, at: KeyPath) -> objects.Mount | None:
-    few = len(container.mounts) <= MOUNTS_MAX  # more are refused for their number, by `_check_mounts`
-    if few and any(known.target == mount.target for known in container.mounts):
+    within_limit = len(container.mounts) <= MOUNTS_MAX  # otherwise `_check_mounts` rejects the whole list
+    if within_limit and any(known.target == mount.target for known in container.mounts):
         at.refuse(f"has two mounts at {mount.target}")
         return None
     at.became("volumes", len(container.mounts))
@@ -180,7 +181,7 @@ def _add(mount: objects.Mount, container: Any, at: KeyPath) -> objects.Mount | N
 
 
 def mount_words(mount: objects.Mount) -> str:
-    """ "volume data at /data (read only)" """
+    """Formats a mount, such as "volume data at /data (read only)"."""
     if mount.kind == objects.Mount.KIND_SHIPPED:
         return f"{mount.shipped.source} at {mount.target}{' (read only)' if mount.read_only else ''}"
     kind = (
@@ -198,14 +199,14 @@ def mount_words(mount: objects.Mount) -> str:
 
 class Mounts(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = ({mount_words(each) for each in side or ()} for side in (old, new))
-        reasons = [f"{label} {each} removed" for each in sorted(was - now)]
-        reasons += [f"{label} {each} added" for each in sorted(now - was)]
+        was, now = ({mount_words(mount) for mount in side or ()} for side in (old, new))
+        reasons = [f"{label} {mount} removed" for mount in sorted(was - now)]
+        reasons += [f"{label} {mount} added" for mount in sorted(now - was)]
         return reasons + _shipped_changes(old or (), new or ()) or [f"{label}s changed"]
 
 
 def _shipped_changes(old: Any, new: Any) -> list[str]:
-    """ "./conf changed": of mounts that stay, whose files are other ones."""
+    """Returns a line such as "./conf changed" for each existing mount whose project files have changed."""
     known = {mount.target: mount.shipped.digest for mount in old if mount.HasField("shipped")}
     return [
         f"{mount.shipped.source} changed"
@@ -249,7 +250,7 @@ def _check_mounts(value: Any, at: KeyPath) -> None:
 
 
 def _shipped_problem(mount: objects.Mount) -> str:
-    """Of the project's files that are mounted, or that a volume begins with."""
+    """Returns what is wrong with the project files that are mounted or that seed a volume, or ""."""
     shipped = mount.kind == objects.Mount.KIND_SHIPPED
     if not mount.HasField("shipped"):
         return "names no files of its project" if shipped else ""
@@ -266,21 +267,21 @@ def _file_reader(section: str) -> Callable[[Any, Any, KeyPath], None]:
     kind = FILE_KINDS[section]
 
     def fill(value: Any, spec: Any, at: KeyPath) -> None:
-        for place, each in elements(value, at):
-            said = each if isinstance(each, dict) else {"source": each}
-            file = objects.FileMount(kind=kind, name=text_of(said.get("source")))
+        for place, entry in elements(value, at):
+            settings = entry if isinstance(entry, dict) else {"source": entry}
+            file = objects.FileMount(kind=kind, name=text_of(settings.get("source")))
             if not file.name:
                 place.refuse("needs source")
                 continue
             base = "/run/secrets" if section == "secrets" else "/"
-            path = posixpath.normpath(posixpath.join(base, text_of(said.get("target")) or file.name))
+            path = posixpath.normpath(posixpath.join(base, text_of(settings.get("target")) or file.name))
             file.target = "/" + path.lstrip("/")
             try:
                 for name in ("uid", "gid"):
-                    if said.get(name) is not None:
-                        setattr(file, name, Integer(0, _ID_MAX).parse(said[name]))
-                if said.get("mode") is not None:
-                    file.mode = _mode(said["mode"], _FILE_MODE_MAX)
+                    if settings.get(name) is not None:
+                        setattr(file, name, Integer(0, _ID_MAX).parse(settings[name]))
+                if settings.get("mode") is not None:
+                    file.mode = _mode(settings["mode"], _FILE_MODE_MAX)
             except ValueError as error:
                 place.refuse(str(error))
             spec.container.files.append(file)
@@ -290,13 +291,13 @@ def _file_reader(section: str) -> Callable[[Any, Any, KeyPath], None]:
 
 
 class Files(Own):
-    """Secrets and configs of a container, of both keys."""
+    """Validates and compares a container's secrets and configs, which share one field."""
 
     def __init__(self) -> None:
         super().__init__(lambda value, container, at: None, _check_files)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        """`secret key: version 1 -> 2`, and what differs of where and how the files are."""
+        """Describes changes of version, location, owner and mode, such as `secret key: version 1 -> 2`."""
         reasons = []
         known = {(file.kind, file.name, _place(file)): file for file in old or ()}
         for file in new or ():
@@ -321,7 +322,7 @@ def _place(file: objects.FileMount) -> str:
 
 
 def _of_file(at: KeyPath, file: objects.FileMount) -> KeyPath:
-    """The key that it belongs to: the field of both is at `secrets`."""
+    """Returns the key path for the file's problems. `at` points at `secrets`, even for a config."""
     return KeyPath(at.findings, (*at.path[:-1], "configs")) if file.kind == objects.FILE_KIND_CONFIG else at
 
 
@@ -330,10 +331,10 @@ def _check_files(value: Any, at: KeyPath) -> None:
         at.refuse(f"has {len(value)} secrets and configs; the limit is {FILES_MAX}")
         return
     targets = set()
-    whole = at
+    secrets_at = at
     for file in value:
         what = f"{FILE_WORDS.get(file.kind, 'file')} {file.name}"
-        at = _of_file(whole, file)
+        at = _of_file(secrets_at, file)
         if file.kind not in FILE_WORDS or not file.name:
             at.refuse("has a file that is neither a secret nor a config")
         elif file.variable:
@@ -348,7 +349,7 @@ def _check_files(value: Any, at: KeyPath) -> None:
 
 
 def _check_targets(whole: Any, at: KeyPath) -> None:
-    """A secret or config cannot be where a mount is."""
+    """Rejects secrets and configs that have the same target as a mount."""
     mounted = {mount.target for mount in whole.spec.container.mounts}
     for file in whole.spec.container.files:
         if file.target in mounted:

@@ -1,6 +1,6 @@
-"""`driver_opts` of a volume that is no folder of Fairway's: a folder of hosts, memory, or a file system elsewhere.
+"""Converts volumes with `driver_opts` to bind, tmpfs or network mounts. Fairway does not manage their data.
 
-Each service that has such a volume mounts the same thing on whichever host it runs.
+Every service that uses such a volume mounts the same source on whichever host it runs.
 """
 
 from __future__ import annotations
@@ -17,16 +17,18 @@ from spec.volumes.mounts import tmpfs_option
 from spec.volumes.remote_options import read_options, shown_options, text_problem, with_option
 from spec.volumes.remotes import remote_problem
 
-BIND, TMPFS = "bind", "tmpfs"
+BIND = "bind"
+TMPFS = "tmpfs"
 _KEYS = ("type", "o", "device")
 
 
 def mount_of(said: Mapping[str, str]) -> objects.Mount:
-    """What is mounted, still without its target. Raises ValueError."""
+    """Returns the mount that `driver_opts` describe, without a target. Raises ValueError."""
     for key in sorted(said.keys() - {*_KEYS}):
         raise ValueError(f"has {key!r}, which is not {one_of(_KEYS)}")
-    kind, device = said.get("type", ""), said.get("device", "")
-    options = [each.strip() for each in said.get("o", "").split(",") if each.strip()]
+    kind = said.get("type", "")
+    device = said.get("device", "")
+    options = [part.strip() for part in said.get("o", "").split(",") if part.strip()]
     if kind in ("", "none", "bind") and {"bind", "rbind"} & set(options):
         kind = BIND
     if kind not in (BIND, TMPFS, *REMOTE_FILE_SYSTEMS):
@@ -60,7 +62,10 @@ def mount_of(said: Mapping[str, str]) -> objects.Mount:
 
 
 def volume_options_problem(said: Mapping[str, str]) -> str:
-    """Empty where `said` is nothing, too: then the volume is a folder of Fairway's."""
+    """Returns why `driver_opts` are invalid, or "".
+
+    Empty options are valid, and mean that Fairway manages the volume.
+    """
     try:
         if said:
             mount_of(said)
@@ -70,28 +75,29 @@ def volume_options_problem(said: Mapping[str, str]) -> str:
 
 
 def settle_volume_options(app: control.AppSpec, at: KeyPath) -> control.AppSpec:
-    """The app with mounts in place of such volumes; itself where it has none. Those whose options are wrong stay.
+    """Returns a copy of the app with its `driver_opts` volumes replaced by mounts, or the app itself if it has none.
 
-    What is wrong with the use of one is refused at `at`, the top of the file."""
-    found = {
+    Volumes with invalid options stay. Invalid uses of a volume are reported under `at`, the root of the file.
+    """
+    replacements = {
         name: mount_of(volume.driver_options)
         for name, volume in sorted(app.volumes.items())
         if volume.driver_options and not volume.external and not volume_options_problem(volume.driver_options)
     }
-    if not found:
+    if not replacements:
         return app
     settled = deepcopy(app)
-    users = dict.fromkeys(found, 0)
+    users = dict.fromkeys(replacements, 0)
     for service in sorted(settled.services):
         for index, mount in enumerate(settled.services[service].container.mounts):
-            if mount.kind != objects.Mount.KIND_VOLUME or mount.source not in found:
+            if mount.kind != objects.Mount.KIND_VOLUME or mount.source not in replacements:
                 continue
             users[mount.source] += 1
-            in_memory = found[mount.source].kind == objects.Mount.KIND_TMPFS
+            in_memory = replacements[mount.source].kind == objects.Mount.KIND_TMPFS
             if in_memory and mount.subpath:
                 at["services"][service]["volumes"][index].refuse("has a subpath, but a tmpfs starts empty")
-            _replace(mount, found[mount.source])
-    for name, mount in found.items():
+            _replace(mount, replacements[mount.source])
+    for name, mount in replacements.items():
         if mount.kind == objects.Mount.KIND_TMPFS and users[name] > 1:
             at["volumes"][name].refuse("is a tmpfs, which cannot be shared; mount a tmpfs in each service")
         del settled.volumes[name]
@@ -99,9 +105,12 @@ def settle_volume_options(app: control.AppSpec, at: KeyPath) -> control.AppSpec:
 
 
 def _replace(mount: objects.Mount, other: objects.Mount) -> None:
-    target, subpath, read_only = mount.target, mount.subpath, mount.read_only or other.read_only
+    target = mount.target
+    subpath = mount.subpath
+    read_only = mount.read_only or other.read_only
     mount.CopyFrom(other)
-    mount.target, mount.read_only = target, read_only
+    mount.target = target
+    mount.read_only = read_only
     if subpath and other.source:
         mount.source = f"{other.source.rstrip('/')}/{subpath}"
         if (source := read_options(other.source, other.options).source) != other.source:

@@ -1,7 +1,7 @@
-"""The options of a network volume, as in an fstab line: sorted into flags, source and the client's own options. Pure.
+"""Sorts a network volume's fstab-style options into flags, source and options for the file system client. Pure.
 
-The kernel only gets what this module returns. So it mounts the same on every version of Linux, although they differ in
-how they read `source`, `sep` and `unc`.
+The kernel gets only what this module returns. A mount is therefore the same on every version of Linux, although
+versions differ in how they read `source`, `sep` and `unc`.
 """
 
 from __future__ import annotations
@@ -61,8 +61,9 @@ class RemoteOptions:
 
 
 def read_options(device: str, options: Sequence[str]) -> RemoteOptions:
-    """`options`: the text of `o`, split at its commas."""
-    source, flags = device, set[str]()
+    """Parses mount options. `options` is the value of `o`, split at its commas."""
+    source = device
+    flags = set[str]()
     client: list[str] = []
     ignored: list[tuple[str, str]] = []
     for option in _split(options):
@@ -82,7 +83,10 @@ def read_options(device: str, options: Sequence[str]) -> RemoteOptions:
 
 
 def text_problem(options: Sequence[str]) -> str:
-    """Of the characters and lengths. It names the whole option, since a piece may be the end of a password."""
+    """Returns the first problem with the options' characters or lengths, or "".
+
+    The message refers to a whole option, since a piece after a comma may be the end of a password.
+    """
     if not any(map(remote_option_problem, options)):
         return ""
     problems = (remote_option_problem(option.replace(",", ".")) for option in _split(options))
@@ -90,18 +94,18 @@ def text_problem(options: Sequence[str]) -> str:
 
 
 def shown_options(options: Sequence[str]) -> list[str]:
-    """For plans, events and errors: without passwords and keys."""
+    """Returns the options with passwords and keys masked, for plans, events and errors."""
     pairs = (option.partition("=") for option in _split(options))
     return [name + equals + ("***" if _SECRET.search(name) and value else value) for name, equals, value in pairs]
 
 
 def with_option(options: Sequence[str], option: str) -> list[str]:
-    """`options` with one more at the end."""
+    """Returns `options` with one more appended, using the separator in effect."""
     return f"{','.join(options)}{_separator(options)[1]}{option}".split(",")
 
 
 def _separator(options: Sequence[str]) -> tuple[int, str]:
-    """The index of the `sep` option and its character; a comma if there is none."""
+    """Returns the index and character of the `sep` option, or the list's length and a comma if there is none."""
     for index, option in enumerate(options):
         if option.startswith(_SEPARATOR):
             return index, option.removeprefix(_SEPARATOR)[:1] or ","
@@ -109,7 +113,7 @@ def _separator(options: Sequence[str]) -> tuple[int, str]:
 
 
 def _split(options: Sequence[str]) -> Iterator[str]:
-    """After `sep=;`, a semicolon ends an option too, and nothing else ends a password."""
+    """Yields the individual options. After `sep=;`, a semicolon also ends an option, and only it ends a password."""
     index, separator = _separator(options)
     yield from filter(None, options[:index])
     for part in ",".join(options[index:])[len(_SEPARATOR) + 1 :].split(separator):

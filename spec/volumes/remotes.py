@@ -1,6 +1,6 @@
-"""Which servers and which folder a mount of a network file system reaches. Pure.
+"""Determines which servers and which folder a network mount reaches. Pure.
 
-Permissions are given for these, so sources and options must be read here as the file system's client reads them.
+Permissions are granted for these, so this module must parse sources and options exactly as the file system client does.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from proto.objects_pb2 import Mount
 from spec.kinds import one_of
 from spec.volumes.remote_options import FOLDER_OPTION, RemoteOptions, read_options, text_problem
 
-CEPH, GLUSTER = "ceph", "glusterfs"
+CEPH = "ceph"
+GLUSTER = "glusterfs"
 GLUSTER_BACKUPS = "backup-volfile-servers"
-# Its client is a program that runs as root, and many of its other options name files of the host.
+# The GlusterFS client runs as root, and many of its other options name files on the host.
 _GLUSTER_OPTIONS = {
     GLUSTER_BACKUPS: "=.+",
     "acl": "",
@@ -34,8 +35,8 @@ _MONITOR = rf"{_HOST}(?::[0-9]+)?"
 
 @dataclass(frozen=True)
 class Protocol:
-    scheme: str  # in permissions
-    form: str  # of a source, for people
+    scheme: str  # the URL scheme used in permissions
+    form: str  # the syntax of a source, for error messages
     source: str  # a pattern with two groups: servers and path
     instead: tuple[str, ...] = ()  # options that replace the source's server
     besides: tuple[str, ...] = ()  # options that name further servers
@@ -54,7 +55,7 @@ PROTOCOLS = {
 
 
 def split_source(file_system: str, source: str) -> tuple[list[tuple[str, str]], str]:
-    """Each server with its ":PORT" or nothing, and the path. Raises ValueError."""
+    """Splits a source into a list of (server, ":PORT" or "") and the path. Raises ValueError."""
     protocol = PROTOCOLS[file_system]
     found = re.fullmatch(protocol.source, source.replace("\\", "/") if protocol is SMB else source)
     if not found or "\0" in source or ".." in found[2].split("/"):
@@ -64,7 +65,7 @@ def split_source(file_system: str, source: str) -> tuple[list[tuple[str, str]], 
 
 
 def servers_in(options: Iterable[str], names: tuple[str, ...]) -> list[str]:
-    """Those that the options of these names give."""
+    """Returns the servers given by the options in `names`."""
     found: list[str] = []
     for name, _, value in (option.partition("=") for option in options):
         if name in names:
@@ -73,7 +74,10 @@ def servers_in(options: Iterable[str], names: tuple[str, ...]) -> list[str]:
 
 
 def remote_names(mount: Mount) -> list[str]:
-    """What must be allowed: "nfs://192.0.2.1/export" for each server. Parts stand for all below them, as in paths."""
+    """Returns the URLs that the mount needs permission for, such as "nfs://192.0.2.1/export", for each server.
+
+    As with paths, a permission for a prefix covers everything below it.
+    """
     try:
         return _names(mount.file_system, read_options(mount.source, mount.options))
     except ValueError:  # no host mounts it
@@ -81,33 +85,33 @@ def remote_names(mount: Mount) -> list[str]:
 
 
 def remote_problem(mount: Mount) -> str:
-    """Empty where it reaches nothing but its `remote_names`."""
+    """Returns why the mount is invalid or could reach more than its `remote_names`, or ""."""
     options = read_options(mount.source, mount.options)
     try:
         _names(mount.file_system, options)
     except ValueError as error:
         return str(error)
     problems = [text_problem(mount.options)]
-    problems += [_option_problem(mount.file_system, each) for each in options.client]
+    problems += [_option_problem(mount.file_system, option) for option in options.client]
     return next((f"has in o: {problem}" for problem in problems if problem), "")
 
 
 def remote_warnings(mount: Mount) -> Iterator[str]:
-    """Options that do not have the effect that they suggest."""
+    """Yields warnings about options that do not have the effect that they suggest."""
     options = read_options(mount.source, mount.options)
     differs = bool(options.ignored)
     if PROTOCOLS.get(mount.file_system) is SMB:
         mounted = _smb_path(options.source)
-        differs = any(not f"{mounted}/".startswith(f"{_smb_path(each)}/") for each in _ignored_shares(options))
+        differs = any(not f"{mounted}/".startswith(f"{_smb_path(share)}/") for share in _ignored_shares(options))
     if differs:
         names = " and ".join(dict.fromkeys(name for name, _ in options.ignored))
         yield f"{mount.target} mounts {options.source}: Linux ignores {names}; put the share and folder into device"
-    for name in sorted(_HELPER_OPTIONS & {each.partition("=")[0] for each in options.client}):
+    for name in sorted(_HELPER_OPTIONS & {option.partition("=")[0] for option in options.client}):
         yield f"{mount.target} is mounted without {name}, which only mount.cifs reads; use username and password"
 
 
 def _names(file_system: str, options: RemoteOptions) -> list[str]:
-    """Of what is mounted, and of the shares that the ignored options name. Raises ValueError."""
+    """Returns the URLs of the mounted source and of any shares that ignored options name. Raises ValueError."""
     protocol = PROTOCOLS.get(file_system)
     if protocol is None:
         raise ValueError(f"has the file system {file_system!r}, which is not {one_of(PROTOCOLS)}")
@@ -123,9 +127,13 @@ def _names(file_system: str, options: RemoteOptions) -> list[str]:
 
 
 def _ignored_shares(options: RemoteOptions) -> Iterator[str]:
-    """As sources. `unc` stands for the server and share of the source, and `prefixpath` for its folder."""
+    """Yields the sources that the ignored options describe.
+
+    `unc` replaces the source's server and share, and `prefixpath` replaces its folder.
+    """
     parts = _smb_path(options.source).split("/")
-    shares, folders = [], []
+    shares = []
+    folders = []
     for name, value in options.ignored:
         if name != FOLDER_OPTION and value.replace("\\", "/").startswith("//"):
             shares.append(value)
@@ -140,7 +148,7 @@ def _ignored_shares(options: RemoteOptions) -> Iterator[str]:
 
 
 def _smb_path(source: str) -> str:
-    """ "server/share/folder" """
+    """Normalizes an SMB source to "server/share/folder"."""
     return "/".join(filter(None, source.replace("\\", "/").split("/")))
 
 

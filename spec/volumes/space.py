@@ -1,4 +1,4 @@
-"""What to tell when a write to a volume finds no space."""
+"""Explains why a write to a volume ran out of space."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from spec.volumes.storage import DEFAULT_POOL, Can, capabilities, full_name
 
 
 def what_is_full(volume: Volume) -> str:
-    """With the remedy. A volume without a size limit is full when its pool is."""
+    """Says what is full and how to fix it. A volume without a size limit is full when its pool is."""
     if Can.GROW in capabilities(volume.storage):
         size = bytes_text(volume.size_bytes or volume.storage.size_bytes)
         return f"the volume is full at {size}; enlarge it with `fairway volume grow {full_name(volume)} SIZE`"

@@ -22,7 +22,7 @@ REMOVAL_CHARACTERS, PART_CHARACTERS = 8, 6  # of an entry's id, before and after
 
 class Eviction(enum.IntEnum):
     FIRST = 0  # removed on purpose
-    LAST = 1  # only for its own tenant's quota or bound: nobody has asked to remove it
+    LAST = 1  # evicted only for its own tenant's quota or limit, since nobody asked to remove it
     NEVER = 2
 
 
@@ -69,8 +69,8 @@ class Entry:
 
     @property
     def name(self) -> str:
-        """Returns the name within the app that the data had."""
-        name = self.volume.settings.name or self.volume.meta.name  # a folder may have that of an earlier entry
+        """Returns the name that the volume had within its app."""
+        name = self.volume.settings.name or self.volume.meta.name  # a folder may be named after an earlier entry
         return name.partition("@lost-")[0].partition("@trash-")[0]
 
     @property
@@ -107,7 +107,7 @@ def in_trash(volume: Volume) -> bool:
 
 
 def is_listed(volume: Volume) -> bool:
-    """Returns whether the `volume` commands know it. What a failover has set aside keeps its name NAME@lost-TIME."""
+    """Returns whether the `volume` commands show it. Data set aside by a failover is listed as NAME@lost-TIME."""
     return not in_trash(volume) or volume.trash.cause == Trashed.CAUSE_FAILOVER
 
 
@@ -117,7 +117,7 @@ def is_named(volume: Volume) -> bool:
 
 
 def can_be_kept(volume: Volume) -> bool:
-    """Returns whether its data lie in a pool, where they can outlast it."""
+    """Returns whether the volume's data is in a pool, where it can outlive the volume."""
     return driver_of(volume.storage) in (LOCAL, IMAGE) and not volume.driver_options
 
 
@@ -126,7 +126,7 @@ def is_in_default_pool(volume: Volume) -> bool:
 
 
 def listed_snapshots(volume: Volume) -> list[VolumeSnapshot]:
-    return [each for each in volume.snapshots if not each.HasField("trash")]
+    return [snapshot for snapshot in volume.snapshots if not snapshot.HasField("trash")]
 
 
 def whole_entry(volume: Volume) -> Entry:
@@ -135,10 +135,10 @@ def whole_entry(volume: Volume) -> Entry:
 
 def inner_entries(volume: Volume) -> list[Entry]:
     """Returns the entries that take space within the volume."""
-    snapshots = (each for each in volume.snapshots if each.HasField("trash") and each.handle)
+    snapshots = (snapshot for snapshot in volume.snapshots if snapshot.HasField("trash") and snapshot.handle)
     return [
-        *(Entry(volume, each) for each in volume.replaced.entries),
-        *(Entry(volume, each.trash, snapshot=each) for each in snapshots),
+        *(Entry(volume, record) for record in volume.replaced.entries),
+        *(Entry(volume, snapshot.trash, snapshot=snapshot) for snapshot in snapshots),
     ]
 
 
@@ -147,9 +147,11 @@ def entries_of(volume: Volume) -> list[Entry]:
 
 
 def eviction_order(entries: Iterable[Entry]) -> list[Entry]:
-    """Returns the entries that may make room, the first to go first."""
-    evictable = (each for each in entries if each.terms.eviction < Eviction.NEVER)
-    return sorted(evictable, key=lambda each: (not each.is_going, each.terms.eviction, each.since_unix_ms, each.id))
+    """Returns the entries that may be evicted to free space, in the order of eviction."""
+    evictable = (entry for entry in entries if entry.terms.eviction < Eviction.NEVER)
+    return sorted(
+        evictable, key=lambda entry: (not entry.is_going, entry.terms.eviction, entry.since_unix_ms, entry.id)
+    )
 
 
 def is_evictable(volume: Volume) -> bool:
