@@ -1,15 +1,15 @@
-"""PySyncObj 0.3.17 without its threads, sockets, pickles, dumps and replication.
+"""Adapts PySyncObj 0.3.17, leaving out its threads, sockets, pickles, dumps and replication.
 
-What remains of it, and is its own: terms and roles, campaigning, counting votes, granting votes, accepting
-entries behind the guard, the rule by which a leader commits, stepping down without a majority. Names with
-the prefix `_SyncObj__` are its private ones: the version is pinned exactly because of them.
+PySyncObj still handles terms, roles, campaigns, counting and granting votes, accepting the entries that the guard
+passes, the leader's commit rule, and stepping down without a majority. Names that begin with `_SyncObj__` are private
+to it, which is why its version is pinned exactly.
 
-Overridden, and why:
-- sending entries: it sends a lagging member the whole log at once and cuts large entries into pieces that
-  its receiver joins wrongly (raft/replication.py does it with a window);
-- applying: it applies before anything is on disk and stops for good at an entry that raises (the driver
-  applies, after the turn is durable);
-- dumps and membership: they are pickles of its own objects (raft/snapshot.py, raft/entry.py).
+These parts are overridden:
+- Sending entries. It sends a lagging member the whole log at once, and splits large entries into chunks that its
+  receiver joins wrongly. raft/replication.py sends within a window instead.
+- Applying. It applies entries before they are on disk, and stops permanently at one that raises. The driver applies
+  them instead, once they are durable.
+- Dumps and membership. It pickles its own objects; see raft/snapshot.py and raft/entry.py instead.
 """
 
 from __future__ import annotations
@@ -37,21 +37,21 @@ LONG_AGO = float("-inf")
 
 
 class _Member(Node):  # type: ignore[misc]
-    """PySyncObj looks members up dozens of times a message: one object each, compared by identity, without Python."""
+    """Compares by identity, which is fast: PySyncObj looks members up dozens of times per message."""
 
     __hash__ = object.__hash__
     __eq__ = object.__eq__
     __ne__ = object.__ne__
 
 
-@functools.cache  # of the cluster's own members: nobody else is handed to PySyncObj
+@functools.cache  # bounded: only members of the cluster are passed to PySyncObj
 def node_of(member: str) -> Node:
-    """PySyncObj's name for a member, always the same object."""
+    """Returns pySyncObj's name for a member, always the same object."""
     return _Member(member)
 
 
 class _Outbox(Transport):  # type: ignore[misc]
-    """PySyncObj's way out: messages to whom, nothing else."""
+    """Passes PySyncObj's outgoing messages to a callback."""
 
     def __init__(self, send: Send) -> None:
         super().__init__(None, None, [])
@@ -64,11 +64,11 @@ class _Outbox(Transport):  # type: ignore[misc]
 
 class _NoPoller:
     def poll(self, _timeout: float) -> None:
-        """There are no sockets of PySyncObj's."""
+        """Does nothing, because PySyncObj has no sockets here."""
 
 
 class Algorithm(SyncObj):  # type: ignore[misc]
-    """One member's consensus state machine. Every call runs within `ambient(now, random)`."""
+    """Implements one member's consensus state machine. Every call runs within `ambient(now, random)`."""
 
     _SyncObj__raftState: int
     _SyncObj__raftCurrentTerm: int
@@ -93,7 +93,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         )
         super().__init__(node_of(settings.node_id), [], conf=configuration, transport=self._outbox)
         self._poller = _NoPoller()
-        # What its constructor read from the empty log that it made for itself:
+        # Replace the values that PySyncObj's constructor read from its own empty log.
         self._SyncObj__raftLog = journal
         self._SyncObj__raftCurrentTerm = journal.getCurrentTerm()
         self._SyncObj__votedForNodeId = journal.getVotedForNodeId()
@@ -121,7 +121,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
     # ---- reading --------------------------------------------------------------------------------
 
     def role(self) -> Any:
-        """ "leader", "candidate" or "follower"."""
+        """Returns "leader", "candidate" or "follower"."""
         return _ROLES[self._SyncObj__raftState]
 
     def leads(self) -> bool:
@@ -145,7 +145,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         return self._SyncObj__raftLastApplied
 
     def noop_index(self) -> int:
-        """Index of this leader's first entry: once it is committed so is all before it."""
+        """Returns the index of this leader's first entry. Committing it commits all earlier entries."""
         return int(self._SyncObj__noopIDx or 0)
 
     def election_at(self) -> float:
@@ -155,7 +155,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         return self._SyncObj__newAppendEntriesTime
 
     def handed_over(self) -> bool:
-        """Whether the leader asked this member to campaign."""
+        """Returns whether the leader asked this member to campaign."""
         return bool(self._SyncObj__transferInProgress)
 
     def next_index(self, member: str) -> int:
@@ -170,11 +170,11 @@ class Algorithm(SyncObj):  # type: ignore[misc]
     # ---- changing -------------------------------------------------------------------------------
 
     def on_replicate(self, replicate: Callable[[], float]) -> None:
-        """`replicate` is called whenever every member is due a message, and returns the seconds until the next."""
+        """Sets the heartbeat callback, which returns the seconds until the next heartbeat."""
         self._replicate = replicate
 
     def receive(self, sender: str, message: PySyncObjMessage) -> None:
-        """Hands over a message that the guard has passed."""
+        """Delivers a message that has passed the guard."""
         self._outbox._onMessageReceived(node_of(sender), message)
 
     def connected(self, member: str, up: bool) -> None:
@@ -184,7 +184,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         return node_of(member) in self._SyncObj__connectedNodes
 
     def campaign(self) -> None:
-        """The next tick begins an election."""
+        """Makes the next tick start an election."""
         self._SyncObj__raftElectionDeadline = LONG_AGO
 
     def postpone_election(self, now: float) -> None:
@@ -197,14 +197,14 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftLeader = None
 
     def step_down(self, term: int) -> None:
-        """A newer term exists: follow whoever leads it."""
+        """Becomes a follower without a known leader, and adopts `term` if it is newer."""
         if term > self.term():
             self._SyncObj__setCurrentTerm(term, None)
         self._SyncObj__setState(_RAFT_STATE.FOLLOWER)
         self._SyncObj__raftLeader = None
 
     def append(self, command: bytes) -> int:
-        """Adds a command of this leader's; returns its index."""
+        """Appends a command to this leader's log and returns its index."""
         journal: Journal = self._SyncObj__raftLog
         index = journal.last_index + 1
         journal.add(command, index, self.term())
@@ -214,7 +214,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftNextIndex[node_of(member)] = index
 
     def lower_match_index(self, member: str, index: int) -> None:
-        """The member says that it lacks what it once acknowledged: believe it, commits never go back."""
+        """Accepts that a member lacks entries that it once acknowledged. The commit index never decreases."""
         matched = self._SyncObj__raftMatchIndex
         matched[node_of(member)] = min(matched.get(node_of(member), 0), index)
 
@@ -225,20 +225,21 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftLastApplied = index
 
     def restarted(self, index: int) -> None:
-        """A snapshot up to `index` replaced log and state."""
+        """Records that a snapshot up to `index` has replaced the log and the state."""
         self._SyncObj__raftLastApplied = self._SyncObj__raftCommitIndex = index
 
     def committed(self, index: int) -> None:
-        """Everything to `index` is known to be committed and is in the log."""
+        """Advances the commit index to `index`, which must be in the log."""
         if index > self.commit_index():
             self._SyncObj__raftCommitIndex = index
             self._SyncObj__raftLog.setRaftCommitIndex(index)
 
     def set_members(self, voters: Collection[str], learners: Collection[str], now: float) -> None:
-        """Who else votes and who only follows; keeps what is known of those that stay."""
-        others = {node_of(one) for one in voters if one != self.selfNode.id}
-        readers = {node_of(one) for one in learners} - others - {self.selfNode}
-        next_index, match_index = self._SyncObj__raftNextIndex, self._SyncObj__raftMatchIndex
+        """Sets the other voters and the learners, keeping the progress of those that remain."""
+        others = {node_of(member) for member in voters if member != self.selfNode.id}
+        readers = {node_of(member) for member in learners} - others - {self.selfNode}
+        next_index = self._SyncObj__raftNextIndex
+        match_index = self._SyncObj__raftMatchIndex
         last = self._SyncObj__raftLog.last_index
         for node in others | readers:
             next_index.setdefault(node, last + 1)
@@ -253,6 +254,6 @@ class Algorithm(SyncObj):  # type: ignore[misc]
 
 
 def tick(algorithm: Algorithm, now: float, random: Callable[[], float]) -> None:
-    """One pass of PySyncObj over its timers."""
+    """Runs PySyncObj's timers once."""
     with ambient(now, random):
         algorithm.doTick(0)

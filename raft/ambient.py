@@ -1,10 +1,11 @@
-"""Clock, randomness and serialisation of PySyncObj, taken away from it.
+"""Replaces PySyncObj's clock and random generator, and disables its use of pickle.
 
-PySyncObj 0.3.17 reads a global clock and a global random generator. `ambient` gives it the caller's for
-the time of one call, a thread at a time, so that many members with clocks of their own run in one process
-(a simulator, tests) and every decision is a function of its inputs. It also pickles: what it receives,
-logs and dumps would be code for whoever can reach its port. Nothing of ours goes through that; here the
-functions themselves are taken out, so that a path that was overlooked fails instead of unpickling.
+PySyncObj 0.3.17 reads a global clock and a global random generator. `ambient` substitutes the caller's, for one call in
+one thread. Many members with their own clocks can thus share a process in tests, and every decision depends only on its
+inputs.
+
+PySyncObj also pickles messages, log entries and dumps, which would let anyone who reaches its port run code. Fairway
+uses none of those paths. The functions are disabled so that an overlooked path fails instead of unpickling.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _ambient = _Ambient()
 
 
 class _NoRandom:
-    """Stands where PySyncObj looks for the module `random`."""
+    """Replaces the `random` module within PySyncObj."""
 
     @staticmethod
     def random() -> float:
@@ -48,8 +49,8 @@ def _refuse(*_arguments: Any, **_options: Any) -> NoReturn:
     raise RuntimeError("pickle is not used in Fairway (raft/ambient.py)")
 
 
-class ambient:  # a class, since a generator would cost ten times as much, several times a message
-    """Within it PySyncObj sees `now` (seconds, standing still) and `random` (uniform in [0, 1))."""
+class ambient:  # a generator would be ten times slower, and this runs several times per message
+    """Makes PySyncObj use the fixed time `now` (seconds) and `random` (uniform in [0, 1)) within the block."""
 
     __slots__ = ("_before", "_within")
 

@@ -1,4 +1,4 @@
-"""The store as a backup file, and a backup file as a snapshot. The format is in proto/formats/backup_file.py."""
+"""Writes and reads backups of the store. The format is in proto/formats/backup_file.py."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from raft.store import Store
 
 PIECE_BYTES = 256 * 1024
 
-Files = Callable[[], Iterable[tuple[str, bytes]]]  # (name, piece) as of BackupWriter.files
+Files = Callable[[], Iterable[tuple[str, bytes]]]  # yields (name, chunk) for BackupWriter.files
 
 
 def backup_of(
     store: Store, header: BackupHeader, term: int = 0, files: Files | None = None, sealing_key: bytes = b""
 ) -> Iterator[bytes]:
-    """The bytes of a backup of `store` as it is when the first of them is asked for; some are empty.
+    """Yields a backup of `store` as of the first iteration. Some chunks are empty.
 
-    The objects are shared and never altered, so the store may change while the rest is written. `header` is
-    the caller's but for format, revision and tables; `term` is the newest known. A piece takes some
-    milliseconds of CPU. `files` is called when the state has been written.
+    Stored objects are immutable, so the store may change meanwhile. Sets the format, revision and tables of `header`.
+    `term` is the newest known term. A chunk takes a few milliseconds of CPU. `files` is called after the state has been
+    written.
     """
     snapshot = take(store, store.revision, term, ())
     header.revision = snapshot.revision
@@ -45,7 +45,7 @@ def backup_of(
 
 
 def read_backup(file: BinaryIO) -> tuple[BackupHeader, Snapshot]:
-    """Header and state of a whole, undamaged file. BackupBroken."""
+    """Returns a backup's header and state. Raises BackupBroken if it is incomplete, damaged or too new."""
     header = read_header(file)
     file.seek(0)
     try:

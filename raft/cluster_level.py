@@ -1,4 +1,4 @@
-"""The feature level of a cluster, as its store has it."""
+"""Reads the cluster's feature level from the store, and checks transactions against it."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ from raft.store import Store
 
 
 def feature_level_of(store: Store) -> int:
-    """The cluster's level; 1 while there is no cluster yet."""
+    """Returns the cluster's feature level, or 1 if there is no cluster yet."""
     return max((level(cluster.feature_level) for cluster in store.table(objects.Cluster)), default=1)
 
 
 def raises_to(transaction: Transaction) -> int:
-    """The level that a transaction gives the cluster; 0 where it writes no Cluster."""
+    """Returns the feature level that a transaction sets, or 0 if it writes no Cluster."""
     found = 0
     for operation in transaction.operations:
         if operation.table == CLUSTERS and operation.object:
             try:
                 found = max(found, level(objects.Cluster.FromString(operation.object).feature_level))
             except DecodeError:
-                continue  # which applying refuses
+                continue  # the store will refuse this transaction
     return found
 
 
 def too_early(store: Store, transaction: Transaction) -> str:
-    """Why a leader must not propose a transaction as yet, in words; empty where it may."""
+    """Returns why the cluster's feature level forbids the transaction, or an empty string if it does not."""
     needed = level(transaction.feature_level)
     if needed == 1 or needed <= max(feature_level_of(store), raises_to(transaction)):
         return ""

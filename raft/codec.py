@@ -1,7 +1,7 @@
-"""Messages as bytes: protobuf frames behind a length of four bytes, big-endian.
+"""Encodes and decodes messages as protobuf frames with a four-byte, big-endian length prefix.
 
-Nothing but the known messages can come out of `decode`: no class is named by the sender and nothing
-runs. Numbers are bounded so that later arithmetic on them stays sane.
+`decode` returns only known messages: the sender can neither name a class nor run code. Numbers are bounded so that
+later arithmetic cannot overflow their fields.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ LENGTH_BYTES = _LENGTH.size
 
 
 def framed(content: bytes) -> bytes:
-    """A frame's content behind its length."""
+    """Prefixes the content with its length."""
     return _LENGTH.pack(len(content)) + content
 
 
 def length_of(prefix: bytes, frame_bytes_max: int) -> int:
-    """The length that a frame's first LENGTH_BYTES announce; ValueError where it is not allowed."""
+    """Decodes a frame's length prefix. Raises ValueError if it is out of range."""
     (length,) = _LENGTH.unpack(prefix)
     if not 0 < length <= frame_bytes_max:
         raise ValueError(f"a frame of {length} bytes; 1 to {frame_bytes_max} are allowed")
@@ -44,13 +44,13 @@ def length_of(prefix: bytes, frame_bytes_max: int) -> int:
 
 
 def encode_hello(port: int, address: str) -> bytes:
-    """The first frame of a connection: where the dialling member listens."""
+    """Encodes a connection's first frame, which says where the connecting member listens."""
     hello = raft_pb2.RaftHello(format=HELLO_FORMAT, port=port, address=address)
     return RaftFrame(hello=hello).SerializeToString()
 
 
 def decode_hello(content: bytes) -> tuple[int, str]:
-    """Port and address of a hello; ValueError for anything else."""
+    """Returns the port and address in a hello frame. Raises ValueError for any other frame."""
     frame = _parse(content)
     if frame.WhichOneof("body") != "hello" or frame.hello.format != HELLO_FORMAT:
         raise ValueError("the connection does not begin with a greeting of a known format")
@@ -60,7 +60,7 @@ def decode_hello(content: bytes) -> tuple[int, str]:
 
 
 def encode(message: Message) -> bytes:
-    """A frame's content."""
+    """Serialises a message, without the length prefix."""
     frame = RaftFrame(term=message.term)
     match message:
         case Append():
@@ -109,7 +109,7 @@ def encode(message: Message) -> bytes:
 
 
 def decode(content: bytes) -> Message:
-    """The message in a frame's content; ValueError for anything that is not exactly one."""
+    """Parses a frame's content. Raises ValueError unless it is a valid message."""
     frame = _parse(content)
     term = _bounded(frame.term)
     match frame.WhichOneof("body"):

@@ -1,8 +1,9 @@
-"""One member's consensus: the guard, PySyncObj behind it, rehearsed elections, replication, snapshots.
+"""Combines the guard, PySyncObj, pre-votes, replication and snapshots into one member's consensus.
 
-No I/O, no clock, no randomness of its own: `deliver` and `tick` get the time, messages to send gather in
-`outbox`, and whoever drives it (raft/driver.py, or a simulator) makes the journal durable before it sends
-any of them.
+This module has no I/O, clock or randomness of its own. `deliver` and `tick` are given the time, and outgoing messages
+collect in `outbox`. The caller (raft/driver.py) makes the journal durable before it sends messages that depend on it.
+
+In names, a "rehearsal" is Raft's pre-vote: a poll that precedes an election and does not raise the term.
 """
 
 from __future__ import annotations
@@ -33,13 +34,16 @@ from raft.status import Role
 
 log = logging.getLogger(__name__)
 
-TIMER_GRAIN_SECONDS = 0.001  # PySyncObj's timers are due when they have passed, not when they are reached
+TIMER_GRAIN_SECONDS = 0.001  # PySyncObj's timers fire strictly after their deadline
 VOTELESS_LOOK_SECONDS = 10.0
-HUNG_UP_HEARTBEATS = 3  # missed, after which a leader counts as gone if the connection to it has broken too
+HUNG_UP_HEARTBEATS = 3  # a disconnected leader counts as gone after this many missed heartbeats
 
 
 class Consensus:
-    """`take_snapshot` makes a snapshot of what is applied, `install` puts one into store and journal."""
+    """Runs consensus for one member.
+
+    `take_snapshot` captures the applied state. `install` loads a snapshot into the store and the journal.
+    """
 
     def __init__(
         self,
@@ -54,8 +58,12 @@ class Consensus:
     ) -> None:
         self.outbox: list[tuple[str, Message]] = []
         self.learners: dict[str, Peer] = {}
-        self._settings, self._journal, self._random, self._install = settings, journal, random, install
-        self._me, self._rules = settings.node_id, rules
+        self._settings = settings
+        self._journal = journal
+        self._random = random
+        self._install = install
+        self._me = settings.node_id
+        self._rules = rules
         with ambient(now, random):
             self.algorithm = Algorithm(settings, journal, applied_index, self._send_of_pysyncobj)
         self.replication = Replication(settings, self.algorithm, journal, self._send, take_snapshot)
@@ -63,20 +71,20 @@ class Consensus:
         self._now = now
         self._membership: tuple[Peer, ...] | None = None
         self._voters: frozenset[str] = frozenset()
-        self.log_ids: dict[str, int] = {}  # the logs that have the votes
+        self.log_ids: dict[str, int] = {}  # by voter: the log to which its vote is tied
         self._has_vote = False
-        self.learner_logs: dict[str, int] = {}  # whose acknowledgements this leader has of members without a vote
-        self.lost_logs: frozenset[str] = frozenset()  # voters that this leader found to have begun anew
+        self.learner_logs: dict[str, int] = {}  # by learner: the log that its acknowledgements refer to
+        self.lost_logs: frozenset[str] = frozenset()  # voters that answered this leader with another log id
         self.leader_heard_at = LONG_AGO
         self.heard_at: dict[str, float] = {}
-        self._hung_up: set[str] = set()  # members whose connection broke and is not back
+        self._hung_up: set[str] = set()  # members whose connection broke and has not reopened
         self._votes: tuple[int, set[str]] = (0, set())
-        self._rehearsal: set[str] | None = None  # who would vote for it, while it asks
+        self._rehearsal: set[str] | None = None  # pre-votes received; None outside a pre-vote
         self._rehearsal_won = False
         self._campaign_handed_over = False
-        self._retry_seconds = float("inf")  # until it asks again, in an election that a broken connection began
+        self._retry_seconds = float("inf")  # retry interval of an election caused by a broken connection
         self._led_term = 0
-        self._beat_at = now  # of the last heartbeat
+        self._beat_at = now  # time of the last heartbeat
         self._round_received = 0
         self._incoming: Incoming | None = None
         self._notice_at: float | None = None
@@ -106,35 +114,36 @@ class Consensus:
         return role
 
     def majority(self, members: set[str]) -> bool:
-        """Whether these (of whom only voters count) are more than half of the voters."""
+        """Returns whether `members` includes more than half of the voters."""
         return 2 * len(members & self._voters) > len(self._voters)
 
     def quorum(self, now: float) -> bool:
-        """It leads and hears a majority, or it follows a leader that it hears."""
+        """Returns whether this member recently heard from a majority (as leader) or from its leader."""
         since = now - self._settings.election_ms_min / 1000
         if self.leads:
-            heard = {one for one in self._voters if self.algorithm.heard_at(one) > since}
+            heard = {voter for voter in self._voters if self.algorithm.heard_at(voter) > since}
             return self.majority(heard | {self._me})
         return self.algorithm.leader_id() is not None and self.leader_heard_at > since
 
     def confirmed(self, round_: int) -> bool:
-        """Whether a majority answered a message of this round, sent by this leader."""
-        answered = {one for one in self._voters if self.replication.round_of(one) >= round_}
+        """Returns whether a majority answered a message of this round, sent by this leader."""
+        answered = {voter for voter in self._voters if self.replication.round_of(voter) >= round_}
         return self.majority(answered | {self._me})
 
     def may_go_on(self) -> bool:
-        """Whether what was delivered lets this leader commit or send more: then a `tick` is due at once."""
+        """Returns whether this leader can commit or send more, in which case a `tick` is due at once."""
         if not self.leads:
             return False
-        commit, last = self.algorithm.commit_index(), self._journal.last_index
+        commit = self.algorithm.commit_index()
+        last = self._journal.last_index
         if commit < last:
-            matched = {one for one in self._voters if self.algorithm.match_index(one) > commit}
+            matched = {voter for voter in self._voters if self.algorithm.match_index(voter) > commit}
             if self.majority(matched | {self._me}):
                 return True
         return self.replication.unsent()
 
     def wake_at(self, now: float) -> float:
-        """When `tick` has something to do, if nothing happens before; infinity: never by itself."""
+        """Returns when the next `tick` is due, or infinity if no timer is running."""
         if not self.leads:
             if self._rehearsal_won:
                 return now
@@ -152,7 +161,7 @@ class Consensus:
     # ---- input --------------------------------------------------------------------------------
 
     def connected(self, member: str, up: bool) -> None:
-        """The way to a member opened, or broke and lost what was on it."""
+        """Records that the connection to a member opened, or broke and lost the messages in flight."""
         self.algorithm.connected(member, up)
         (self._hung_up.discard if up else self._hung_up.add)(member)
         if self.leads:
@@ -161,7 +170,7 @@ class Consensus:
             self._hasten_election()
 
     def deliver(self, sender: str, message: Message, now: float) -> None:
-        """One message of an authenticated member. MemberFault where it shows that the state has forked."""
+        """Handles a message from an authenticated member. Raises MemberFault if the state has forked."""
         self._now = now
         view = self._view(now, isinstance(message, VoteRequest))
         verdict = examine(view, sender, message)
@@ -172,11 +181,13 @@ class Consensus:
             log.warning("%s has lost its log: it has no part in votes until it was removed and added again", sender)
             self.lost_logs |= {sender}
         elif verdict.reply_accepted and sender in self.lost_logs:
-            self.lost_logs -= {sender}  # its log answers: what said otherwise was a late message of an earlier log
+            self.lost_logs -= {sender}  # the mismatch came from a delayed message of an earlier log
         if verdict.newer_term:
             self.algorithm.step_down(verdict.newer_term)
         if verdict.from_leader:
-            self.leader_heard_at, self._rehearsal, self._rehearsal_won = now, None, False
+            self.leader_heard_at = now
+            self._rehearsal = None
+            self._rehearsal_won = False
             self._retry_seconds = float("inf")
         if verdict.reply_accepted and isinstance(message, AppendReply | SnapshotReply):
             self._note_log(sender, message.log_id)
@@ -201,7 +212,7 @@ class Consensus:
         self._refresh_members()
 
     def tick(self, now: float) -> None:
-        """Timers: elections, heartbeats, commits; sends what members lack."""
+        """Runs due elections and heartbeats, advances the commit index, and sends entries that members lack."""
         self._now = now
         asks = not self.leads and (self._rehearsal_won or self.algorithm.election_at() <= now)
         if asks and self._rehearsal_won:
@@ -209,7 +220,7 @@ class Consensus:
         elif asks:
             self._election_due(now)
         self._rehearsal_won = False
-        if self.leads or self.algorithm.election_at() < now:  # else there is nothing for it
+        if self.leads or self.algorithm.election_at() < now:  # otherwise PySyncObj has nothing to do
             with ambient(now, self._random):
                 self.algorithm.doTick(0)
         if asks:
@@ -244,7 +255,7 @@ class Consensus:
         return index
 
     def set_learner(self, peer: Peer, wanted: bool) -> None:
-        """This leader sends its log to a member that has no vote yet, or no longer does."""
+        """Starts or stops replicating to a member that has no vote."""
         if wanted:
             self.learners[peer.node_id] = peer
         else:
@@ -253,7 +264,7 @@ class Consensus:
         self._refresh_members()
 
     def hand_over(self, member: str) -> bool:
-        """Asks a voter that has the whole log to campaign at once; False where it has not."""
+        """Asks a voter to campaign at once. Returns False unless this member leads and the voter has caught up."""
         if not self.leads or self.algorithm.match_index(member) != self._journal.last_index:
             return False
         self._send(member, TakeOver(self.algorithm.term()))
@@ -268,7 +279,7 @@ class Consensus:
     # ---- elections ----------------------------------------------------------------------------
 
     def _leader_gone_at(self) -> float:
-        """From when on a leader whose connection broke counts as gone; infinity for any other.
+        """Returns when a disconnected leader counts as gone, or infinity if its connection has not broken.
 
         The kernel closes the connections of a process that ends, and leaves those of one that is only slow.
         """
@@ -277,8 +288,8 @@ class Consensus:
         return self.leader_heard_at + HUNG_UP_HEARTBEATS * self._settings.heartbeat_ms / 1000
 
     def _place(self) -> int:
-        """Voters ask a heartbeat apart, in the order of their ids, so that they rarely split the vote."""
-        return sum(one <= self._me for one in self._voters - self._hung_up)
+        """Returns this voter's rank by id. Voters campaign a heartbeat apart in that order, to avoid split votes."""
+        return sum(voter <= self._me for voter in self._voters - self._hung_up)
 
     def _hasten_election(self) -> None:
         self.algorithm.hasten_election(self._leader_gone_at() + self._place() * self._settings.heartbeat_ms / 1000)
@@ -309,12 +320,13 @@ class Consensus:
         assert self._rehearsal is not None
         self._rehearsal.add(sender)
         if self.majority(self._rehearsal):
-            self._rehearsal, self._rehearsal_won = None, True
+            self._rehearsal = None
+            self._rehearsal_won = True
 
     # ---- answers and snapshots ----------------------------------------------------------------
 
     def _note_log(self, sender: str, log_id: int) -> None:
-        """What a member without a vote acknowledged before its log began anew counts no more."""
+        """Discards a learner's earlier acknowledgements if its log id has changed."""
         if sender in self.learners and self.learner_logs.get(sender) != log_id:
             self.learner_logs[sender] = log_id
             self.algorithm.lower_match_index(sender, 0)
@@ -329,7 +341,7 @@ class Consensus:
     def _snapshot_chunk(self, sender: str, chunk: SnapshotChunk) -> None:
         have = self._journal.term_at(chunk.snapshot_index) == chunk.snapshot_term
         if have or chunk.snapshot_index <= self.algorithm.commit_index():
-            # Its log holds all of that: cutting it off would take back what it acknowledged.
+            # The log already covers the snapshot. Replacing it would drop acknowledged entries.
             self.algorithm.committed(chunk.snapshot_index)
             self._incoming = None
             self._snapshot_done(sender, chunk)
@@ -363,7 +375,8 @@ class Consensus:
         )
 
     def _snapshot_done(self, sender: str, chunk: SnapshotChunk) -> None:
-        term, next_index = self.algorithm.term(), chunk.snapshot_index + 1
+        term = self.algorithm.term()
+        next_index = chunk.snapshot_index + 1
         reply = AppendReply(term, next_index, True, False, chunk.round, self._journal.log_id)
         self._send(sender, reply)
 
@@ -389,8 +402,11 @@ class Consensus:
             case "response_vote":
                 self._send(member, Vote(message["term"]))
             case "next_node_idx":
-                index, success, reset = message["next_node_idx"], message["success"], message["reset"]
-                term, round_ = self.algorithm.term(), self._round_received
+                index = message["next_node_idx"]
+                success = message["success"]
+                reset = message["reset"]
+                term = self.algorithm.term()
+                round_ = self._round_received
                 self._send(member, AppendReply(term, index, success, reset, round_, self._journal.log_id))
             case kind:
                 raise MemberFault(f"PySyncObj wanted to send a message of type {kind!r}")
@@ -411,17 +427,18 @@ class Consensus:
             return
         self._membership = self._journal.membership
         self._voters = frozenset(peer.node_id for peer in self._membership)
-        before, self.log_ids = self.log_ids, {peer.node_id: peer.log_id for peer in self._membership}
+        before = self.log_ids
+        self.log_ids = {peer.node_id: peer.log_id for peer in self._membership}
         self._has_vote = has_vote(self._view(self._now, candidate=False))
-        # Of who was removed and added again meanwhile nothing is known yet.
-        self.lost_logs = frozenset(one for one in self.lost_logs if self.log_ids.get(one) == before[one])
+        # A member that was removed and added again has a new log, which is not known to be lost.
+        self.lost_logs = frozenset(voter for voter in self.lost_logs if self.log_ids.get(voter) == before[voter])
         for member in self._voters & self.learners.keys():
             del self.learners[member]
         self.algorithm.set_members(self._voters, self.learners, self._now)
         self.replication.set_members((self._voters | self.learners.keys()) - {self._me}, self._voters)
 
     def _view(self, now: float, candidate: bool) -> View:
-        """`candidate`: a candidate speaks, and only then it matters whether a leader is alive."""
+        """Returns the state for the guard. `candidate` marks a vote request; only those need `leader_alive`."""
         term, votes = self._votes
         return View(
             me=self._me,

@@ -1,4 +1,4 @@
-"""The one SQLite file of a member: log, vote, and the store's tables in a form that a person can read.
+"""Manages a member's SQLite file, which holds the log, the vote and a readable form of the store's tables.
 
     sqlite3 /var/lib/fairway/raft/cluster.sqlite "select name, text from tasks"
 
@@ -27,9 +27,9 @@ from raft.wal_check import check_wal
 FILE_NAME = "cluster.sqlite"
 FORMAT = 1
 WAL_PAGES = 1000  # of 4 KiB, before the WAL is written back
-ROWS_AT_ONCE = (64, 16, 4, 1)  # in one statement; few sizes, since each is compiled and kept
+ROWS_AT_ONCE = (64, 16, 4, 1)  # rows per statement; few sizes, since each is compiled and cached
 CACHE_KIB = 2048
-BUSY_SECONDS_MAX = 0.5  # for another program's lock; nothing is sent meanwhile, and an election takes longer to begin
+BUSY_SECONDS_MAX = 0.5  # wait for another program's lock; blocks sending, so it is below the election timeout
 _BUSY = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
 _PASSING_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EINTR, errno.EAGAIN)
 NO_ROOM = "no room for the cluster's state: free some on the disk that holds it"
@@ -62,7 +62,7 @@ create table if not exists {table} (
 
 
 def checksum(*parts: int | bytes | str | None) -> int:
-    """CRC-32 over parts, each preceded by its length so that they cannot run into each other."""
+    """Returns a CRC-32 of the parts, each prefixed with its length to keep the boundaries unambiguous."""
     pieces: list[bytes] = []
     for part in parts:
         if isinstance(part, bytes):
@@ -76,27 +76,29 @@ def checksum(*parts: int | bytes | str | None) -> int:
 
 
 def entry_checksum(index: int, term: int, command: bytes) -> int:
-    """`checksum(index, term, command)` for the log, which computes one for every write of every member."""
-    first, second = b"%d" % index, b"%d" % term
+    """Computes `checksum(index, term, command)` faster, because every write needs it."""
+    first = b"%d" % index
+    second = b"%d" % term
     return zlib.crc32(b"%d:%b%d:%b%d:%b" % (len(first), first, len(second), second, len(command), command))
 
 
 def object_checksum(identifier: str, content: bytes) -> int:
-    """`checksum(identifier, content)` for the many: a start computes one for every object."""
+    """Computes `checksum(identifier, content)` faster, because startup needs it for every object."""
     name = identifier.encode()
     return zlib.crc32(b"%d:%b%d:%b" % (len(name), name, len(content), content))
 
 
 def request_checksum(position: int, request_id: str, result: bytes) -> int:
-    """`checksum(position, request_id, result)`, of which there is one for every write of every member."""
-    first, second = b"%d" % position, request_id.encode()
+    """Computes `checksum(position, request_id, result)` faster, because every write needs it."""
+    first = b"%d" % position
+    second = request_id.encode()
     return zlib.crc32(b"%d:%b%d:%b%d:%b" % (len(first), first, len(second), second, len(result), result))
 
 
 def insert_rows(database: sqlite3.Connection, head: str, marks: str, rows: Sequence[tuple[object, ...]]) -> None:
-    """`head` ends in "values", `marks` stands for one row.
+    """Inserts many rows per statement. `head` ends in "values", and `marks` has the placeholders of one row.
 
-    `executemany` gives up the interpreter's lock twice a row, and waits for it each time the main thread computes.
+    `executemany` would release the GIL twice per row, and wait for it each time if the main thread is busy.
     """
     done = 0
     for count in ROWS_AT_ONCE:
@@ -106,10 +108,10 @@ def insert_rows(database: sqlite3.Connection, head: str, marks: str, rows: Seque
 
 
 def open_database(path: Path | str) -> sqlite3.Connection:
-    """Opens or makes the file (or ":memory:"). The connection is in autocommit: transactions are explicit.
+    """Opens or creates the database (or ":memory:") in autocommit mode, so transactions are explicit.
 
-    It may be used from any one thread at a time. MemberFault where the file cannot be used; NotWritten where that is
-    for want of room, or for another reason that passes.
+    Any thread may use the connection, one at a time. Raises NotWritten for a full disk or another transient error, and
+    MemberFault if the file is unusable.
     """
     try:
         if path == ":memory:":
@@ -133,11 +135,11 @@ def open_database(path: Path | str) -> sqlite3.Connection:
 
 
 def choose_locking_mode(database: sqlite3.Connection, path: Path) -> None:
-    """Call it before the first use of a file in WAL mode. On a full disk, SQLite then does without the shared-memory
-    file, and no other program can read the database while it is open.
+    """Selects exclusive locking if the disk is full. Call it before the first use of a file in WAL mode.
 
-    SQLite maps that file after it has written one byte in 4 KiB. Where blocks are smaller, or are copied on write, the
-    rest finds no room, and the kernel ends the process with SIGBUS.
+    SQLite then needs no shared-memory file, but no other program can read the open database. SQLite maps that file
+    after writing only one byte per 4 KiB. If blocks are smaller or copied on write, the rest cannot be allocated, and
+    the process dies of SIGBUS.
     """
     if is_full(path.parent):
         database.execute("pragma locking_mode=exclusive")
@@ -176,17 +178,18 @@ def is_corrupt(error: Exception) -> bool:
 
 
 def fault_of(error: Exception, what: str) -> MemberFault:
-    """Of an error while the file is read: StateDamaged where its content is at fault, and not the disk or the system.
+    """Converts a read error to a fault, which is StateDamaged if the file's content is to blame.
 
-    A changed name in the schema gives SQLITE_ERROR, and a value that cannot be decoded an error without a code."""
+    A changed name in the schema gives SQLITE_ERROR, and a value that cannot be decoded an error without a code.
+    """
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
     damaged = is_corrupt(error) or (code == sqlite3.SQLITE_ERROR and not isinstance(error, OSError))
     return (StateDamaged if damaged else MemberFault)(f"{what}: {error}")
 
 
 def passing_fault(error: Exception) -> NotWritten | None:
-    """What an error of the file means where trying again may help; None: it does not."""
-    code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # without the extension
+    """Converts a transient error to NotWritten. Returns None if retrying would not help."""
+    code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # the primary result code
     if code == sqlite3.SQLITE_FULL or getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_IOERR_SHMSIZE:
         return DiskFull(NO_ROOM)
     if code in _BUSY:
@@ -197,11 +200,13 @@ def passing_fault(error: Exception) -> NotWritten | None:
 
 
 def _read_from_disk(path: Path) -> None:
-    """Drops what the page cache has of the files: after a write that failed it may hold what the disk does not, and the
-    kernel tells of that once only."""
-    for each in (path, path.with_name(path.name + WAL_SUFFIX)):
+    """Evicts the files from the page cache.
+
+    After a failed write the cache may hold data that the disk lacks, and the kernel reports that only once.
+    """
+    for file in (path, path.with_name(path.name + WAL_SUFFIX)):
         try:
-            descriptor = os.open(each, os.O_RDWR | os.O_CLOEXEC)
+            descriptor = os.open(file, os.O_RDWR | os.O_CLOEXEC)
         except FileNotFoundError:
             continue
         try:

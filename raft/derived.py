@@ -1,7 +1,7 @@
-"""What readers derive from a table and keep, such as further indexes: it costs what has changed since they last asked.
+"""Maintains data derived from a table, such as extra indexes, at a cost proportional to the changes.
 
-None of it is replicated, and a host that never asks pays nothing. It follows the table itself, not the batches that
-watchers get, so it is also right within `Store.rehearsal`.
+The data are not replicated, and cost nothing until they are requested. They follow the table itself rather than the
+watchers' batches, so they are also correct within `Store.rehearsal`.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ R = TypeVar("R", bound=tuple[Any, ...])
 
 class Derived(Protocol):
     def change(self, identifier: str, before: Any, after: Any) -> None:
-        """One object; None where it did not or does not exist."""
+        """Records a change to one object. `before` is None for a creation, and `after` for a deletion."""
 
 
 class Changed(Generic[M]):
-    """The objects of a table that were written since `take`, in order, each as it was then.
+    """Collects the previous values of the objects written since the last `take`, in order.
 
-    `lost`: nobody took them for so long that the table has stopped noting them."""
+    `lost` is set if the reader fell so far behind that the table stopped recording.
+    """
 
     def __init__(self) -> None:
         self.before: dict[str, M | None] = {}
@@ -37,13 +38,16 @@ class Changed(Generic[M]):
         self._held_for_taken: list[object] = []
 
     def take(self) -> dict[str, M | None]:
-        taken, self.before = self.before, {}
-        self._held_for_taken, self.held, self.held_bytes = self.held, [], 0
+        taken = self.before
+        self.before = {}
+        self._held_for_taken = self.held
+        self.held = []
+        self.held_bytes = 0
         return taken
 
 
 class Groups:
-    """An index: ids by key, in the order of the table."""
+    """Indexes ids by key, in table order."""
 
     def __init__(self, keys_of: Callable[[Any], Iterable[Key]]) -> None:
         self.ids: dict[Key, dict[str, None]] = {}
@@ -60,7 +64,7 @@ class Groups:
 
 
 class SortedRows(Generic[R]):
-    """Tuples in their order. Those that come before the first reading, as a whole table does, are sorted at once."""
+    """Keeps tuples sorted. Rows added before the first read, such as a whole table, are sorted in one pass."""
 
     def __init__(self) -> None:
         self._rows: list[R] = []
@@ -68,7 +72,7 @@ class SortedRows(Generic[R]):
 
     @property
     def rows(self) -> list[R]:
-        """Never alter it."""
+        """Returns the sorted rows, which the caller must not modify."""
         if not self._sorted:
             self._rows.sort()
             self._sorted = True
@@ -81,31 +85,33 @@ class SortedRows(Generic[R]):
             self._rows.append(row)
 
     def remove(self, beginning: tuple[Any, ...]) -> None:
-        """The one row that begins like this."""
+        """Removes the one row with this prefix."""
         del self.rows[bisect_left(self.rows, beginning)]
 
 
 class Ordered:
-    """Ids in the order of a key."""
+    """Keeps ids sorted by a key."""
 
     def __init__(self, key_of: Callable[[Any], str]) -> None:
         self._key_of = key_of
-        self._ids = SortedRows[tuple[str, str]]()  # each after its key
+        self._ids = SortedRows[tuple[str, str]]()  # (key, id)
 
     def change(self, identifier: str, before: Any, after: Any) -> None:
-        was, now = (None if each is None else (self._key_of(each), identifier) for each in (before, after))
-        if was is not None and was != now:
-            self._ids.remove(was)
-        if now is not None and was != now:
-            self._ids.add(now)
+        old_row, new_row = (
+            None if stored is None else (self._key_of(stored), identifier) for stored in (before, after)
+        )
+        if old_row is not None and old_row != new_row:
+            self._ids.remove(old_row)
+        if new_row is not None and old_row != new_row:
+            self._ids.add(new_row)
 
     def after(self, key: str) -> Iterator[str]:
         rows = self._ids.rows
-        return (rows[at][1] for at in range(bisect_right(rows, key, key=itemgetter(0)), len(rows)))
+        return (rows[position][1] for position in range(bisect_right(rows, key, key=itemgetter(0)), len(rows)))
 
 
 class Matching:
-    """The objects that meet a condition, in the order of the table."""
+    """Tracks the objects that meet a condition, in table order."""
 
     def __init__(self, matches: Callable[[Any], object]) -> None:
         self.found: dict[str, Any] = {}

@@ -1,8 +1,8 @@
-"""One member, a turn at a time: deliver, tick, make durable, send, apply, answer. No threads, no sockets.
+"""Drives one member in turns, without threads or sockets. A turn ticks, persists, sends, applies and answers.
 
-Whoever owns a driver (raft/member.py in a daemon, a simulator in tests) hands it messages and requests,
-calls `turn` with the time, and only then sends what the turn returns: by then the log, term and vote that
-those messages speak of are on disk. Any exception means that this object must not be used further.
+The owner (raft/worker.py or a simulator) passes in messages and requests, calls `turn` with the time, and then sends
+the returned messages. By then the log, term and vote on which they depend are on disk. After any exception the driver
+must be discarded.
 """
 
 from __future__ import annotations
@@ -38,17 +38,17 @@ from raft.watch import ChangeBatch
 log = logging.getLogger(__name__)
 
 NEVER = float("inf")
-TEXT_PAUSE_SECONDS = 0.1  # between two helpings of JSON for the tables, each some milliseconds of work
+TEXT_PAUSE_SECONDS = 0.1  # between batches of JSON conversion, each of which takes a few milliseconds
 Outbox = list[tuple[str, Message]]
 
 
 @dataclass
 class Turn:
-    """What came of a turn: messages to send, changes to show, requests that are answered."""
+    """Holds a turn's output: messages to send, changes to publish and answers to requests."""
 
     outbox: Outbox = field(default_factory=list)
     batches: list[ChangeBatch] = field(default_factory=list)
-    restored: bool = False  # a snapshot replaced the store: take it over whole, before `batches`
+    restored: bool = False  # a snapshot replaced the store: copy all of it before applying `batches`
     answers: list[Answer] = field(default_factory=list)
 
 
@@ -60,7 +60,7 @@ class _Barrier:
 
 
 class Driver:
-    """Loads a member's state from its database; MemberFault where that is damaged."""
+    """Drives one member. The constructor loads its state, and raises MemberFault if that is damaged."""
 
     def __init__(
         self,
@@ -101,15 +101,15 @@ class Driver:
         self._requests.append(request)
 
     def deliver(self, sender: str, message: Message, now: float) -> None:
-        """A message from an authenticated member."""
+        """Handles a message from an authenticated member."""
         self.consensus.deliver(sender, message, now)
 
     def connected(self, member: str, up: bool) -> None:
-        """The connection to a member opened or broke."""
+        """Records that the connection to a member opened or broke."""
         self.consensus.connected(member, up)
 
     def wake_at(self, now: float) -> float:
-        """When the next turn is due if nothing arrives before; infinity: never by itself."""
+        """Returns when the next turn is due if nothing arrives, or infinity if no timer is running."""
         algorithm = self.consensus.algorithm
         if algorithm.applied_index() < algorithm.commit_index():
             return now
@@ -121,7 +121,7 @@ class Driver:
         )
 
     def idle(self, now: float) -> bool:
-        """Whether a turn now would write, send and answer nothing, after messages alone were delivered."""
+        """Returns whether a turn would write, send and answer nothing. Valid only if just messages have arrived."""
         consensus = self.consensus
         return not (
             consensus.outbox
@@ -137,10 +137,10 @@ class Driver:
     # ---- the turn -----------------------------------------------------------------------------
 
     def turn(self, now: float, send: Callable[[Outbox], None] | None = None) -> Turn:
-        """One turn. MemberFault where the disk fails or the state is not to be trusted any more.
+        """Runs one turn. Raises MemberFault if the disk fails or the state can no longer be trusted.
 
-        With `send` messages go out as soon as they may: a leader's entries while the disk is still writing
-        them (see `_take_early`), all others before the turn applies anything; the outbox is empty then.
+        If `send` is given, messages leave as early as is safe, and the returned outbox is empty. A leader's entries
+        leave before the disk write (see `_take_early`), and all others before anything is applied.
         """
         turn = Turn()
         if now >= self._gather_until or not (self._waiting or self._barriers):
@@ -157,17 +157,19 @@ class Driver:
                 raise passing from error
             fault = StateDamaged if is_corrupt(error) else MemberFault
             raise fault(f"the cluster's state cannot be written: {error}") from error
-        turn.outbox, self.consensus.outbox = self.consensus.outbox, []
+        turn.outbox = self.consensus.outbox
+        self.consensus.outbox = []
         if send is not None:
             send(turn.outbox)
             turn.outbox = []
-        turn.restored, self._installed = self._installed is not None, None
+        turn.restored = self._installed is not None
+        self._installed = None
         self._apply(turn, now)
         self._answer_barriers(turn)
         return turn
 
     def close(self, write: bool) -> list[Answer]:
-        """Answers who still waits; with `write` the tables get what they lack, so the next start is quick."""
+        """Fails the waiting requests. With `write`, also flushes the tables so that the next start is quick."""
         answers = self._drop_waiting("consensus stops on this host")
         try:
             if write and self._state_file.dirty_count:
@@ -182,7 +184,7 @@ class Driver:
     def _take_requests(self, turn: Turn, now: float) -> None:
         if not self._requests:
             return
-        # While these are under way further ones gather, so that many clients share a round trip and a write.
+        # Later requests are batched while these are in flight, so that clients share a round trip and a write.
         self._gather_until = now + self._settings.gather_ms_max / 1000
         quorum = self.consensus.quorum(now)
         barriers: list[ReadBarrier] = []
@@ -209,7 +211,7 @@ class Driver:
     def _propose(
         self, turn: Turn, tickets: Sequence[object], command: Callable[[Sequence[int]], bytes], quorum: bool
     ) -> None:
-        """Appends a command for each ticket, one behind the other; `command` is given the indexes of those before."""
+        """Appends consecutive commands, one per ticket. `command` receives the indexes of the earlier ones."""
         consensus = self.consensus
         refusal: NotLeader | Unavailable
         if not consensus.leads:
@@ -250,11 +252,11 @@ class Driver:
             self.consensus.send_new(now)  # what was appended since the tick
 
     def _take_early(self) -> Outbox:
-        """Takes out of the outbox what a leader may send before its own disk has it: its entries.
+        """Removes and returns the Append messages that a leader may send before its own disk write.
 
-        Raft lets a leader write and send at the same time (Ongaro's thesis, 10.2.1), as long as it counts
-        itself only for what is durable: an answer to such a message is delivered in a later turn, when this
-        one is. What it says is committed must be durable here already, and so must its term and vote.
+        Raft lets a leader write and send in parallel (Ongaro's thesis, 10.2.1), provided that it counts itself only for
+        durable entries. That holds because replies are delivered in a later turn, after the write. The entries that it
+        reports as committed must already be durable here, as must its term and vote.
         """
         if not self.consensus.leads or self.journal.promises_dirty:
             return []
@@ -267,7 +269,7 @@ class Driver:
             if harmless and member not in late_members:
                 early.append((member, message))
             else:
-                late_members.add(member)  # what goes to one member stays in order
+                late_members.add(member)  # keeps each member's messages in order
                 later.append((member, message))
         self.consensus.outbox = later
         return early
@@ -285,14 +287,14 @@ class Driver:
 
     def _answer_barriers(self, turn: Turn) -> None:
         applied = self.consensus.algorithm.applied_index()
-        still: list[_Barrier] = []
+        pending: list[_Barrier] = []
         for barrier in self._barriers:
             confirmed = "confirm-reads" not in self._rules or self.consensus.confirmed(barrier.round)
             if applied >= barrier.read_index and confirmed:
                 turn.answers.append((barrier.ticket, None))
             else:
-                still.append(barrier)
-        self._barriers = still
+                pending.append(barrier)
+        self._barriers = pending
 
     # ---- disk ---------------------------------------------------------------------------------
 
@@ -318,8 +320,8 @@ class Driver:
             if now >= self._eraser.due_at(self.store, now):
                 self._erase(now)
             self._flush_due = self._eraser.due_at(self.store, now)
-        late = self._settings.state_flush_ms / 1000
-        self._text_due = now + (TEXT_PAUSE_SECONDS if text_due else late) if self._state_file.text_missing else NEVER
+        flush_s = self._settings.state_flush_ms / 1000
+        self._text_due = now + (TEXT_PAUSE_SECONDS if text_due else flush_s) if self._state_file.text_missing else NEVER
 
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[None]:
@@ -341,7 +343,8 @@ class Driver:
         return Applied(index, term, self.journal.membership_at(index))
 
     def _compact(self) -> None:
-        settings, journal = self._settings, self.journal
+        settings = self._settings
+        journal = self.journal
         to_index = min(journal.last_index - settings.log_entries_kept_max, self._stored.index)
         excess = journal.bytes_kept - settings.log_bytes_kept_max
         index = journal.first_index
@@ -351,7 +354,7 @@ class Driver:
         journal.compact(max(to_index, index))
 
     def _erase(self, now: float) -> None:
-        """Call it when the tables on disk are as of the last applied entry."""
+        """Erases old state from the files. The tables on disk must include the last applied entry."""
         revision = wanted_revision(self.store)
         self.journal.compact(min(revision, self._stored.index))
         with self._transaction():
@@ -360,7 +363,7 @@ class Driver:
         self._eraser.erase(revision, now)
 
     def _bootstrap(self) -> None:
-        """The first member of a cluster decides alone that it is the only voter."""
+        """Makes the first member of a new cluster its only voter."""
         settings = self._settings
         address = settings.advertise_address or settings.listen_address
         me = Peer(settings.node_id, address, settings.port, self.journal.log_id)
@@ -381,7 +384,8 @@ class Driver:
 
     def _apply(self, turn: Turn, now: float) -> None:
         algorithm = self.consensus.algorithm
-        start, commit = algorithm.applied_index() + 1, algorithm.commit_index()
+        start = algorithm.applied_index() + 1
+        commit = algorithm.commit_index()
         count = min(commit - start + 1, self._settings.applied_turn_max)
         if count <= 0:
             return
@@ -415,7 +419,7 @@ class Driver:
         except DecodeError as error:
             if "total-apply" not in self._rules:
                 raise
-            # Every member sees the same bytes and passes over them in the same way.
+            # Every member sees the same bytes, so all of them skip this entry.
             log.error("log entry %d cannot be read and changes nothing: %s", index, error)
             return TransactionResult(code=TransactionResult.INVALID, revision=self.store.revision, message="unreadable")
         if transaction.format > TRANSACTION_FORMAT:

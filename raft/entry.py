@@ -1,7 +1,7 @@
-"""Entries of the log and the commands in them: transactions, changes of the membership, and nothing.
+"""Encodes the commands in log entries: transactions, membership changes and no-ops.
 
-An entry is PySyncObj's tuple (command, index, term). A command's first byte is its kind, with PySyncObj's
-numbers because its own no-op of a new leader is one of them.
+An entry is PySyncObj's tuple (command, index, term). A command's first byte is its kind. The numbers are PySyncObj's,
+because it writes a new leader's no-op itself.
 """
 
 from __future__ import annotations
@@ -26,32 +26,32 @@ FIRST_ENTRY: Entry = (bytes([NOTHING]), 1, 0)
 
 
 def transaction_command(transaction: store_pb2.Transaction) -> bytes:
-    """The command that carries a transaction."""
+    """Returns the command that carries a transaction."""
     return _TRANSACTION_BYTE + transaction.SerializeToString()
 
 
 def membership_command(voters: Sequence[Peer]) -> bytes:
-    """The command that makes `voters` the whole membership."""
+    """Returns the command that makes `voters` the whole membership."""
     return _MEMBERSHIP_BYTE + membership_message(voters).SerializeToString(deterministic=True)
 
 
 def membership_message(voters: Sequence[Peer]) -> raft_pb2.RaftMembership:
-    """The voters, in order of their ids, as a message."""
+    """Returns the voters, in order of their ids, as a message."""
     return raft_pb2.RaftMembership(
         voters=[
-            raft_pb2.RaftVoter(node_id=one.node_id, address=one.address, port=one.port, log_id=one.log_id)
-            for one in sorted(voters, key=lambda voter: voter.node_id)
+            raft_pb2.RaftVoter(node_id=voter.node_id, address=voter.address, port=voter.port, log_id=voter.log_id)
+            for voter in sorted(voters, key=lambda voter: voter.node_id)
         ]
     )
 
 
 def peers_of(membership: raft_pb2.RaftMembership) -> tuple[Peer, ...]:
-    """The voters of a membership message."""
-    return tuple(Peer(one.node_id, one.address, one.port, one.log_id) for one in membership.voters)
+    """Returns the voters of a membership message."""
+    return tuple(Peer(voter.node_id, voter.address, voter.port, voter.log_id) for voter in membership.voters)
 
 
 def membership_of(command: bytes) -> tuple[Peer, ...] | None:
-    """The voters that a command sets, None for another kind. MemberFault where it cannot be read."""
+    """Returns the voters that a command sets, or None for another kind. Raises MemberFault if it is unreadable."""
     if command[:1] != _MEMBERSHIP_BYTE:
         return None
     try:

@@ -1,4 +1,4 @@
-"""Erases from a member's files what its state held before a revision, such as values that are encrypted now.
+"""Erases the state before a revision from a member's files, such as values that have since been encrypted.
 
 Deleted rows live on in the log, in free pages and in the write-ahead log. The driver drops the log's entries, and this
 module rewrites the rest.
@@ -27,7 +27,8 @@ class Eraser:
     """Erases once for each `Cluster.erase_before_revision`, also across restarts."""
 
     def __init__(self, database: sqlite3.Connection, random: Callable[[], float]) -> None:
-        self._database, self._random = database, random
+        self._database = database
+        self._random = random
         self._done_revision = 0
         self._due_at = inf
         if database.execute("select 1 from sqlite_master where name = 'erased'").fetchall():
@@ -40,7 +41,7 @@ class Eraser:
         return self._due_at
 
     def erase(self, revision: int, now: float) -> None:
-        """Call it between transactions, once the log on disk begins at `revision` or later."""
+        """Rewrites the files. Call it between transactions, once the log on disk begins at `revision` or later."""
         database = self._database
         try:
             self._check_room()
@@ -49,7 +50,8 @@ class Eraser:
             if database.execute("pragma wal_checkpoint(truncate)").fetchall()[0][0]:
                 raise sqlite3.OperationalError("another program reads the file")
             database.execute("insert into erased values (?)", (revision,))
-            self._done_revision, self._due_at = revision, inf
+            self._done_revision = revision
+            self._due_at = inf
         except (sqlite3.Error, OSError) as error:
             log.warning("earlier states cannot be erased from the cluster's database yet: %s", error)
             self._due_at = now + RETRY_SECONDS
@@ -63,4 +65,4 @@ class Eraser:
 
 
 def wanted_revision(store: Store) -> int:
-    return max((each.erase_before_revision for each in store.table(Cluster)), default=0)
+    return max((cluster.erase_before_revision for cluster in store.table(Cluster)), default=0)

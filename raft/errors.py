@@ -1,14 +1,14 @@
-"""Why a proposal or a read was not served, and why a member takes no part in consensus any more."""
+"""Defines the errors that fail a request, and the faults that stop a member."""
 
 from __future__ import annotations
 
 
 class NotServed(Exception):
-    """The member could not do what was asked of it."""
+    """Reports that the member could not do what was asked of it."""
 
 
 class NotLeader(NotServed):
-    """Only the leader can; nothing was changed. `leader_id` is who leads, None where that is not known."""
+    """Reports that this member does not lead, and nothing was changed. `leader_id` is None if it is unknown."""
 
     def __init__(self, leader_id: str | None) -> None:
         known = f"{leader_id} does" if leader_id else "no leader is known at the moment"
@@ -17,32 +17,32 @@ class NotLeader(NotServed):
 
 
 class Unavailable(NotServed):
-    """Nothing was changed: no majority is heard, too much is waiting, or the member has stopped."""
+    """Reports that there is no quorum, the queue is full or the member has stopped. Nothing was changed."""
 
 
 class Ambiguous(NotServed):
-    """It may happen or not: retry with the same request id, which makes a repeat harmless."""
+    """Reports that the outcome is unknown. Retrying with the same request id is safe."""
 
 
 class Refused(NotServed):
-    """A change of the membership that is not possible now; the message says what to do."""
+    """Reports that a membership change is not possible now. The message says what to do."""
 
 
 class MemberFault(Exception):
-    """This member must stop taking part: going on could lose or fork the cluster's state."""
+    """Stops a member because continuing could lose or fork the cluster's state."""
 
 
 class StateDamaged(MemberFault):
-    """What the member has stored is not what it wrote. Its promises are lost with it: it may only begin a new log."""
+    """Reports corrupt stored state. The member has lost its votes and acknowledgements, so it needs a new log."""
 
 
 class NotWritten(MemberFault):
-    """Nothing was written, for a reason that passes: the member starts again from disk until it can go on."""
+    """Reports a transient write failure. Nothing was written, and the member restarts from disk until it succeeds."""
 
 
 class DiskFull(NotWritten):
-    """There is no room."""
+    """Reports that the disk is full."""
 
 
 class DatabaseBusy(NotWritten):
-    """Another program holds the file locked, as `sqlite3` does within a transaction."""
+    """Reports that another program holds the file locked, as `sqlite3` does within a transaction."""

@@ -1,13 +1,13 @@
-"""The feature level: what of the commands and objects in the log every build of a mixed cluster understands.
+"""Checks feature levels, which say what commands and objects every build in a mixed cluster understands.
 
-A build knows all levels up to FEATURE_LEVEL. The cluster's own level is in its Cluster object; the leader
-raises it when every host knows more, and it never falls. A transaction says which level it takes to carry it
-out; a member that knows less stops its part in consensus before it, for its state would no longer be that of
-the others. Fields that are only data need no level: protobuf keeps what a build does not know.
+A build supports all levels up to FEATURE_LEVEL. The cluster's level is in its Cluster object. The leader raises it when
+every host supports a higher one, and it never falls. Each transaction states the level that it needs. An older member
+stops before applying it, because its state would diverge. Plain data fields need no level, since protobuf preserves
+unknown fields.
 
-To add a table, a kind of command or a rule that changes what applying one does: raise FEATURE_LEVEL in
-proto/rules/levels.py by one, give the kind that `level` in raft/schema.py (or the transaction, by
-`Draft.require_feature_level`), and propose it only where `feature_level_of(store)` has reached it.
+To add a table, a command or a rule that changes a command's effect: increment FEATURE_LEVEL in proto/rules/levels.py,
+set the kind's `level` in raft/schema.py (or call `Draft.require_feature_level`), and propose it only once
+`feature_level_of(store)` has reached that level.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ CLUSTERS = "clusters"
 
 
 class LevelUnknown(MemberFault):
-    """The cluster uses what this build does not know."""
+    """Reports that the cluster's feature level is too high for this build."""
 
     def __init__(self, known: int, needed: int) -> None:
         super().__init__(
@@ -27,11 +27,11 @@ class LevelUnknown(MemberFault):
 
 
 def level(stated: int) -> int:
-    """A level as a message states it: absent means the first."""
+    """Returns the level that a message states. An unset field means 1."""
     return max(stated, 1)
 
 
 def require(known: int, needed: int) -> None:
-    """LevelUnknown where a build that knows `known` must not go on with what needs `needed`."""
+    """Raises LevelUnknown if `needed` is above `known`."""
     if level(needed) > known:
         raise LevelUnknown(known, needed)

@@ -1,20 +1,19 @@
-"""What of an incoming message PySyncObj gets to see: a pure function that stands in front of it.
+"""Filters incoming messages before PySyncObj sees them, without side effects.
 
-PySyncObj 0.3.17 acts on any message that looks right. By itself it counts a vote twice and a stranger's
-at all, takes acknowledgements of another term, cuts matching entries off its log when an old message
-arrives late, commits what it never compared with the leader's log, and lets any candidate depose a live
-leader. `examine` drops, trims or rewrites a message so that none of that can happen, and answers itself
-what PySyncObj would leave unanswered (a repeated vote request, a leader of an old term, a rehearsal for a
-term in which the vote is given away).
+PySyncObj 0.3.17 acts on any well-formed message. Unguarded, it counts duplicate votes and those of non-members, accepts
+acknowledgements from other terms, truncates matching entries when an old message arrives late, commits entries that it
+never compared with the leader's log, and lets any candidate depose a live leader. `examine` drops, trims or rewrites
+messages to prevent that. It also answers messages that PySyncObj would ignore: a repeated vote request, a leader of an
+old term, and a pre-vote ("rehearsal") for a term in which this member has already voted.
 
-The invariants that it keeps, each tested in tests/raft/test_guard.py:
-
-- an entry that equals the leader's is never removed; a committed one never, or the member stops;
-- the commit index never passes the newest entry that was compared with the leader of this term;
-- a success is acknowledged only up to an entry so compared, and believed only in the leader's own term;
-- one vote a member and term, and only members' votes count;
-- a member whose log was lost has forgotten what it promised: it counts for nothing until its vote was taken;
-- while a live leader is heard no candidate is listened to, unless that leader asked for the election.
+tests/raft/test_guard.py tests each invariant:
+- An entry that matches the leader's is never removed. The member stops rather than remove a committed entry.
+- The commit index never passes the newest entry that was compared with this term's leader.
+- Only entries so compared are acknowledged, and a leader accepts acknowledgements only from its own term.
+- Each member has one vote per term, and only members' votes count.
+- A member that lost its log has forgotten its votes and acknowledgements, so it is ignored until it has been removed as
+  a voter.
+- Candidates are ignored while the leader is alive, unless the leader asked for the election.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ PySyncObjMessage = dict[str, Any]
 
 
 class Log(Protocol):
-    """What the guard reads of the log (raft/journal.py)."""
+    """Declares the part of the log (raft/journal.py) that the guard reads."""
 
     @property
     def first_index(self) -> int: ...
@@ -51,9 +50,9 @@ class Log(Protocol):
     def term_at(self, index: int) -> int | None: ...
 
 
-@dataclass(slots=True)  # not frozen: one is made for every message, and that would cost thrice as much
+@dataclass(slots=True)  # not frozen: that would triple the cost, and every message creates one
 class View:
-    """The member's state at the moment a message arrives."""
+    """Describes the member's state at the moment a message arrives."""
 
     me: str
     role: Literal["leader", "candidate", "follower"]
@@ -64,31 +63,31 @@ class View:
     voters: Collection[str]
     learners: Collection[str]  # members without a vote that this leader replicates to
     votes: Collection[str]  # who voted for it in this term
-    rehearsal_votes: Collection[str] | None  # who would vote for it; None while it does not ask
+    rehearsal_votes: Collection[str] | None  # pre-votes received; None outside a pre-vote
     commit_index: int
     log: Log
     log_id: int = 0
-    log_ids: Mapping[str, int] = field(default_factory=dict)  # of the voters, by the membership; 0: any
+    log_ids: Mapping[str, int] = field(default_factory=dict)  # by voter, from the membership; 0 matches any log
     rules: Rules = ALL_RULES  # raft/rules.py
 
 
-@dataclass(slots=True)  # as View
+@dataclass(slots=True)  # not frozen, like View
 class Verdict:
-    """What to do with a message: hand `deliver` to PySyncObj, send `replies`, and what it meant."""
+    """Says what a message means, what to pass to PySyncObj (`deliver`) and what to send back (`replies`)."""
 
     deliver: PySyncObjMessage | None = None
     replies: tuple[Message, ...] = ()
-    from_leader: bool = False  # a live leader of this or a newer term spoke
+    from_leader: bool = False  # sent by a leader of this or a newer term
     vote: bool = False  # a vote that counts
     rehearsal_vote: bool = False
     reply_accepted: bool = False  # an answer to this leader in its own term
     newer_term: int = 0  # step down to this term
-    lost_log: bool = False  # a voter's disk is not the one that the vote was given to
-    dropped: str = ""  # why nothing came of it, for the log
+    lost_log: bool = False  # the sender's log is not the one to which its vote is tied
+    dropped: str = ""  # why the message was dropped, for logging
 
 
 def examine(view: View, sender: str, message: Message) -> Verdict:
-    """Judges one message. MemberFault where obeying it would fork committed state."""
+    """Decides how to handle a message. Raises MemberFault if obeying it would fork committed state."""
     match message:
         case Append():
             return _append(view, sender, message)
@@ -115,14 +114,14 @@ def examine(view: View, sender: str, message: Message) -> Verdict:
 
 
 def is_up_to_date(view: View, last_log_index: int, last_log_term: int) -> bool:
-    """Whether a candidate's log may replace the member's (Raft, section 5.4.1)."""
+    """Returns whether a candidate's log may replace the member's (Raft, section 5.4.1)."""
     own_term = view.log.term_at(view.log.last_index)
     assert own_term is not None
     return (last_log_term, last_log_index) >= (own_term, view.log.last_index)
 
 
 def has_vote(view: View) -> bool:
-    """Whether the membership gives this member a vote, and means the log that it has now."""
+    """Returns whether the membership gives this member a vote that is tied to its current log."""
     return view.me in view.voters and _is_its_log(view, view.log_ids.get(view.me, 0), view.log_id)
 
 
@@ -145,7 +144,7 @@ def _vote_request(view: View, sender: str, request: VoteRequest) -> Verdict:
     if request.rehearsal:
         if willing:
             return Verdict(replies=(Vote(request.term, rehearsal=True),))
-        # Who rehearses is in the term before. Where the vote of this one is given away it would ask for it for ever.
+        # The sender is still in the previous term. If this term's vote is taken, say so, or it would retry forever.
         return Verdict(replies=() if free else _stale(view), dropped="would not vote for it")
     if request.term == view.term and view.voted_for == sender and "repeat-votes" in view.rules:
         return Verdict(replies=(Vote(request.term),))  # it asks again: the first answer was lost
@@ -211,7 +210,9 @@ def _append(view: View, sender: str, append: Append) -> Verdict:
         return refused
     if "keep-matching-entries" not in view.rules and append.previous_index >= view.log.first_index:
         return _as_it_came(append)
-    log, previous, entries = view.log, append.previous_index, append.entries
+    log = view.log
+    previous = append.previous_index
+    entries = append.entries
     if previous < log.first_index:
         # Everything up to the base is applied, so it equals the leader's log; only the rest is of use.
         entries = tuple(entry for entry in entries if entry[1] > log.first_index)
@@ -249,7 +250,7 @@ def _verified_commit(view: View, append: Append, verified: int) -> int:
 
 
 def _as_it_came(append: Append) -> Verdict:
-    """What PySyncObj does without the guard: cuts its log behind `previous`, whatever follows there."""
+    """Passes an Append on unguarded, so that PySyncObj truncates everything after `previous_index`."""
     message = {
         "type": "append_entries",
         "term": append.term,
@@ -262,7 +263,7 @@ def _as_it_came(append: Append) -> Verdict:
 
 
 def _compare(log: Log, previous: int, entries: tuple[Entry, ...]) -> tuple[int, tuple[Entry, ...]]:
-    """The newest index that equals the leader's log, and the entries that follow it."""
+    """Returns the newest index that equals the leader's log, and the entries that follow it."""
     count = 0
     while count < len(entries) and log.term_at(entries[count][1]) == entries[count][2]:
         count += 1
@@ -279,8 +280,9 @@ def _mismatch(view: View, append: Append) -> Verdict:
     if append.previous_index > log.last_index:
         wanted = log.last_index + 1
     else:
-        # Skip the whole run of entries of the conflicting term at once, not one a message.
-        wanted, term = append.previous_index, log.term_at(append.previous_index)
+        # Skip all entries of the conflicting term at once, instead of one per message.
+        wanted = append.previous_index
+        term = log.term_at(append.previous_index)
         while wanted - 1 > view.commit_index and log.term_at(wanted - 1) == term:
             wanted -= 1
     return Verdict(
@@ -291,5 +293,5 @@ def _mismatch(view: View, append: Append) -> Verdict:
 
 
 def _heartbeat(term: int, commit_index: int) -> PySyncObjMessage:
-    """An append that makes PySyncObj follow the leader and touches neither log nor anything unverified."""
+    """Returns an append that makes PySyncObj follow the leader without changing its log."""
     return {"type": "append_entries", "term": term, "commit_index": commit_index, "serialized": None}

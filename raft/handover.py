@@ -1,8 +1,8 @@
-"""From the raft thread to the main thread: changes, answers and status, in order and bounded.
+"""Passes changes, answers and status from the Raft thread to the main thread, in order.
 
-The raft thread ships after every turn; one call in the main thread takes all that has gathered. Objects are
-shared, nobody alters them. Where the main thread does not keep up, the changes that wait are replaced by one
-listing of the whole store, so what waits is never more than that.
+The Raft thread ships after its turns, and one callback in the main thread takes all that has accumulated. Objects are
+immutable and shared. If the main thread falls behind, one copy of the store's tables replaces the queued changes, which
+bounds the queue.
 """
 
 from __future__ import annotations
@@ -22,26 +22,27 @@ from raft.watch import ChangeBatch
 
 
 class Ticket:
-    """Waits in the main thread for the answer to one request, until `deadline` (trio's time), then for `late`."""
+    """Holds the answer to one request in the main thread. After `deadline` (trio's clock), the answer is `late`."""
 
     __slots__ = ("answered", "deadline", "late", "outcome")
 
     def __init__(self, deadline: float, late: NotServed) -> None:
-        self.deadline, self.late = deadline, late
+        self.deadline = deadline
+        self.late = late
         self.outcome: Outcome = None
         self.answered = trio.Event()
 
 
 @dataclass
 class _Parcel:
-    listing: tuple[int, list[Table[Any]]] | None = None  # (revision, everything) before the batches
+    listing: tuple[int, list[Table[Any]]] | None = None  # (revision, all tables), applied before the batches
     batches: list[ChangeBatch] = field(default_factory=list)
     change_count: int = 0
     answers: list[Answer] = field(default_factory=list)
 
 
 class Handover:
-    """Made in the main thread; `ship` is for the raft thread, everything else happens in the main one."""
+    """Queues results for the main thread, which must create it. Only `ship` runs in the Raft thread."""
 
     def __init__(self, store: Store, changes_max: int, told: Callable[[], None]) -> None:
         self._store = store
@@ -54,7 +55,7 @@ class Handover:
     def ship(
         self, source: Store, batches: Sequence[ChangeBatch], answers: Sequence[Answer], whole: bool = False
     ) -> None:
-        """Hands over a turn's changes and answers; with `whole` all of `source` in place of the changes."""
+        """Queues a turn's changes and answers. With `whole`, queues all of `source` instead of the changes."""
         with self._lock:
             first = self._parcel is None
             parcel = self._parcel = self._parcel or _Parcel()
@@ -75,7 +76,8 @@ class Handover:
 
     def _take(self) -> None:
         with self._lock:
-            parcel, self._parcel = self._parcel, None
+            parcel = self._parcel
+            self._parcel = None
         if parcel is None:
             return
         if parcel.listing is not None:

@@ -1,12 +1,12 @@
-"""Settings of the interpreter for a process that holds a member."""
+"""Tunes the interpreter for a process that runs a member."""
 
 from __future__ import annotations
 
 import gc
 import sys
 
-SWITCH_SECONDS = 0.0005  # the raft thread waits no longer for a main thread that computes
-YOUNG_OBJECTS_MAX = 10_000  # between two collections; with Python's 700 every write under way is looked at and kept
+SWITCH_SECONDS = 0.0005  # the longest that the Raft thread waits for a busy main thread
+YOUNG_OBJECTS_MAX = 10_000  # between collections; Python's 700 would scan and promote every write in flight
 
 
 def tune() -> None:

@@ -1,9 +1,8 @@
-"""PySyncObj's log, term, vote and commit index: a list in memory, and what of it is not on disk yet.
+"""Keeps PySyncObj's log, term, vote and commit index in memory, and tracks what is not yet on disk.
 
-PySyncObj calls the methods of `pysyncobj.journal.Journal` while it handles a message or a tick; nothing of
-that touches the disk. `flush` then writes the whole turn inside the caller's SQLite transaction, so that
-entries, term and vote are durable together or not at all. Positions are PySyncObj's: 0 is the oldest
-entry kept (the base, whose effects are in the store already), not the index of an entry.
+The methods that PySyncObj calls never touch the disk. `flush` later writes a whole turn in the caller's SQLite
+transaction, so entries, term and vote become durable atomically. PySyncObj addresses entries by position rather than
+index. Position 0 is the base: the oldest entry kept, which the store has already applied.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ from raft.errors import MemberFault, StateDamaged
 from raft.rules import ALL_RULES, Rules
 from raft.settings import Peer
 
-COMMITS_UNSTORED_MAX = 32  # by so much the commit index on disk may trail before it is worth a page of a write
-LOG_ID_BITS = 53  # what a double between 0 and 1 can tell apart
+COMMITS_UNSTORED_MAX = 32  # how far the commit index on disk may lag before it is worth writing a page
+LOG_ID_BITS = 53  # the precision of a double between 0 and 1
 
 
 class Journal(PySyncObjJournal):  # type: ignore[misc]
-    """The log of one member. Reads what the file holds; MemberFault where that is damaged."""
+    """Holds one member's log."""
 
     def __init__(
         self,
@@ -35,8 +34,9 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         rules: Rules = ALL_RULES,
         new_log_id: Callable[[], int] = lambda: 1 + secrets.randbits(LOG_ID_BITS),
     ) -> None:
-        """`membership`: the voters when everything before the log was applied."""
-        self._database, self._rules = database, rules
+        """Loads the log, and raises MemberFault if it is damaged. `membership` has the voters of the stored state."""
+        self._database = database
+        self._rules = rules
         # (index, voters): what was in force from which entry on; the last is in force now.
         self._memberships: list[tuple[int, tuple[Peer, ...]]] = [(0, membership)]
         self._entries: list[Entry] = []
@@ -46,11 +46,11 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         self._commit_index = 1
         self._state_dirty = False
         self._stored_commit = self._storing_commit = -COMMITS_UNSTORED_MAX  # nothing is stored
-        self.log_id = 0  # of this log as long as its file lives, so that one begun anew is not taken for it
+        self.log_id = 0  # fixed for the life of the file, to tell this log from a replacement
         self._log_id_stored = False
         self._stored_from = 1  # entries on disk: from this index ...
         self._stored_to = 0  # ... to this one, equal to those in memory
-        self._truncated = False  # the disk holds entries that are none any more
+        self._truncated = False  # the disk still holds entries that were removed
         try:
             self._load()
             self._load_log_id(new_log_id)
@@ -111,7 +111,8 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         if term < self._term or (term == self._term and self._voted_for not in (None, votedForNodeId)):
             raise MemberFault(f"term {term} would take back term {self._term} or a vote given in it")
         self._state_dirty = self._state_dirty or (term, votedForNodeId) != (self._term, self._voted_for)
-        self._term, self._voted_for = term, votedForNodeId
+        self._term = term
+        self._voted_for = votedForNodeId
 
     def getCurrentTerm(self) -> int:
         return self._term
@@ -123,7 +124,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
 
     @property
     def first_index(self) -> int:
-        """Index of the base, the oldest entry kept."""
+        """Returns the index of the base, the oldest entry kept."""
         return self._entries[0][1]
 
     @property
@@ -132,56 +133,57 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
 
     @property
     def bytes_kept(self) -> int:
-        """Length of all commands in memory."""
+        """Returns the total length of all commands in memory."""
         return self._bytes
 
     @property
     def dirty(self) -> bool:
-        """Whether something must be durable before anything is sent or answered."""
+        """Returns whether something must be durable before anything is sent or answered."""
         return self._state_dirty or self._stored_to != self.last_index or self._truncated
 
     @property
     def promises_dirty(self) -> bool:
-        """Whether the newest term or vote is not on disk yet."""
+        """Returns whether the newest term or vote is not on disk yet."""
         return self._state_dirty
 
     @property
     def durable_index(self) -> int:
-        """The last entry of the log that is on disk."""
+        """Returns the index of the last entry that is on disk."""
         return self._stored_to
 
     def entries(self, from_index: int, count_max: int) -> Sequence[Entry]:
-        """At most `count_max` entries from `from_index`, which is not before the base."""
+        """Returns at most `count_max` entries from `from_index`, which is not before the base."""
         position = from_index - self.first_index
         assert position >= 0
         return self._entries[position : position + count_max]
 
     def term_at(self, index: int) -> int | None:
-        """Term of an entry that is kept, else None."""
+        """Returns an entry's term, or None if the log does not hold it."""
         position = index - self._entries[0][1]
         return self._entries[position][2] if 0 <= position < len(self._entries) else None
 
     @property
     def membership(self) -> tuple[Peer, ...]:
-        """The voters by the newest entry, committed or not: Raft's rule for changes one at a time."""
+        """Returns the newest voters in the log, committed or not, as Raft's single-server changes require."""
         return self._memberships[-1][1]
 
     @property
     def membership_index(self) -> int:
-        """Index of the entry that set the membership; 0 where it came with the stored state."""
+        """Returns the index of the entry that set the membership, or 0 if it came from the stored state."""
         return self._memberships[-1][0]
 
     def membership_at(self, index: int) -> tuple[Peer, ...]:
-        """The voters in force when the entry `index` was the newest."""
+        """Returns the voters in force when the entry `index` was the newest."""
         return next(voters for since, voters in reversed(self._memberships) if since <= index)
 
     def restart(self, base_index: int, base_term: int, membership: tuple[Peer, ...]) -> None:
-        """A snapshot up to the base took the place of the whole log."""
+        """Replaces the whole log with a snapshot's last entry as its base."""
         self._memberships = [(0, membership)]
         self._entries = [(FIRST_ENTRY[0], base_index, base_term)]
         self._bytes = 1
         self._commit_index = base_index
-        self._stored_from, self._stored_to = base_index, base_index - 1
+        self._stored_from = base_index
+        self._stored_to = base_index - 1
         self._truncated = True
 
     def compact(self, to_index: int) -> None:
@@ -192,7 +194,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             self.deleteEntriesTo(to_index - self.first_index)
 
     def flush(self, with_commit: bool = False) -> None:
-        """Writes what is new, `with_commit` the commit index too. The caller begins the transaction and commits it."""
+        """Writes pending changes in the caller's transaction. `with_commit` also forces out the commit index."""
         if self._truncated:
             self._database.execute(
                 "delete from raft_log where log_index > ? or log_index < ?",
@@ -214,8 +216,8 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             row = (self.log_id, checksum(self.log_id))
             self._database.execute("insert or replace into raft_identity values (1, ?, ?)", row)
         commit = min(self._commit_index, self.last_index)
-        late = commit >= self._stored_commit + (1 if with_commit else COMMITS_UNSTORED_MAX)
-        if self._state_dirty or self._truncated or late:
+        commit_due = commit >= self._stored_commit + (1 if with_commit else COMMITS_UNSTORED_MAX)
+        if self._state_dirty or self._truncated or commit_due:
             self._storing_commit = commit
             self._database.execute(
                 "insert or replace into raft_state values (1, ?, ?, ?, ?)",
@@ -223,9 +225,10 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             )
 
     def flushed(self) -> None:
-        """The transaction of `flush` is durable."""
+        """Records that the transaction of `flush` is durable."""
         self._stored_commit = self._storing_commit
-        self._stored_from, self._stored_to = self.first_index, self.last_index
+        self._stored_from = self.first_index
+        self._stored_to = self.last_index
         self._state_dirty = self._truncated = False
         self._log_id_stored = True
 
@@ -241,7 +244,8 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
     def _load_log_id(self, new_log_id: Callable[[], int]) -> None:
         row: Any = self._database.execute("select log_id, crc from raft_identity").fetchone()
         if row is None:
-            self.log_id, self._state_dirty = new_log_id(), True
+            self.log_id = new_log_id()
+            self._state_dirty = True
             return
         self.log_id, crc = row
         self._log_id_stored = True
@@ -265,9 +269,11 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             if row is not None:
                 raise StateDamaged("the log is missing")
             self.add(*FIRST_ENTRY)
-            self._stored_from, self._stored_to = 1, 0
+            self._stored_from = 1
+            self._stored_to = 0
         else:
-            self._stored_from, self._stored_to = self.first_index, self.last_index
+            self._stored_from = self.first_index
+            self._stored_to = self.last_index
         if self._term < self._entries[-1][2]:
             raise StateDamaged("the log is ahead of the stored term")
         if self._commit_index > self.last_index and "commit-within-log" in self._rules:

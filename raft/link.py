@@ -1,8 +1,7 @@
-"""One TLS connection between two members: framed reading with a bound, and who is at the other end.
+"""Implements a TLS connection between two members, with frames of bounded size.
 
-The connection is an `ssl` socket that never blocks, driven by trio's readiness: a frame is handed to the
-kernel by the very call that sends it, before the turn goes on to its disk, and no task has to wake up for
-that. Only where the kernel takes nothing any more does a task wait and send the rest.
+The socket is non-blocking. Sending a frame hands it straight to the kernel, before the turn's disk write and without
+waking a task. A task is needed only to send the rest when the kernel's buffer is full.
 """
 
 from __future__ import annotations
@@ -31,48 +30,48 @@ KEEPALIVE_PROBES = 3
 
 
 class TlsSource(Protocol):
-    """This node's keys and whom it trusts; asked again for every connection, so that they may be renewed."""
+    """Provides this node's keys and trusted CAs. It is consulted for every connection, so they can be renewed."""
 
     def server_context(self) -> ssl.SSLContext:
-        """Demands a certificate of the cluster from who connects."""
+        """Returns a context that requires a cluster certificate from the client."""
         ...
 
     def client_context(self) -> ssl.SSLContext:
-        """Shows this node's certificate and demands one of the cluster."""
+        """Returns a context that presents this node's certificate and requires a cluster certificate."""
         ...
 
     def peer_node_id(self, certificate_der: bytes) -> str:
-        """The node id in a verified certificate; ValueError where it names none."""
+        """Returns the node id in a verified certificate. Raises ValueError if there is none."""
         ...
 
 
 class Line:
-    """An open connection whose handshake is done. Belongs to one trio loop; OSError where it breaks."""
+    """Wraps an established TLS connection in one trio loop. Methods raise OSError if it breaks."""
 
     def __init__(self, connection: ssl.SSLSocket) -> None:
         self._connection = connection
         self._waiting: deque[bytes] = deque()
-        self._begun = b""  # given to TLS and not taken yet: TLS wants exactly these bytes again
+        self._begun = b""  # an unfinished write, which TLS requires to be retried with the same bytes
         self.waiting_bytes = 0
 
     def certificate_der(self) -> bytes:
-        """The verified certificate of the other end; ValueError where it showed none."""
+        """Returns the peer's verified certificate. Raises ValueError if it presented none."""
         certificate = self._connection.getpeercert(binary_form=True)
         if not certificate:
             raise ValueError("the other end showed no certificate")
         return certificate
 
     def address(self) -> str:
-        """The other end's IP address."""
+        """Returns the other end's IP address."""
         return str(self._connection.getpeername()[0])
 
     def queue(self, content: bytes) -> None:
-        """Appends bytes to what waits; `push` sends them."""
+        """Queues bytes for `push` to send."""
         self._waiting.append(content)
         self.waiting_bytes += len(content)
 
     def push(self) -> bool:
-        """Sends as much as the kernel takes now; True where nothing is left."""
+        """Sends as much as possible without blocking. Returns whether the queue is empty."""
         while self._begun or self._waiting:
             if not self._begun:
                 self._begun = self._take()
@@ -85,7 +84,7 @@ class Line:
         return True
 
     async def drain(self) -> None:
-        """Sends all that waits."""
+        """Sends everything in the queue."""
         while not self.push():
             await trio.lowlevel.wait_writable(self._connection)
 
@@ -93,7 +92,7 @@ class Line:
         return self._connection.fileno()
 
     def read(self) -> bytes | None:
-        """One TLS record; None where none is complete, empty where the other end has closed.
+        """Returns one TLS record, None if none is complete, or empty bytes if the peer has closed the connection.
 
         OpenSSL does not read ahead, so the socket stays readable while there are more.
         """
@@ -111,7 +110,7 @@ class Line:
         return arrived
 
     def close(self) -> None:
-        """Closes the socket without a goodbye; safe to repeat. Who waits on it gets trio.ClosedResourceError."""
+        """Closes the socket without a TLS shutdown. Waiting tasks get trio.ClosedResourceError. Safe to repeat."""
         if self._connection.fileno() >= 0:
             trio.lowlevel.notify_closing(self._connection)
             self._connection.close()
@@ -126,9 +125,9 @@ class Line:
 
 
 async def secured(plain: trio.SocketStream, context: ssl.SSLContext, settings: RaftSettings, server_side: bool) -> Line:
-    """Takes over an open TCP connection and shakes hands.
+    """Takes over a TCP connection and performs the TLS handshake. The caller sets the timeout.
 
-    OSError (ssl.SSLError is one) where that fails; the caller bounds the time. The connection is closed then.
+    On failure, closes the connection and raises OSError, which includes ssl.SSLError.
     """
     _quick(plain, settings)
     raw = socket.socket(fileno=plain.socket.detach())
@@ -156,15 +155,17 @@ async def secured(plain: trio.SocketStream, context: ssl.SSLContext, settings: R
 
 
 def _close_unfinished(error: BaseException) -> None:
-    """Where the other end has reset the connection, `wrap_socket` fails after it has taken the descriptor over, and
-    leaves it open (CPython gh-113280). Only the traceback still leads to that socket."""
+    """Closes the socket that a failed `wrap_socket` leaks after a connection reset (CPython gh-113280).
+
+    Only the traceback still refers to that socket.
+    """
     for frame, _ in traceback.walk_tb(error.__traceback__):
         if isinstance(unfinished := frame.f_locals.get("self"), ssl.SSLSocket):
             unfinished.close()
 
 
 def _quick(stream: trio.SocketStream, settings: RaftSettings) -> None:
-    """Sends small frames at once, and notices within seconds that the other end is gone."""
+    """Configures the socket to send small frames at once, and to detect a dead peer within seconds."""
     stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_SECONDS)
@@ -174,7 +175,7 @@ def _quick(stream: trio.SocketStream, settings: RaftSettings) -> None:
 
 
 class Frames:
-    """What arrives on a line, cut into frames."""
+    """Splits incoming bytes into frames."""
 
     def __init__(self, frame_bytes_max: int) -> None:
         self._frame_bytes_max = frame_bytes_max
@@ -182,7 +183,7 @@ class Frames:
         self._missing_bytes = LENGTH_BYTES
 
     def add(self, arrived: bytes) -> list[bytes]:
-        """The contents of the frames that are complete with these bytes. ValueError for one that is too long."""
+        """Returns the contents of the frames that these bytes complete. Raises ValueError for an invalid length."""
         self._pieces.append(arrived)
         self._missing_bytes -= len(arrived)
         if self._missing_bytes > 0:
@@ -195,7 +196,8 @@ class Frames:
 
     def _cut(self, content: bytes) -> tuple[list[bytes], int]:
         taken: list[bytes] = []
-        position, size = 0, len(content)
+        position = 0
+        size = len(content)
         while size - position >= LENGTH_BYTES:
             begin = position + LENGTH_BYTES
             end = begin + length_of(content[position:begin], self._frame_bytes_max)
@@ -213,7 +215,7 @@ class Frames:
 
 @contextlib.contextmanager
 def closing(line: Line) -> Iterator[Line]:
-    """Closes the socket at the end without waiting for the other side's goodbye."""
+    """Closes the socket on exit, without a TLS shutdown."""
     try:
         yield line
     finally:

@@ -1,4 +1,4 @@
-"""This host's part in consensus, as the daemon uses it: run it, propose, read, watch, change who votes.
+"""Provides the daemon's interface to consensus: proposals, reads, watches and membership changes.
 
     member = Member(settings, peers, tls)
     await nursery.start(member.run)
@@ -57,18 +57,18 @@ __all__ = [
 ]
 
 CHANGE_SLACK_MS = 2000
-TIMEOUT_SECONDS_COARSE = 1.0  # waits at least so long end up to LATE_STEP_SECONDS late
+TIMEOUT_SECONDS_COARSE = 1.0  # timeouts of at least this length may fire LATE_STEP_SECONDS late
 LATE_STEP_SECONDS = 0.1
-LATE_MS_MAX = 5000  # a member among several that has had no turn for so long is not to be trusted with a quorum
+LATE_MS_MAX = 5000  # with several voters, a member that has had no turn for this long reports no quorum
 
 
 class Member:
-    """One member. `store` is the main thread's view; it may trail the log by an instant (`read_barrier`)."""
+    """Runs one member. `store` is the main thread's copy, and may briefly lag the log (see `read_barrier`)."""
 
     def __init__(
         self, settings: RaftSettings, peers: Sequence[Peer], tls: TlsSource, system: System | None = None
     ) -> None:
-        """`peers`: where other members are, as far as the daemon knows; this one may be among them.
+        """Takes the members' known addresses as `peers`, which may include this member.
 
         A host that is to vote starts as a learner, which never campaigns, and gets its vote from the leader
         (`add_voter` there). Only the first member of a new cluster has `settings.bootstrap`.
@@ -86,7 +86,7 @@ class Member:
     # ---- running ------------------------------------------------------------------------------
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Takes part until cancelled, then stops cleanly; reports started when `store` is loaded.
+        """Runs consensus until cancelled, then stops cleanly. Reports started once `store` is loaded.
 
         A fault does not raise: it is in `status().error`, and requests raise Unavailable.
         """
@@ -120,14 +120,16 @@ class Member:
     # ---- writing and reading ------------------------------------------------------------------
 
     async def propose(self, transaction: Transaction, timeout_s: float = 10.0) -> TransactionResult:
-        """Commits a transaction; only on the leader. Returns when `store` shows it.
+        """Commits a transaction on the leader, and returns once `store` reflects it.
 
-        A result that is not OK changed nothing. NotLeader and Unavailable: nothing was changed either.
-        Ambiguous: unknown, retry with the same request id.
+        Nothing was changed if the result is not OK, or if it raises NotLeader or Unavailable. After Ambiguous the
+        outcome is unknown: retry with the same request id.
         """
-        early = too_early(self.store, transaction)
-        if early:
-            return TransactionResult(code=TransactionResult.INVALID, revision=self.store.revision, message=early)
+        level_problem = too_early(self.store, transaction)
+        if level_problem:
+            return TransactionResult(
+                code=TransactionResult.INVALID, revision=self.store.revision, message=level_problem
+            )
         command = transaction_command(transaction)
         if len(command) > self.settings.transaction_bytes_max:
             return TransactionResult(
@@ -142,9 +144,9 @@ class Member:
         return outcome
 
     def propose_chain(self, transactions: Sequence[Transaction], timeout_s: float = 10.0) -> list[Proposal]:
-        """Like `propose` for several, of which each depends on those before it (raft/transaction.py); at once.
+        """Submits transactions that each depend on the earlier ones (raft/transaction.py), without waiting.
 
-        Each has its own outcome. `close` every one of them. Unavailable where consensus does not run.
+        Each proposal has its own outcome and must be closed. Raises Unavailable if consensus is not running.
         """
         if not transactions:
             return []
@@ -154,9 +156,9 @@ class Member:
         return [Proposal(ticket, self._waiting) for ticket in tickets]
 
     async def read_barrier(self, timeout_s: float = 10.0) -> None:
-        """Returns when `store` holds all that was committed before the call; only on the leader.
+        """Waits until `store` reflects everything that was committed before the call.
 
-        NotLeader, or Unavailable where no majority confirms the leadership in time.
+        Raises NotLeader, or Unavailable if no majority confirms the leadership in time.
         """
         late = Unavailable(f"no majority of the voters confirmed within {timeout_s:g} s that this host leads")
         await self._ask(ReadBarrier, timeout_s, late)
@@ -164,37 +166,37 @@ class Member:
     # ---- who votes ----------------------------------------------------------------------------
 
     async def add_voter(self, peer: Peer) -> None:
-        """Gives a running learner a vote, after it has caught up. Also for a voter's new address.
+        """Promotes a running learner once it has caught up, or updates a voter's address.
 
-        NotLeader; Refused where it cannot be reached or another change is under way; Ambiguous.
+        Raises NotLeader, Ambiguous, or Refused if the peer is unreachable or another change is in progress.
         """
         await self._change(lambda ticket: AddVoter(ticket, peer), CATCH_UP_MS_MAX)
 
     async def remove_voter(self, node_id: str) -> None:
-        """Takes a vote. NotLeader; Refused for the leader itself or where no majority would be up."""
+        """Removes a voter. Raises NotLeader, or Refused for the leader itself or if no majority would be up."""
         await self._change(lambda ticket: RemoveVoter(ticket, node_id), CATCH_UP_MS_MAX)
 
     async def follow(self, peer: Peer, wanted: bool) -> None:
-        """Sends a member without a vote the log, so that it learns what is true now, or stops that. NotLeader."""
+        """Starts or stops replicating to a non-voter, so that it learns the current state. Raises NotLeader."""
         await self._change(lambda ticket: Follow(ticket, peer, wanted), 0)
 
     async def transfer_leadership(self, node_id: str) -> None:
-        """Lets another voter lead; returns when this one does not any more. NotLeader, Refused."""
+        """Asks another voter to lead, and waits until this one has stepped down. Raises NotLeader or Refused."""
         await self._change(lambda ticket: HandOver(ticket, node_id), HAND_OVER_MS_MAX)
 
     def update_peer_address(self, peer: Peer) -> None:
-        """Where a member is now. Tell of every node that may vote: strangers' connections are refused."""
+        """Records a member's address. Call it for every possible voter, because unknown nodes cannot connect."""
         self._peers = [known for known in self._peers if known.node_id != peer.node_id] + [peer]
         if self._worker is not None and peer.node_id != self.settings.node_id:
             self._worker.set_address(peer)
 
     def moved(self, address: str) -> None:
-        """The others reach this member at another address now: it connects to them anew, and they follow."""
+        """Sets this member's new address, and announces it by reconnecting to the others."""
         if self._worker is not None:
             self._worker.moved(address)
 
     def forget_peer(self, node_id: str) -> None:
-        """It was removed from the cluster: what it says is not heard any more, unless the log gives it a vote."""
+        """Stops accepting messages from a removed node, unless the log still gives it a vote."""
         self._peers = [known for known in self._peers if known.node_id != node_id]
         if self._worker is not None:
             self._worker.forget_peer(node_id)
@@ -202,10 +204,10 @@ class Member:
     # ---- status -------------------------------------------------------------------------------
 
     def status(self) -> RaftStatus:
-        """This member now."""
         if self._worker is None:
             return RaftStatus()
-        seen, now = self._worker.seen, clock.monotonic_s()
+        seen = self._worker.seen
+        now = clock.monotonic_s()
         stuck = len(seen.voters) > 1 and now - seen.at > LATE_MS_MAX / 1000
         return RaftStatus(
             role=seen.role,
@@ -217,12 +219,12 @@ class Member:
             voters=seen.voters,
             peers=tuple(
                 PeerStatus(
-                    one.node_id,
-                    int((now - one.heard_at) * 1000) if one.heard_at else -1,
-                    one.lag_entries,
-                    one.connected,
+                    peer.node_id,
+                    int((now - peer.heard_at) * 1000) if peer.heard_at else -1,
+                    peer.lag_entries,
+                    peer.connected,
                 )
-                for one in seen.peers
+                for peer in seen.peers
             ),
             last_leader_heard=seen.leader_heard_at,
             lost_logs=seen.lost_logs,
@@ -232,15 +234,15 @@ class Member:
         )
 
     def stalled_s(self) -> float:
-        """Since the last turn of consensus; 0 where none is due: after a fault, or without other voters."""
+        """Returns the seconds since the last turn, or 0 if none is due (after a fault, or without other voters)."""
         if self._worker is None or len((seen := self._worker.seen).voters) <= 1:
             return 0.0
         return clock.monotonic_s() - seen.at
 
     def role_changes(self) -> AsyncIterator[RaftStatus]:
-        """The status now and after every change of role, term, leader, quorum, voters or error.
+        """Yields the current status, and again whenever the role, term, leader, quorum, voters or error change.
 
-        Who reads slowly sees only the newest. Never ends by itself; may be left at any time.
+        A slow reader sees only the newest status. The iterator never ends, and needs no cleanup.
         """
         return _RoleChanges(self.status, self._told)
 
@@ -258,7 +260,7 @@ class Member:
             self._send(make(ticket))
             if timeout_s >= TIMEOUT_SECONDS_COARSE:
                 await ticket.answered.wait()
-            elif timeout_s > 0:  # else it is asked for, and nobody waits
+            elif timeout_s > 0:  # with a zero timeout, submit without waiting
                 with trio.move_on_after(timeout_s):
                     await ticket.answered.wait()
         finally:
@@ -281,12 +283,12 @@ class Member:
         return tickets
 
     def _send(self, request: Asked) -> None:
-        assert self._worker is not None  # `_tickets` has seen it in this same step
+        assert self._worker is not None  # `_tickets` has just checked it, with no checkpoint since
         self._worker.requests.append(request)
         self._worker.wake()
 
     async def _end_late(self) -> None:
-        """Ends long waits that are over, all together: a timer for each request would cost as much as all else here."""
+        """Expires long timeouts in batches, because a timer per request would double the cost of a request here."""
         while True:
             while not self._waiting:
                 await self._asked.park()
@@ -308,20 +310,21 @@ class Member:
 
 
 class Proposal:
-    """A transaction on its way (`Member.propose_chain`)."""
+    """Tracks a transaction submitted by `Member.propose_chain`."""
 
     def __init__(self, ticket: Ticket, waiting: set[Ticket]) -> None:
-        self._ticket, self._waiting = ticket, waiting
+        self._ticket = ticket
+        self._waiting = waiting
 
     async def result(self) -> TransactionResult:
-        """As `Member.propose`: the result, or NotLeader, Unavailable, Ambiguous."""
+        """Waits for the result. Raises NotLeader, Unavailable or Ambiguous, like `Member.propose`."""
         await self._ticket.answered.wait()
         outcome = _served(self._ticket)
         assert isinstance(outcome, TransactionResult)
         return outcome
 
     def close(self) -> None:
-        """Nobody waits for it any more; safe to repeat."""
+        """Stops tracking the proposal. Safe to repeat."""
         self._waiting.discard(self._ticket)
 
 
@@ -333,7 +336,8 @@ def _served(ticket: Ticket) -> TransactionResult | None:
 
 class _RoleChanges:
     def __init__(self, status: Callable[[], RaftStatus], told: trio.lowlevel.ParkingLot) -> None:
-        self._status, self._told = status, told
+        self._status = status
+        self._told = told
         self._shown: tuple[object, ...] | None = None
 
     def __aiter__(self) -> _RoleChanges:

@@ -1,6 +1,6 @@
-"""What members say to each other, as values. The sender is known from the connection, never from these.
+"""Defines the messages between members. The connection identifies the sender, never the message.
 
-`term` is the sender's term, except in a rehearsal (the term that an election would have) and its answers.
+`term` is the sender's term. In a pre-vote ("rehearsal") and its replies, it is the term that the election would have.
 """
 
 from __future__ import annotations
@@ -12,19 +12,19 @@ from raft.entry import Entry
 
 @dataclass(frozen=True, slots=True)
 class VoteRequest:
-    """`rehearsal`: would you vote for me? `handed_over`: the leader itself wants this election."""
+    """Requests a vote, or a pre-vote if `rehearsal` is set. `handed_over`: the leader asked for this election."""
 
     term: int
     last_log_index: int
     last_log_term: int
     rehearsal: bool = False
     handed_over: bool = False
-    log_id: int = 0  # the receiver's log that has a vote; 0: any
+    log_id: int = 0  # the receiver's log to which its vote is tied; 0 matches any
 
 
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """Given; a refusal is silence."""
+    """Grants a vote. There is no message for a refusal."""
 
     term: int
     rehearsal: bool = False
@@ -32,7 +32,7 @@ class Vote:
 
 @dataclass(frozen=True, slots=True)
 class Append:
-    """Entries that follow (previous_index, previous_term); without any it is a heartbeat."""
+    """Carries the entries after (previous_index, previous_term). Without entries it is a heartbeat."""
 
     term: int
     previous_index: int
@@ -44,33 +44,33 @@ class Append:
 
 @dataclass(frozen=True, slots=True)
 class AppendReply:
-    """`success`: everything before `next_index` equals the leader's log and is durable."""
+    """Answers an Append. On `success`, all entries before `next_index` match the leader's and are durable."""
 
     term: int
     next_index: int
     success: bool
     reset: bool
     round: int = 0
-    log_id: int = 0  # the sender's; 0: of software that has none
+    log_id: int = 0  # the sender's; 0 from builds without log ids
 
 
 @dataclass(frozen=True, slots=True)
 class TakeOver:
-    """The leader asks the receiver to begin an election at once."""
+    """Asks the receiver, on the leader's behalf, to start an election at once."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class StaleTerm:
-    """The receiver spoke with a term older than `term`."""
+    """Tells the receiver that its term is older than `term`."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """A piece of the stream of raft/snapshot.py."""
+    """Carries one chunk of a snapshot stream (raft/snapshot.py)."""
 
     term: int
     snapshot_index: int
@@ -83,7 +83,7 @@ class SnapshotChunk:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotReply:
-    """The receiver lacks the stream from `offset_bytes` on."""
+    """Requests the snapshot stream from `offset_bytes` on."""
 
     term: int
     snapshot_index: int

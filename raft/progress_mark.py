@@ -1,9 +1,9 @@
-"""How far a member's log had come, noted beside its database: the only evidence of writes that have vanished whole.
+"""Records the log's progress in a separate file, to detect writes that have vanished without a trace.
 
-A write-ahead log that is cut off or deleted, and an old copy of the database, leave a state in which every checksum
-holds. With it, the member would vote and confirm under its old log id, though it has forgotten votes and entries.
+A truncated or deleted write-ahead log, or an old copy of the database, passes every checksum. The member would then
+vote and acknowledge under its old log id, although it has forgotten votes and entries.
 
-The mark is a lower bound. It is written after the database and is not synced, so it can trail or be unreadable, and is
+The mark is a lower bound. It is written after the database and is not synced, so it may lag or be unreadable, but is
 never ahead.
 """
 
@@ -20,7 +20,7 @@ from raft.errors import StateDamaged
 from raft.journal import Journal
 
 SUFFIX = "-mark"
-INTERVAL_S = 0.5  # between writes within a term; the turn that writes the tables follows the last change later
+INTERVAL_S = 0.5  # between writes within a term; shorter than the table flush delay, so that turn updates the mark
 _MARK = struct.Struct(">QQQI")  # log id, term, committed index, checksum
 
 
@@ -31,7 +31,7 @@ class ProgressMark:
         self._due_s = -math.inf
 
     def check(self, journal: Journal) -> None:
-        """Of a log that was just loaded. Raises StateDamaged where it is behind its own mark."""
+        """Raises StateDamaged if a freshly loaded log is behind its own mark."""
         try:
             log_id, term, index, crc = _MARK.unpack_from(self._path.read_bytes())
         except (OSError, struct.error):
@@ -44,15 +44,16 @@ class ProgressMark:
             )
 
     def note(self, journal: Journal, now_s: float) -> None:
-        """Between turns."""
+        """Updates the mark if that is due. Call it between turns."""
         term = journal.getCurrentTerm()
         if journal.promises_dirty or (now_s < self._due_s and term == self._noted[1]):
             return
         mark = journal.log_id, term, min(journal.getRaftCommitIndex(), journal.durable_index)
         if mark == self._noted:
             return
-        self._noted, self._due_s = mark, now_s + INTERVAL_S
-        with contextlib.suppress(OSError):  # it trails then
+        self._noted = mark
+        self._due_s = now_s + INTERVAL_S
+        with contextlib.suppress(OSError):  # the mark is allowed to lag
             descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
                 os.write(descriptor, _MARK.pack(*mark, checksum(*mark)))

@@ -1,7 +1,7 @@
-"""Calls a function when a descriptor is readable, without a trio task being woken for it.
+"""Calls a function when a descriptor is readable, without waking a trio task.
 
-A write passes five such waits on three members. Through trio each costs a system call to arm the descriptor again and a
-pass of the scheduler. So while writes follow each other the raft thread waits here, and lets trio run in between.
+A write involves five such waits on three members. In trio, each costs a system call to rearm the descriptor and a
+scheduler pass. So during a burst of writes the Raft thread waits here, and yields to trio periodically.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ STAY_SECONDS_MAX = 0.02  # until trio's other tasks run again
 
 
 class Bell:
-    """A descriptor that another thread makes readable."""
+    """Lets one thread wake another through an eventfd."""
 
     def __init__(self) -> None:
         self._descriptor = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        weakref.finalize(self, os.close, self._descriptor)  # not before: it may be rung after its listener has ended
+        weakref.finalize(self, os.close, self._descriptor)  # no earlier: it may be rung after its listener has ended
 
     def fileno(self) -> int:
         return self._descriptor
@@ -36,7 +36,7 @@ class Bell:
 
 
 class Readiness:
-    """Belongs to one trio loop; `run` it, and `close` it when nobody waits any more."""
+    """Dispatches readable descriptors in one trio loop. Start `run`, and call `close` once nobody waits."""
 
     def __init__(self) -> None:
         self._epoll = select.epoll()
@@ -74,10 +74,14 @@ class Readiness:
             raise errors.pop()
 
     async def run(self, stay_until: Callable[[], float]) -> None:
-        """Until cancelled. `stay_until`: until when, by clock.monotonic_s(), more is expected and no timer is due."""
+        """Dispatches until cancelled.
+
+        `stay_until` returns the time (clock.monotonic_s) until which more input is expected and no timer is due.
+        """
         while True:
             await trio.lowlevel.wait_readable(self._epoll)
-            latest, wait = clock.monotonic_s() + STAY_SECONDS_MAX, 0.0
+            latest = clock.monotonic_s() + STAY_SECONDS_MAX
+            wait = 0.0
             while wait >= 0:
                 for descriptor, _ in self._epoll.poll(wait, len(self._calls) + 1):
                     self._calls[descriptor]()

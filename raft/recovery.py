@@ -1,14 +1,13 @@
-"""A member's state while the member does not run: read it for a plan, or begin anew with it as the only voter.
+"""Reads a member's state from disk, or restarts its log with that member as the only voter.
 
-Both disasters end the same way. After a majority was lost for good (`fairway raft recover`), or from a backup
-(`fairway cluster restore`), a state is written as the base of a new log whose only voter is this member:
+After the permanent loss of a majority (`fairway raft recover`) or from a backup (`fairway cluster restore`), a state
+becomes the base of a new log:
 
-- its index is at least the time in milliseconds, so that it is above every index that lost members may have
-  reached, and revisions never go back, whatever hosts were told by them (a cluster would have to commit a
-  thousand entries a second all its life to get there by itself);
-- its term is at least the time in seconds, above every term of theirs for the same reason. So a lost member
-  that turns up again follows the new leader, takes its snapshot, and cannot depose it. What it had committed
-  beyond this state is gone. The same holds among several disasters of one cluster.
+- Its index is at least the Unix time in milliseconds. That exceeds any index that lost members reached, so hosts never
+  see revisions go back. A cluster would have to commit a thousand entries per second all its life to get there.
+- Its term is at least the Unix time in seconds, which likewise exceeds their terms. A lost member that returns
+  therefore follows the new leader and installs its snapshot instead of deposing it. Whatever it had committed beyond
+  this state is lost. The same holds across repeated recoveries.
 """
 
 from __future__ import annotations
@@ -33,17 +32,16 @@ from raft.store import Store
 from raft.transaction import TRANSACTION_FORMAT
 from raft.wal_check import check_wal
 
-INDEX_STEP = 1_000_000  # at least, above what is known; for a clock that is wrong
+INDEX_STEP = 1_000_000  # minimum increase over the known index, in case the clock is wrong
 TERM_STEP = 1_000
 
 
 @dataclass(frozen=True)
 class StoredMember:
-    """What a member has on disk; `store` with every entry of its log applied, committed or not.
+    """Holds a member's state from disk. `store` has every log entry applied, committed or not.
 
-    Uncommitted entries are kept: one of them may have been committed by members that are lost now, and
-    acknowledged to a client. That nothing acknowledged which this member holds is lost weighs more than
-    that nothing unacknowledged happens.
+    An uncommitted entry may have been committed by the lost members and acknowledged to a client. Keeping acknowledged
+    writes matters more than excluding unacknowledged ones.
     """
 
     store: Store
@@ -54,12 +52,12 @@ class StoredMember:
 
     @property
     def unconfirmed_entries(self) -> int:
-        """Entries that this member does not know to be committed."""
+        """Returns the number of entries that this member does not know to be committed."""
         return self.last_index - self.commit_index
 
 
 def read_member(state_folder: Path) -> StoredMember:
-    """Reads a copy, so the member may run. MemberFault where its state is damaged or missing."""
+    """Reads the state from a copy, so the member may be running. Raises MemberFault if it is damaged or missing."""
     path = state_folder / FILE_NAME
     check_wal(path)
     memory = open_database(":memory:")
@@ -77,7 +75,7 @@ def read_member(state_folder: Path) -> StoredMember:
 
 
 def keep_copy(state_folder: Path, into: Path) -> None:
-    """Copies the member's file as it is now to the folder `into`. MemberFault; OSError."""
+    """Copies the member's database into a new folder. Raises MemberFault or OSError."""
     into.mkdir(mode=0o700, parents=True)
     try:
         source = sqlite3.connect(f"{(state_folder / FILE_NAME).absolute().as_uri()}?mode=ro", uri=True)
@@ -94,15 +92,16 @@ def keep_copy(state_folder: Path, into: Path) -> None:
 
 
 def begin_anew(state_folder: Path, me: Peer, store: Store, last_index: int, term: int, now_unix_ms: int) -> None:
-    """Makes `store` the base of a new log in which `me` alone votes; in one transaction, so all or nothing.
+    """Atomically makes `store` the base of a new log whose only voter is `me`.
 
-    `last_index`, `term`: the highest that are known of the log which the state comes from. No member may
-    run in `state_folder`. MemberFault where it cannot be written.
+    `last_index` and `term` are the highest known values of the old log. No member may be running in `state_folder`.
+    Raises MemberFault if the write fails.
     """
     index = max(last_index + INDEX_STEP, store.revision + INDEX_STEP, now_unix_ms)
     database = open_database(state_folder / FILE_NAME)
     try:
-        state_file, journal = StateFile(database), Journal(database)
+        state_file = StateFile(database)
+        journal = Journal(database)
         me = replace(me, log_id=journal.log_id)
         term = max(term + TERM_STEP, journal.getCurrentTerm() + TERM_STEP, now_unix_ms // 1000)
         journal.setCurrentTerm(term, me.node_id)
@@ -142,7 +141,7 @@ def _apply(store: Store, command: bytes, index: int) -> None:
     try:
         transaction = Transaction.FromString(command[1:])
     except DecodeError:
-        return  # as every member passes over it (raft/driver.py)
+        return  # every member skips such an entry (raft/driver.py)
     if transaction.format > TRANSACTION_FORMAT:
         raise MemberFault(f"log entry {index} is of a newer version: start the newer software")
     require(FEATURE_LEVEL, transaction.feature_level)

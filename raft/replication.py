@@ -1,9 +1,10 @@
-"""Sending the log to the other members: batches within a window, or a snapshot to who is too far behind.
+"""Replicates a leader's log in windowed batches, or sends a snapshot to a member that is too far behind.
 
-Takes the place of PySyncObj's own sending (raft/algorithm.py says why). Only a leader uses it.
+This replaces PySyncObj's replication; raft/algorithm.py says why.
 
-A commit needs only a majority. So new entries go at once to the voters that answer first, and to the others with the
-next notice or heartbeat, a few milliseconds later and together. One that falls behind loses its place to another.
+A commit needs only a majority, so new entries go immediately only to the fastest voters. The others get them in one
+batch a few milliseconds later, with the next commit notice or heartbeat. A voter that falls behind loses its place to
+another.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from raft.snapshot import Outgoing, Snapshot
 
 @dataclass
 class _Progress:
-    """What is on its way to one member."""
+    """Tracks the messages in flight to one member."""
 
     sent: deque[tuple[int, int]] = field(default_factory=deque)  # (last index, bytes) of each message
     sent_bytes: int = 0
@@ -34,7 +35,7 @@ class _Progress:
 
 
 class Replication:
-    """A leader's sending side. `take_snapshot` returns the state as of the last applied entry."""
+    """Sends a leader's log. `take_snapshot` returns the state as of the last applied entry."""
 
     def __init__(
         self,
@@ -51,23 +52,23 @@ class Replication:
         self._take_snapshot = take_snapshot
         self._progress: dict[str, _Progress] = {}
         self._members: tuple[str, ...] = ()
-        self._voters: list[str] = []  # the other ones; who has acknowledged most comes first
+        self._voters: list[str] = []  # the other voters, highest match index first
         self._for_all = 0  # entries up to this index go to every member
         self.round = 1  # stamped on every message; the answer to a newer one proves leadership since then
 
     def set_members(self, members: Iterable[str], voters: Container[str]) -> None:
-        """All other members, with a vote or without."""
+        """Sets the other members, both voters and learners."""
         self._members = tuple(sorted(members))
         self._voters = [member for member in self._members if member in voters]
         for gone in set(self._progress) - set(self._members):
             del self._progress[gone]
 
     def restart(self) -> None:
-        """Leadership begins: nothing is on its way."""
+        """Resets all progress when this member becomes leader."""
         self._progress.clear()
 
     def forget_sent(self, member: str) -> None:
-        """The connection to a member was lost and with it all that was on its way."""
+        """Rewinds a member's progress after its connection lost the messages in flight."""
         self._progress.pop(member, None)
         if member in self._members:
             self._algorithm.set_next_index(
@@ -75,11 +76,11 @@ class Replication:
             )
 
     def round_of(self, member: str) -> int:
-        """The newest round that a member answered."""
+        """Returns the newest round that a member answered."""
         return self._of(member).round
 
     def replied(self, member: str, round_: int, reset: bool, next_index: int) -> None:
-        """A member answered an Append; PySyncObj has moved its indexes already."""
+        """Handles a reply to an Append. PySyncObj has already updated the member's indexes."""
         progress = self._of(member)
         progress.round = max(progress.round, round_)
         if reset:
@@ -95,12 +96,12 @@ class Replication:
             progress.snapshot = None
             self._algorithm.set_next_index(member, matched + 1)
         elif progress.sent:
-            # PySyncObj went back to what is acknowledged: it would send again what is on its way, and with a full
-            # window ask for ever about an entry that the member has.
+            # PySyncObj has rewound to the last acknowledged entry. That would resend the entries in flight or, with a
+            # full window, keep probing an entry that the member already has.
             self._algorithm.set_next_index(member, progress.sent[-1][0] + 1)
 
     def snapshot_replied(self, member: str, reply: SnapshotReply, now: float) -> None:
-        """A member asks for the next piece of a snapshot, or for the first again."""
+        """Sends the next snapshot chunk, or starts over if the member asks for the first."""
         progress = self._of(member)
         progress.round = max(progress.round, reply.round)
         if progress.snapshot is None or progress.snapshot.index != reply.snapshot_index:
@@ -109,7 +110,7 @@ class Replication:
             self._send_piece(member, progress, now)
         elif reply.offset_bytes == 0 < progress.snapshot.piece.offset_bytes:
             self._begin_snapshot(member, progress, now)  # the receiver has lost what it had
-        # Anything else is a late answer; where one is missing the timer begins again.
+        # Anything else is a late reply. If a reply is lost, the resend timer restarts the snapshot.
 
     def send_new(self, now: float) -> None:
         """Sends what members lack, as far as their windows allow."""
@@ -117,7 +118,7 @@ class Replication:
             self._send_entries(member, now)
 
     def send_heartbeats(self, now: float, news_only: bool = False) -> None:
-        """Every member gets a message; with `news_only` those that lack entries or the commit index."""
+        """Sends to every connected member, or with `news_only` to those that lack entries or the commit index."""
         for member in self._members:
             if not self._algorithm.is_connected(member):
                 continue
@@ -132,12 +133,13 @@ class Replication:
         self._for_all = self._journal.last_index
 
     def unsent(self) -> bool:
-        """Whether `send_new` has anything left to send."""
+        """Returns whether `send_new` has anything left to send."""
         return bool(self._due())
 
     def in_step(self, since: float) -> bool:
-        """Whether every connected member has the whole log, and has answered since then."""
-        algorithm, last = self._algorithm, self._journal.last_index
+        """Returns whether every connected member has the whole log, and has answered since then."""
+        algorithm = self._algorithm
+        last = self._journal.last_index
         return all(
             algorithm.match_index(member) == last and algorithm.heard_at(member) >= since
             for member in self._members
@@ -145,12 +147,13 @@ class Replication:
         )
 
     def notice_needed(self) -> bool:
-        """Whether a connected member was not offered the newest entries, or not told the commit index."""
+        """Returns whether a connected member was not offered the newest entries, or not told the commit index."""
         return any(map(self._has_news, filter(self._algorithm.is_connected, self._members)))
 
     def _due(self) -> list[str]:
-        """Who is to be sent entries now."""
-        algorithm, last = self._algorithm, self._journal.last_index
+        """Returns the members that should be sent entries now."""
+        algorithm = self._algorithm
+        last = self._journal.last_index
         lacking = [member for member in self._members if algorithm.next_index(member) <= last]
         if not lacking:
             return lacking
@@ -175,7 +178,8 @@ class Replication:
         progress.sent_bytes = progress.sent_entries = 0
 
     def _send_entries(self, member: str, now: float) -> bool:
-        progress, sent = self._of(member), False
+        progress = self._of(member)
+        sent = False
         if progress.snapshot is not None:
             return False
         while (
@@ -243,5 +247,5 @@ class Replication:
         if now - progress.snapshot_sent_at > self._settings.snapshot_resend_ms / 1000:
             self._begin_snapshot(member, progress, now)
             return
-        # The base is committed, so comparing with it can never send the receiver astray.
+        # The base is committed, so comparing with it is always safe for the receiver.
         self._send_append(member, progress, self._journal.first_index, ())

@@ -1,6 +1,6 @@
-"""What the daemon asks of a member, and the changes of the membership that take more than one turn.
+"""Defines the daemon's requests to a member, and runs membership changes that take several turns.
 
-A request carries a ticket, any object of the asker's; the answer goes to the ticket.
+Each request carries a ticket: an object of the caller's choice that is returned with the answer.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ CATCH_UP_ENTRIES = 64  # a learner this close to the end of the log gets its vot
 CATCH_UP_MS_MAX = 30_000
 HAND_OVER_MS_MAX = 5_000
 HAND_OVER_REPEAT_MS = 500
-ANSWER_MS_MAX = 1_000  # an answer that took longer says too little of now: everybody is asked again
-STEP_MS = 50  # how often a change in progress is looked at when nothing else happens
+ANSWER_MS_MAX = 1_000  # slower replies are stale, so all members are asked again
+STEP_MS = 50  # polling interval of a change in progress
 
 Outcome = TransactionResult | None | NotServed
 Answer = tuple[object, Outcome]
@@ -29,7 +29,7 @@ Answer = tuple[object, Outcome]
 
 @dataclass(slots=True)
 class Propose:
-    """Append a transaction's command (raft/entry.py)."""
+    """Asks to append a transaction's command (raft/entry.py)."""
 
     ticket: object
     command: bytes
@@ -40,29 +40,29 @@ class Propose:
 
 @dataclass(frozen=True)
 class ProposeChain:
-    """Append transactions of which each depends on those before it (raft/transaction.py); a ticket for each.
+    """Asks to append transactions that each depend on the earlier ones (raft/transaction.py), with one ticket each.
 
-    What a transaction expects of those before it is only known when they have their places in the log.
+    The versions that a transaction expects are known only once the earlier ones have log indexes.
     """
 
     tickets: tuple[object, ...]
     transactions: tuple[Transaction, ...]
 
     def command_after(self, indexes: Sequence[int]) -> bytes:
-        """The next command, where those before it have got these places in the log."""
+        """Returns the next command, given the log indexes of the earlier ones."""
         return transaction_command(resolved(self.transactions[len(indexes)], indexes))
 
 
 @dataclass(frozen=True)
 class ReadBarrier:
-    """Answer when everything committed until now is applied, leadership confirmed since."""
+    """Asks for an answer once leadership is confirmed and everything committed so far is applied."""
 
     ticket: object
 
 
 @dataclass(frozen=True)
 class AddVoter:
-    """Give a member a vote, after it has caught up with the log."""
+    """Asks to give a member a vote, after it has caught up with the log."""
 
     ticket: object
     peer: Peer
@@ -70,7 +70,7 @@ class AddVoter:
 
 @dataclass(frozen=True)
 class RemoveVoter:
-    """Take a member's vote."""
+    """Asks to remove a voter."""
 
     ticket: object
     node_id: str
@@ -78,7 +78,7 @@ class RemoveVoter:
 
 @dataclass(frozen=True)
 class HandOver:
-    """Let another voter lead."""
+    """Asks to let another voter lead."""
 
     ticket: object
     node_id: str
@@ -86,10 +86,9 @@ class HandOver:
 
 @dataclass(frozen=True)
 class Follow:
-    """Send this leader's log to a member without a vote, or (`wanted` False) no longer.
+    """Asks the leader to start or stop replicating to a non-voter.
 
-    A member that lost its vote while it was away learns that way that it has none; one that was dropped when
-    the cluster was recovered without it learns what the state is now.
+    This is how a member learns that it lost its vote while it was away, or that the cluster was recovered without it.
     """
 
     ticket: object
@@ -103,7 +102,7 @@ Change = AddVoter | RemoveVoter | HandOver
 
 
 class Changes:
-    """At most one change of the membership or of the leadership at a time."""
+    """Runs one membership or leadership change at a time."""
 
     def __init__(self, consensus: Consensus, journal: Journal) -> None:
         self._consensus = consensus
@@ -112,19 +111,19 @@ class Changes:
         self._deadline = 0.0
         self._again_at = 0.0
         self._index = 0  # of the entry that must commit; 0: not appended yet
-        self._round = 0  # whoever answered it was there since the change became possible; 0: not asked yet
+        self._round = 0  # a reply to this round proves that the sender is up; 0: not sent yet
         self._round_until = 0.0
 
     @property
     def handing_over(self) -> bool:
-        """While the leadership moves nothing new is appended, or the target would never catch up."""
+        """Returns whether leadership is being transferred. Appends pause then, so that the target can catch up."""
         return isinstance(self._change, HandOver)
 
     def wake_at(self, now: float) -> float:
         return now + STEP_MS / 1000 if self._change is not None else float("inf")
 
     def follow(self, request: Follow) -> Answer:
-        """Carries it out at once, unless the member is about to get its vote."""
+        """Applies the request at once, unless the member is a voter or about to become one."""
         consensus = self._consensus
         if not consensus.leads:
             return request.ticket, NotLeader(consensus.algorithm.leader_id())
@@ -136,13 +135,16 @@ class Changes:
         return request.ticket, None
 
     def start(self, change: Change, now: float) -> Answer | None:
-        """Begins a change; the answer if there is one already."""
+        """Starts a change. Returns its answer if it is refused or has nothing to do."""
         refused = self._refusal(change, now)
         if refused is not None:
             return change.ticket, refused
         if self._is_done(change):
             return change.ticket, None
-        self._change, self._index, self._round, self._again_at = change, 0, 0, now
+        self._change = change
+        self._index = 0
+        self._round = 0
+        self._again_at = now
         limit = HAND_OVER_MS_MAX if isinstance(change, HandOver) else CATCH_UP_MS_MAX
         self._deadline = now + limit / 1000
         if isinstance(change, AddVoter) and change.peer.node_id not in self._consensus.voters:
@@ -150,7 +152,7 @@ class Changes:
         return None
 
     def step(self, now: float) -> Answer | None:
-        """Goes on with the change in progress; the answer when it has ended."""
+        """Advances the current change, and returns its answer once it has ended."""
         change = self._change
         if change is None:
             return None
@@ -176,7 +178,8 @@ class Changes:
     # ---- conditions ---------------------------------------------------------------------------
 
     def _refusal(self, change: Change, now: float) -> NotServed | None:
-        consensus, me = self._consensus, self._me
+        consensus = self._consensus
+        me = self._me
         if not consensus.leads:
             return NotLeader(consensus.algorithm.leader_id())
         if self._change is not None:
@@ -191,12 +194,12 @@ class Changes:
         """Refuses a removal that would leave no majority up. One that waits is checked again, as it blocks others."""
         if not isinstance(change, RemoveVoter) or change.node_id not in self._consensus.voters:
             return None
-        left = self._consensus.voters - {change.node_id}
-        heard = self._heard(left, now)
-        if 2 * len(heard) > len(left):
+        remaining = self._consensus.voters - {change.node_id}
+        heard = self._heard(remaining, now)
+        if 2 * len(heard) > len(remaining):
             return None
         return Refused(
-            f"without {change.node_id} only {len(heard)} of {len(left)} voters would be up, "
+            f"without {change.node_id} only {len(heard)} of {len(remaining)} voters would be up, "
             "which is no majority: bring another voter up first"
         )
 
@@ -208,7 +211,8 @@ class Changes:
         return bool(change.node_id == self._consensus.algorithm.selfNode.id)
 
     def _append_when_possible(self, change: AddVoter | RemoveVoter, now: float) -> None:
-        algorithm, journal = self._consensus.algorithm, self._journal
+        algorithm = self._consensus.algorithm
+        journal = self._journal
         committed = algorithm.commit_index()
         # Raft's single-server changes are safe only one after the other, and after an entry of its own term.
         if committed < algorithm.noop_index() or committed < journal.membership_index:
@@ -217,7 +221,7 @@ class Changes:
             node_id = change.peer.node_id
             log_id = next((peer.log_id for peer in journal.membership if peer.node_id == node_id), None)
             if log_id is None:
-                # Who knows no membership gives no vote: it must have the entry that set it, or a snapshot.
+                # A member cannot vote until it knows a membership, from the entry that set it or from a snapshot.
                 needed = max(journal.last_index - CATCH_UP_ENTRIES, journal.membership_index, journal.first_index)
                 voters = self._consensus.voters | {node_id}
                 if algorithm.match_index(node_id) < needed or not self._answered(voters, {node_id}, now):
@@ -225,22 +229,26 @@ class Changes:
                 log_id = self._consensus.learner_logs.get(node_id, 0)
             added: tuple[Peer, ...] = (replace(change.peer, log_id=log_id),)
         else:
-            node_id, added = change.node_id, ()
+            node_id = change.node_id
+            added = ()
             if not self._answered(self._consensus.voters - {node_id}, set(), now):
                 return
         others = tuple(peer for peer in journal.membership if peer.node_id != node_id)
         self._index = self._consensus.append(membership_command(others + added))
 
     def _answered(self, voters: Collection[str], needed: Collection[str], now: float) -> bool:
-        """Whether a majority of those who are to vote, and all `needed`, answer this leader now with their logs.
+        """Returns whether a majority of the future voters, and all of `needed`, have answered a fresh round.
 
-        Who was heard a while ago, or is only taken for heard as a new leader does, may have lost its log since: the
-        change could then leave voters of whom no majority can ever be had again.
+        A member that answered earlier, or that a new leader merely assumes to be up, may have lost its log since. The
+        change could then leave voters that can never form a majority.
         """
         consensus = self._consensus
         if not self._round or now >= self._round_until:
-            self._round, self._round_until = consensus.new_round(now), now + ANSWER_MS_MAX / 1000
-        answered = {one for one in voters if one == self._me or consensus.replication.round_of(one) >= self._round}
+            self._round = consensus.new_round(now)
+            self._round_until = now + ANSWER_MS_MAX / 1000
+        answered = {
+            voter for voter in voters if voter == self._me or consensus.replication.round_of(voter) >= self._round
+        }
         return 2 * len(answered) > len(voters) and answered.issuperset(needed)
 
     @property
@@ -248,9 +256,9 @@ class Changes:
         return str(self._consensus.algorithm.selfNode.id)
 
     def _heard(self, voters: Collection[str], now: float) -> set[str]:
-        """This leader, and those of `voters` that it heard lately and whose log is the one that has the vote."""
+        """Returns this leader and those `voters` that answered recently and have not lost their log."""
         consensus = self._consensus
-        heard = {one for one in voters if consensus.algorithm.heard_at(one) > now - 1.0}
+        heard = {voter for voter in voters if consensus.algorithm.heard_at(voter) > now - 1.0}
         return (heard - consensus.lost_logs) | {self._me}
 
     def _hand_over(self, change: HandOver, now: float) -> None:

@@ -1,13 +1,12 @@
-"""Room that a member keeps within its own files, so that it can go on writing when its disk is full.
+"""Reserves space within a member's own files, so that it can keep writing when the disk is full.
 
-Space that is given back to the file system goes to whoever writes next, so nothing here is ever given back:
-
-- The write-ahead log is allocated ahead. SQLite deletes it when the last connection closes, so it has a second name,
-  which keeps its blocks and its inode for the next start.
-- The database has free pages, which SQLite uses before it makes the file larger. They come from rows that are written
+Freed space would go to whichever program writes next, so the reserve is never returned to the file system:
+- The write-ahead log is preallocated. SQLite deletes it when the last connection closes, so a hard link keeps its
+  blocks and inode for the next start.
+- The database keeps free pages, which SQLite uses before it grows the file. They come from filler rows that are written
   and then deleted.
 
-A file system that copies on write, such as btrfs or ZFS, needs free space for every write all the same.
+A copy-on-write file system, such as btrfs or ZFS, still needs free space for every write.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ _KEEP_SIZE = 1  # FALLOC_FL_KEEP_SIZE
 
 
 def restore_wal(database: Path) -> None:
-    """Before the database is opened: if it has no write-ahead log, the spare one is emptied and takes its place."""
+    """Empties the spare write-ahead log and links it in, if there is no other. Call it before opening the database."""
     wal, spare = _names(database)
     if wal.exists() or not database.exists():
         return
@@ -47,17 +46,18 @@ def restore_wal(database: Path) -> None:
 
 
 class Reserve:
-    """The reserve of an open database, for the thread that writes it."""
+    """Maintains the reserve of an open database, in the thread that writes it."""
 
     def __init__(self, database: sqlite3.Connection, path: Path) -> None:
-        self._database, self._path = database, path
+        self._database = database
+        self._path = path
         self._due_s = float("-inf")
         self._rows: int | None = None
         self._wal_kept = False
         self._schema_version = 0
 
     def maintain(self, now_s: float) -> None:
-        """Call it often, between transactions. It writes one row at a time, and tries again later what fails."""
+        """Refills the reserve one row at a time, retrying failures later. Call it often, between transactions."""
         if now_s < self._due_s:
             return
         self._due_s = now_s + CHECK_INTERVAL_S
@@ -102,7 +102,7 @@ class Reserve:
             spare.unlink(missing_ok=True)
             spare.hardlink_to(wal)
         libc = ctypes.CDLL(None, use_errno=True)
-        with wal.open("r+b", 0) as file:  # SQLite holds no lock on this file, which closing it would drop
+        with wal.open("r+b", 0) as file:  # closing a file drops its locks, but SQLite holds none on this one
             if libc.fallocate(file.fileno(), _KEEP_SIZE, ctypes.c_int64(0), ctypes.c_int64(WAL_BYTES)):
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 

@@ -1,7 +1,7 @@
-"""The promises that stand between PySyncObj and the cluster's state, by name, each of which tests can take away.
+"""Names the safety rules that Fairway adds to PySyncObj, so that tests can disable them one at a time.
 
-A daemon always keeps all of them. The simulator (raft/simulation) and the scenarios of tests/raft switch one
-off to prove that they would notice its absence; that is the only use of any other set.
+A daemon always enforces all of them. Only the simulator (raft/simulation) and the scenarios in tests/raft disable a
+rule, to prove that they would notice its absence.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ ALL_RULES: Final[Rules] = frozenset(RULES)
 
 
 def all_but(name: str) -> Rules:
-    """Every rule except one; ValueError for one that does not exist."""
+    """Returns every rule except one. Raises ValueError for an unknown name."""
     if name not in RULES:
         raise ValueError(f"there is no guard rule {name!r}; there are: {', '.join(RULES)}")
     return ALL_RULES - {name}

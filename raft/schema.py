@@ -1,4 +1,4 @@
-"""What the store keeps: for each kind of object its table, its indexes and what must be unique.
+"""Declares the table, indexes and unique keys of each kind of stored object.
 
 A secondary index maps an object to the keys under which `Table.by` finds it: a key is one value or a
 tuple, as named below. A unique key is one value or None, which means that this object claims nothing.
@@ -48,7 +48,7 @@ UniqueKeyOf = Callable[[Any], Key | None]
 
 
 class Owner(enum.Enum):
-    """Whose the objects of a kind are, which decides who sees them. Only admins change those of no tenant."""
+    """Says who owns a kind of object, and so who sees it. Only admins change objects that have no tenant."""
 
     TENANT = enum.auto()  # the one in `meta.tenant`
     SHARED = enum.auto()  # the cluster's, and all tenants see them
@@ -58,12 +58,15 @@ class Owner(enum.Enum):
 
 @dataclass(frozen=True)
 class Kind:
-    """One kind of stored object: message class, table's name, index name -> keys, unique name -> key.
+    """Describes one kind of stored object. Its user-facing name is in spec/stored.py.
 
-    `level`: the feature level (raft/features.py) that a transaction which writes it needs. `secret`: fields that leave
-    the voters in no form. `events`: the changes that become events. `for_hosts`: all hosts know all of them, as
-    the item of this name in HostState. `or_cluster`: those that name no tenant are the cluster's. What operators call
-    it: spec/stored.py."""
+    - `indexes`, `unique`: the key functions, by index name.
+    - `level`: the feature level (raft/features.py) needed to write it.
+    - `secret`: the fields that never leave the voters.
+    - `events`: the changes that produce events.
+    - `for_hosts`: the HostState item in which every host receives all objects of this kind.
+    - `or_cluster`: objects without a tenant belong to the cluster.
+    """
 
     message: type[Message]
     table: str
@@ -77,7 +80,7 @@ class Kind:
     or_cluster: bool = False
 
     def owner_with(self, tenant: str) -> Owner:
-        """Of an object that names this tenant."""
+        """Returns the owner of an object that names this tenant."""
         return Owner.CLUSTER if self.or_cluster and not tenant else self.owner
 
 
@@ -86,7 +89,7 @@ def owner_of(stored: Message) -> Owner:
 
 
 def meta_of(stored: Message) -> objects.Meta:
-    """The Meta that every stored object begins with."""
+    """Returns the Meta that every stored object begins with."""
     return stored.meta  # type: ignore[attr-defined, no-any-return]  # a cast is a call, for every object
 
 
@@ -94,7 +97,7 @@ M = TypeVar("M", bound=Message)
 
 
 def without_secrets(stored: M) -> M:
-    """A copy for those who are no voters."""
+    """Returns a copy without the fields that only voters may have."""
     public = type(stored)()
     public.CopyFrom(stored)
     for name in kind_of_message(type(stored)).secret:
@@ -103,7 +106,7 @@ def without_secrets(stored: M) -> M:
 
 
 def kind_of_message(message: type[Message]) -> Kind:
-    """The kind of a message class; TypeError for one that is never stored."""
+    """Returns the kind of a message class. Raises TypeError if that class is not stored."""
     kind = _BY_MESSAGE.get(message)
     if kind is None:
         raise TypeError(f"{message.__name__} is not an object of the store (raft/schema.py)")
@@ -111,7 +114,7 @@ def kind_of_message(message: type[Message]) -> Kind:
 
 
 def kind_of_table(table: str) -> Kind | None:
-    """The kind kept in `table`, or None where no kind is."""
+    """Returns the kind kept in `table`, or None where no kind is."""
     return _BY_TABLE.get(table)
 
 
@@ -120,7 +123,10 @@ def _one(value: str) -> tuple[Key, ...]:
 
 
 def _rests_on(volume: objects.Volume) -> tuple[Key, ...]:
-    """Of a volume with a claim: its host, if placement has nothing to do for it while that host is well; else ""."""
+    """Indexes a claimed volume by its host if it needs no placement work while that host is healthy.
+
+    A volume that does need work gets the empty key.
+    """
     if volume.HasField("search") or volume.HasField("conversion"):
         return ("",)
     if not volume.HasField("claim"):
@@ -342,7 +348,11 @@ KINDS: tuple[Kind, ...] = (
         Region,
         "regions",
         Owner.CLUSTER,
-        unique={"name": _name, "cluster": lambda region: region.cluster_id, "account": lambda each: each.account_id},
+        unique={
+            "name": _name,
+            "cluster": lambda region: region.cluster_id,
+            "account": lambda region: region.account_id,
+        },
         level=SITES_LEVEL,
         secret=("sealed_tickets",),
         events=(CREATED, REMOVED),

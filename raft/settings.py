@@ -1,4 +1,4 @@
-"""Every limit and period of consensus in one place, units last in the names."""
+"""Defines the limits and intervals of consensus. Names end with their units."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from proto.rules.paths import AddressOf, as_given
 
 @dataclass(frozen=True)
 class Peer:
-    """Where another member is reached: node id, IP address or host name, TCP port."""
+    """Identifies a member and its address, which is an IP address or a host name."""
 
     node_id: str
     address: str
     port: int
-    log_id: int = field(default=0, compare=False)  # the log of it that has the vote; 0: any
+    log_id: int = field(default=0, compare=False)  # the log to which its vote is tied; 0 matches any
 
 
 @dataclass(frozen=True)
 class RaftSettings:
-    """Settings of one member. The periods must agree among the members of a cluster."""
+    """Configures one member. All members of a cluster must use the same intervals."""
 
     state_folder: Path  # holds cluster.sqlite; created with mode 0700
     node_id: str
     listen_address: str
     port: int
-    bootstrap: bool = False  # first member of a new cluster; without effect where there is state already
-    advertise_address: str = ""  # where the others reach this member; empty: where they see it come from
-    address_of: AddressOf = as_given  # where this member dials one that has this address; called in its thread
-    feature_level: int = FEATURE_LEVEL  # that this build knows; another number only in tests
+    bootstrap: bool = False  # first member of a new cluster; ignored if state exists
+    advertise_address: str = ""  # where the others reach this member; empty: its source address
+    address_of: AddressOf = as_given  # maps a peer's address to the one to dial; called in the Raft thread
+    feature_level: int = FEATURE_LEVEL  # the highest that this build supports; only tests change it
 
     heartbeat_ms: int = 100
     election_ms_min: int = 1000
@@ -40,13 +40,13 @@ class RaftSettings:
 
     transaction_bytes_max: int = 2 * 1024 * 1024
     proposals_waiting_max: int = 4096
-    gather_ms_max: int = 10  # requests wait for others no longer, and only while earlier ones are under way
+    gather_ms_max: int = 10  # batching delay of requests, used only while earlier ones are in flight
     proposals_turn_max: int = 512  # appended and made durable together
     applied_turn_max: int = 1024  # entries applied in one turn
     append_bytes_max: int = 256 * 1024  # of entries in one message, unless one entry alone is larger
     append_window_bytes: int = 4 * 1024 * 1024  # sent to one peer and not acknowledged yet
     append_window_entries: int = 4096
-    log_entries_kept_max: int = 4096  # after compaction; who is further behind gets a snapshot
+    log_entries_kept_max: int = 4096  # after compaction; a member further behind gets a snapshot
     log_bytes_kept_max: int = 8 * 1024 * 1024
     state_flush_ms: int = 1000  # applied state reaches the tables of the file no later than this
     state_flush_objects: int = 2048
@@ -60,7 +60,7 @@ class RaftSettings:
     connect_ms_max: int = 2000
     reconnect_ms_min: int = 100
     reconnect_ms_max: int = 1000
-    dial_idle_ms_max: int = 30_000  # a connection to somebody without a vote closes after so long unused
+    dial_idle_ms_max: int = 30_000  # idle timeout of a connection to a non-member
     connection_silence_ms_max: int = 5000
     connections_max: int = 64
     newcomers_address_max: int = 8  # connections of one address that have shown no certificate yet
@@ -68,8 +68,11 @@ class RaftSettings:
 
     @property
     def quiet_heartbeat_ms(self) -> float:
-        """While every member has the whole log and answers. Less than the three heartbeats after which a leader whose
-        connection broke counts as gone, and several of them fit into every timeout."""
+        """Returns the heartbeat interval for when every member is caught up and responding.
+
+        It is below the three heartbeats after which a disconnected leader counts as gone, and fits several times into
+        every timeout.
+        """
         longest_ms = min(2.5 * self.heartbeat_ms, self.election_ms_min / 4, self.leader_silence_ms_max / 4)
         return max(longest_ms, self.heartbeat_ms)
 

@@ -1,8 +1,8 @@
-"""A snapshot: the whole store as a stream of checksummed protobuf records, sent in chunks.
+"""Encodes and decodes snapshots: the whole store as a checksummed stream of protobuf records, sent in chunks.
 
-The stream is a header, objects, remembered requests and an end that counts the records; each record is
-preceded by its length (4 bytes, big-endian). The objects are the store's own, which nobody alters, so
-the sender needs no copy of the state and no fork: it serialises a chunk when the receiver asks for it.
+The stream has a header, the objects, the remembered requests and a trailer with the record count. Each record has a
+four-byte, big-endian length prefix. Stored objects are immutable, so the sender needs neither a copy of the state nor a
+fork. It serialises each chunk on request.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _LENGTH = struct.Struct(">I")
 
 @dataclass(frozen=True)
 class Snapshot:
-    """The state after the entry `index` of `term`."""
+    """Holds the state after the entry `index` of `term`."""
 
     index: int
     term: int
@@ -45,7 +45,7 @@ class Snapshot:
 
 @dataclass(frozen=True)
 class Piece:
-    """One chunk of the stream; `sha256` of the whole stream in the last one, else empty."""
+    """Holds one chunk. Only the last has `sha256`, which covers the whole stream."""
 
     offset_bytes: int
     data: bytes
@@ -53,21 +53,22 @@ class Piece:
 
 
 def take(store: Store, index: int, term: int, membership: tuple[Peer, ...]) -> Snapshot:
-    """The store as it is now."""
-    found, requests = store.objects(), store.requests()
+    found = store.objects()
+    requests = store.requests()
     return Snapshot(index, term, store.revision, membership, found, requests, feature_level_of(store))
 
 
 class Outgoing:
-    """The stream of one snapshot on its way to one member; holds one chunk at a time."""
+    """Streams a snapshot to one member, holding one chunk at a time."""
 
     def __init__(self, snapshot: Snapshot, chunk_bytes: int) -> None:
-        self.index, self.term = snapshot.index, snapshot.term
+        self.index = snapshot.index
+        self.term = snapshot.term
         self._pieces = _pieces(snapshot, chunk_bytes)
         self.piece = next(self._pieces)
 
     def advance(self, offset_bytes: int) -> bool:
-        """The receiver wants what begins at `offset_bytes`: True where that is the piece after `piece`."""
+        """Moves to the next chunk if it begins at `offset_bytes`, and returns whether it did."""
         if self.piece.sha256 or offset_bytes != self.piece.offset_bytes + len(self.piece.data):
             return False
         self.piece = next(self._pieces)
@@ -75,12 +76,13 @@ class Outgoing:
 
 
 class Incoming:
-    """The stream of one snapshot as it arrives."""
+    """Assembles a snapshot from incoming chunks."""
 
     def __init__(
         self, index: int, term: int, bytes_max: int, in_order: bool = True, feature_level: int = FEATURE_LEVEL
     ) -> None:
-        self.index, self.term = index, term
+        self.index = index
+        self.term = term
         self._feature_level = feature_level
         self._in_order = in_order
         self._content = bytearray()
@@ -88,11 +90,11 @@ class Incoming:
 
     @property
     def offset_bytes(self) -> int:
-        """What is wanted next."""
+        """Returns the offset of the next expected chunk."""
         return len(self._content)
 
     def add(self, piece: Piece) -> bool:
-        """Takes a chunk if it is due or the first again. ValueError where the stream is too long."""
+        """Accepts the next chunk or a new first one, and returns whether it did. Raises ValueError beyond the limit."""
         if piece.offset_bytes == 0:
             self._content.clear()
         if piece.offset_bytes != len(self._content) and self._in_order:
@@ -103,7 +105,7 @@ class Incoming:
         return True
 
     def finish(self, sha256: bytes) -> Snapshot:
-        """The snapshot; ValueError for anything that is not exactly one, LevelUnknown for one of a newer build."""
+        """Returns the snapshot. Raises ValueError if it is invalid, and LevelUnknown if it is too new."""
         if hashlib.sha256(self._content).digest() != sha256:
             raise ValueError("its checksum differs")
         snapshot = decode(bytes(self._content), self._feature_level)
@@ -113,21 +115,19 @@ class Incoming:
 
 
 def decode(content: bytes, feature_level: int = FEATURE_LEVEL) -> Snapshot:
-    """Reads a whole stream; ValueError for anything that is not exactly one, LevelUnknown."""
+    """Parses a whole stream. Raises ValueError if it is invalid, and LevelUnknown if it is too new."""
     return read_records(_records(content), feature_level)
 
 
 def read_records(records: Iterator[RaftSnapshotRecord], feature_level: int = FEATURE_LEVEL) -> Snapshot:
-    """The snapshot that a stream's records make; ValueError for anything that is not exactly one.
-
-    LevelUnknown where the cluster it comes from uses what this build does not know.
-    """
+    """Builds a snapshot from records. Raises ValueError if they are invalid, and LevelUnknown if they are too new."""
     header = next(records, RaftSnapshotRecord()).header
     if header.format != FORMAT:
         raise ValueError(f"format {header.format}, this software knows {FORMAT}")
     require(feature_level, header.feature_level)
-    members, of_cluster = peers_of(header.membership), level(header.feature_level)
-    snapshot = Snapshot(header.index, header.term, header.revision, members, feature_level=of_cluster)
+    members = peers_of(header.membership)
+    cluster_level = level(header.feature_level)
+    snapshot = Snapshot(header.index, header.term, header.revision, members, feature_level=cluster_level)
     count = 1
     for record in records:
         count += 1
@@ -184,8 +184,8 @@ def _encoded(snapshot: Snapshot) -> Iterator[bytes]:
         )
     ).SerializeToString()
     for table, stored in snapshot.objects:
-        one = raft_pb2.RaftSnapshotObject(table=table, object=stored.SerializeToString())
-        yield RaftSnapshotRecord(object=one).SerializeToString()
+        record = raft_pb2.RaftSnapshotObject(table=table, object=stored.SerializeToString())
+        yield RaftSnapshotRecord(object=record).SerializeToString()
     for request_id, result in snapshot.requests:
         request = raft_pb2.RaftSnapshotRequest(request_id=request_id, result=result)
         yield RaftSnapshotRecord(request=request).SerializeToString()

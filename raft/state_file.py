@@ -1,8 +1,8 @@
-"""The store's tables on disk: what a restart begins with, and what a person reads with sqlite3.
+"""Persists the store's tables, for restarts and for inspection with sqlite3.
 
-They follow the log by up to a second: changes gather here and are written with one of the log's
-transactions, always as of one applied index. The column `text` is the object as JSON; it is filled in
-when the member has nothing else to do, and is null until then.
+The tables lag the log by up to a second. Changes accumulate here and are written in one of the log's transactions,
+always as of one applied index. The `text` column has the object as JSON, and is null until the member has idle time to
+fill it.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _Row = tuple[str, str, int, bytes, int]  # id, name, version, object, checksum
 
 @dataclass(frozen=True)
 class Applied:
-    """How far the stored tables are: the last entry in them, and the voters then."""
+    """Identifies the last entry that the stored tables include, and the voters at that entry."""
 
     index: int = 1
     term: int = 0
@@ -47,7 +47,7 @@ class StateFile:
     """Writes the store's changes to SQLite inside the caller's transactions."""
 
     def __init__(self, database: sqlite3.Connection, feature_level: int = FEATURE_LEVEL) -> None:
-        """`feature_level`: that this build knows."""
+        """Takes the highest `feature_level` that this build supports."""
         self._database = database
         self._feature_level = feature_level
         self._dirty: dict[tuple[str, str], _Row | None] = {}
@@ -59,7 +59,7 @@ class StateFile:
     # ---- start --------------------------------------------------------------------------------
 
     def load(self, store: Store) -> Applied:
-        """Fills the store; MemberFault where a row is damaged, or the cluster uses what this build does not know."""
+        """Loads the store. Raises MemberFault if a row is damaged or the cluster's feature level is too high."""
         try:
             row = self._database.execute(
                 "select applied_index, applied_term, revision, membership, crc from store_state"
@@ -76,7 +76,8 @@ class StateFile:
 
     def _read_table(self, kind: Kind) -> Table[Any]:
         table: Table[Any] = Table(kind)
-        parse, without_text = kind.message.FromString, self._without_text
+        parse = kind.message.FromString
+        without_text = self._without_text
         for identifier, content, crc, text in self._database.execute(
             f"select id, object, crc, text is not null from {kind.table}"  # noqa: S608 - our own names
         ):
@@ -84,7 +85,7 @@ class StateFile:
                 raise StateDamaged(f"{kind.table}/{identifier} is damaged on disk")
             stored = parse(content)
             table.replace(identifier, stored, content)
-            if isinstance(stored, Cluster):  # the first table: before a later one is found to be unknown
+            if isinstance(stored, Cluster):  # read first, so this check precedes errors in newer tables
                 require(self._feature_level, stored.feature_level)
             if not text:
                 without_text[kind.table, identifier] = None
@@ -103,16 +104,16 @@ class StateFile:
 
     @property
     def dirty_count(self) -> int:
-        """Objects and requests that the file lacks."""
+        """Returns the number of objects and requests that the file lacks."""
         return len(self._dirty) + len(self._requests) + self._membership_noted
 
     @property
     def text_missing(self) -> bool:
-        """Whether rows still lack their JSON."""
+        """Returns whether rows still lack their JSON."""
         return bool(self._without_text)
 
     def note(self, request_id: str, result: TransactionResult, changes: Iterable[Change]) -> None:
-        """One transaction was applied."""
+        """Records that one transaction was applied."""
         if request_id:
             self._requests.append((request_id, result))
         for change in changes:
@@ -121,7 +122,7 @@ class StateFile:
             )
 
     def note_membership(self) -> None:
-        """A change of the membership was applied."""
+        """Records that a change of the membership was applied."""
         self._membership_noted = True
 
     # ---- writing ------------------------------------------------------------------------------
@@ -141,7 +142,7 @@ class StateFile:
         self._write_position(applied, revision)
 
     def flushed(self) -> None:
-        """The transaction of `flush` or `replace` is durable."""
+        """Records that the transaction of `flush` or `replace` is durable."""
         for key, stored in self._dirty.items():
             if stored is None:
                 self._without_text.pop(key, None)

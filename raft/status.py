@@ -1,4 +1,4 @@
-"""What a member says of itself: role, term, leader, progress, who was heard when."""
+"""Defines a member's status: its role, term, leader, progress and last contact with each peer."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ Role = Literal["leader", "follower", "candidate", "learner", "stopped"]
 
 @dataclass(frozen=True)
 class PeerStatus:
-    """Another member as this one sees it."""
+    """Describes another member as this one sees it."""
 
     node_id: str
     last_heard_ms: int  # milliseconds ago; -1: not since this member started
@@ -21,7 +21,7 @@ class PeerStatus:
 
 @dataclass(frozen=True)
 class RaftStatus:
-    """One member at one moment."""
+    """Describes one member at one moment."""
 
     role: Role = "stopped"
     term: int = 0
@@ -34,20 +34,23 @@ class RaftStatus:
     last_leader_heard: float = 0.0  # clock.monotonic_s() seconds; 0: never
     lost_logs: tuple[str, ...] = ()  # voters that have lost their disk, as a leader sees it: remove and add them again
     error: str = ""  # why it stopped taking part; empty while all is well
-    disk_full: bool = False  # that is why; it takes part again by itself when there is room
-    damaged: bool = False  # or that: what it has stored cannot be used, and only a new log helps
+    disk_full: bool = False  # the cause is a full disk; it resumes by itself once there is space
+    damaged: bool = False  # the cause is corrupt state; it needs a new log
 
     @property
     def lacks_state(self) -> bool:
-        """Its state is damaged, or it has begun a new log and no leader has filled it yet."""
+        """Returns whether its state is damaged, or it has begun a new log and no leader has filled it yet."""
         return self.damaged or (self.role == "learner" and not self.voters)
 
     def majority_silent_s(self) -> float:
-        """On a leader, how long ago it last heard a majority, which it keeps its role beyond. 0 on other members."""
-        heard_ms = (each.last_heard_ms for each in self.peers if each.node_id in self.voters)
-        silences_s = [0.0, *sorted(each / 1000 for each in heard_ms if each >= 0), *[math.inf] * len(self.voters)]
+        """Returns how long ago a leader last heard from a majority, or 0 on other members.
+
+        A leader keeps its role for a while after it loses contact.
+        """
+        heard_ms = (peer.last_heard_ms for peer in self.peers if peer.node_id in self.voters)
+        silences_s = [0.0, *sorted(age_ms / 1000 for age_ms in heard_ms if age_ms >= 0), *[math.inf] * len(self.voters)]
         return silences_s[len(self.voters) // 2] if self.role == "leader" else 0.0
 
     def gist(self) -> tuple[object, ...]:
-        """What `role_changes` reports: it compares equal while nothing of importance changed."""
+        """Returns the fields whose changes `role_changes` reports."""
         return (self.role, self.term, self.leader_id, self.quorum, self.voters, self.error)

@@ -1,4 +1,4 @@
-"""The embedded store: typed tables that transactions change, all of a transaction or none of it.
+"""Implements the embedded store: typed tables that change through atomic transactions.
 
 `Store.apply` is the state machine that every member runs over the same log, so it is total and
 deterministic: no clock, no randomness, no I/O; what is wrong comes back as a value. Objects are protobuf
@@ -39,7 +39,7 @@ WATCH_CHANGES_MAX = 20_000
 
 
 class _Refusal(Exception):
-    """Carries a result that is not OK out of the checks of one transaction."""
+    """Aborts the validation of a transaction, carrying its failed result."""
 
     def __init__(self, code: TransactionResult.Code.ValueType, operation: Any, message: str) -> None:
         super().__init__(message)
@@ -49,7 +49,7 @@ class _Refusal(Exception):
 
 
 class Store:
-    """All tables at one revision. Belongs to one thread; watchers and waiters to its trio loop."""
+    """Holds all tables at one revision. It belongs to one thread, and its watchers to that thread's trio loop."""
 
     def __init__(self) -> None:
         self.revision = 0
@@ -62,31 +62,31 @@ class Store:
     # ---- reading ------------------------------------------------------------------------------
 
     def table(self, message: type[M]) -> Table[M]:
-        """The table of a message class; TypeError for one that is not stored."""
+        """Returns the table of a message class. Raises TypeError if that class is not stored."""
         return self._tables[kind_of_message(message).table]
 
     def get(self, message: type[M], identifier: str) -> M | None:
-        """The object of this class with this id."""
+        """Returns the object of this class with this id."""
         return self.table(message).get(identifier)
 
     def objects(self) -> Listing:
-        """Every object with its table's name, as all are now."""
+        """Returns a snapshot of all objects, each with its table's name."""
         return Listing(self._tables.values())
 
     def requests(self) -> list[tuple[str, TransactionResult]]:
-        """The remembered request ids, oldest first, each with the result it had."""
+        """Returns the remembered request ids, oldest first, each with the result it had."""
         return list(self._requests.items())
 
     def remembers(self, request_id: str) -> bool:
-        """Whether `apply` would answer this request id with an earlier result."""
+        """Returns whether `apply` would answer this request id with an earlier result."""
         return request_id in self._requests
 
     def outcome_of(self, request_id: str) -> TransactionResult | None:
-        """What came of a request that is remembered."""
+        """Returns the result of a remembered request, or None."""
         return self._requests.get(request_id)
 
     def watch(self, changes_max: int = WATCH_CHANGES_MAX) -> Subscription:
-        """Every change from now on, in order."""
+        """Subscribes to every change from now on, in order."""
         subscription = Subscription(self._forget, changes_max)
         self._subscriptions.append(subscription)
         return subscription
@@ -101,10 +101,10 @@ class Store:
     # ---- changing -----------------------------------------------------------------------------
 
     def apply(self, transaction: store_pb2.Transaction, revision: int) -> tuple[TransactionResult, list[Change]]:
-        """Carries out one transaction of the log; `revision` is above every one before.
+        """Applies one transaction from the log. `revision` must exceed all earlier ones.
 
-        What it writes gets `revision` as its version. A request id that is remembered changes nothing and
-        returns its first result. Where the result is not OK nothing was changed.
+        Written objects get `revision` as their version. A remembered request id changes nothing and returns its first
+        result. If the result is not OK, nothing was changed.
         """
         request_id = transaction.request_id
         if request_id and request_id in self._requests:
@@ -115,7 +115,8 @@ class Store:
         except _Refusal as refusal:
             result = refusal.result
         else:
-            now_unix_ms, actor = transaction.proposed_unix_ms, transaction.actor
+            now_unix_ms = transaction.proposed_unix_ms
+            actor = transaction.actor
             for (table, identifier), after in planned.items():
                 content = b"" if after is None else after.SerializeToString()
                 before = self._tables[table].replace(identifier, after, content)
@@ -133,9 +134,10 @@ class Store:
 
     @contextlib.contextmanager
     def rehearsal(self) -> Iterator[Callable[[store_pb2.Transaction, int], bool]]:
-        """Within it the function given carries out transactions in the tables alone, under a version of the caller's
-        choice, and says whether they would be; at the end all is as before. Nobody is told, so nobody else may run:
-        there must be no checkpoint inside.
+        """Yields a function that applies transactions tentatively, and rolls them back on exit.
+
+        The function takes a transaction and a version, changes only the tables, and returns whether it succeeded.
+        Watchers are not notified, so no other task may run: the block must not contain a checkpoint.
         """
         done: list[Change] = []
 
@@ -160,7 +162,7 @@ class Store:
             self._share_revisions(done)
 
     def absorb(self, changes: Sequence[Change], revision: int) -> None:
-        """Takes over what another member or thread applied already; tells the watchers."""
+        """Copies changes that another member or thread has applied, and notifies the watchers."""
         for change in changes:
             self._tables[change.table].replace(change.id, change.after, change.content)
         self._share_revisions(changes)
@@ -174,14 +176,14 @@ class Store:
         requests: Iterable[tuple[str, TransactionResult]],
         revision: int,
     ) -> None:
-        """Replaces everything by a snapshot; watchers get a resync. KeyError for an unknown table."""
+        """Replaces everything with a snapshot. Watchers get a resync. Raises KeyError for an unknown table."""
         tables: dict[str, Table[Any]] = {kind.table: Table(kind) for kind in KINDS}
-        for table, one in stored:
-            tables[table].replace(meta_of(one).id, one, one.SerializeToString())
+        for table, message in stored:
+            tables[table].replace(meta_of(message).id, message, message.SerializeToString())
         self.take_over(tables.values(), requests, revision)
 
     def tables(self) -> list[Table[Any]]:
-        """Copies of all tables as they are now, for `take_over` of another store."""
+        """Returns copies of all tables as they are now, for `take_over` of another store."""
         return [table.copied() for table in self._tables.values()]
 
     def take_over(
@@ -189,7 +191,7 @@ class Store:
     ) -> None:
         """Replaces everything by these tables, one of each kind; watchers get a resync."""
         self._tables = {table.kind.table: table for table in tables}
-        self._revisions = {each.meta.id: share(each) for each in self.table(objects.TaskRevision)}
+        self._revisions = {stored.meta.id: share(stored) for stored in self.table(objects.TaskRevision)}
         self._requests = OrderedDict(requests)
         self.revision = revision
         self._publish(ChangeBatch(revision, resync=True))
@@ -201,8 +203,8 @@ class Store:
             self._requests.popitem(last=False)
 
     def _share_revisions(self, changes: Iterable[Change]) -> None:
-        """Holds the revisions that the tables have now. Those that are gone pass to the readers of the changes."""
-        for change in [each for each in changes if each.table == TASK_REVISIONS]:
+        """Keeps the stored task revisions alive, and passes deleted ones to the readers of the changes."""
+        for change in [candidate for candidate in changes if candidate.table == TASK_REVISIONS]:
             change.held = shared = share(cast(objects.TaskRevision, change.after or change.before))
             if change.id in self._tables[TASK_REVISIONS]:
                 self._revisions[change.id] = shared
@@ -214,7 +216,7 @@ class Store:
     # ---- one transaction ----------------------------------------------------------------------
 
     def _plan(self, transaction: store_pb2.Transaction, revision: int) -> dict[tuple[str, str], Message | None]:
-        # Each field is read once: every reading makes a new Python object.
+        # Read each field once, because every access creates a Python object.
         operations = transaction.operations[:]
         if transaction.format != TRANSACTION_FORMAT or len(operations) > OPERATIONS_MAX:
             raise _Refusal(
@@ -227,12 +229,14 @@ class Store:
         claiming: list[tuple[store_pb2.Operation, tuple[str, str]]] = []
         references: dict[str, int] = {}  # by revision id: how many more tasks refer to it afterwards
         for operation in operations:
-            identifier, table = operation.id, self._tables.get(operation.table)
+            identifier = operation.id
+            table = self._tables.get(operation.table)
             if not identifier or len(identifier) > IDENTIFIER_CHARACTERS_MAX:
                 raise _Refusal(TransactionResult.INVALID, operation, "id is empty or too long")
             if table is None:
                 raise _Refusal(TransactionResult.INVALID, operation, f"no table {operation.table!r}")
-            kind, before = table.kind, table.get(identifier)
+            kind = table.kind
+            before = table.get(identifier)
             _compare(operation, before)
             if operation.check_only:
                 continue
@@ -256,7 +260,8 @@ class Store:
         return planned
 
     def _settle_revisions(self, references: dict[str, int], planned: dict[tuple[str, str], Message | None]) -> None:
-        tasks, revisions = self.table(objects.Task), self._tables[TASK_REVISIONS]
+        tasks = self.table(objects.Task)
+        revisions = self._tables[TASK_REVISIONS]
         for identifier, added in references.items():
             key = (TASK_REVISIONS, identifier)
             if tasks.count_by("revision", identifier) + added:
@@ -306,9 +311,10 @@ class Store:
 
 
 def _count_references(references: dict[str, int], before: Any, after: Any) -> None:
-    was, now = "" if before is None else before.revision_id, "" if after is None else after.revision_id
-    if was != now:
-        for identifier, added in ((was, -1), (now, 1)):
+    old_id = "" if before is None else before.revision_id
+    new_id = "" if after is None else after.revision_id
+    if old_id != new_id:
+        for identifier, added in ((old_id, -1), (new_id, 1)):
             if identifier:
                 references[identifier] = references.get(identifier, 0) + added
 

@@ -1,4 +1,4 @@
-"""What a member needs from the operating system. A simulated cluster gives its members another."""
+"""Wraps the operating system services that a member uses, so that simulations can replace them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raft.settings import RaftSettings
 
 
 class System:
-    """A thread, a database file and TLS connections."""
+    """Provides a thread, a database file and TLS connections."""
 
     async def run_thread(self, main: Callable[[], Awaitable[None]]) -> None:
         """Runs `main` in a trio loop of its own. Cannot be cancelled: it returns when `main` does."""
@@ -26,7 +26,7 @@ class System:
         return open_database(path)
 
     def reserve(self, database: sqlite3.Connection, path: Path) -> Callable[[float], None]:
-        """What keeps room in the file for a full disk. It is called with the time, between turns."""
+        """Returns a function that reserves space for a full disk. Call it with the time, between turns."""
         return Reserve(database, path).maintain
 
     def bell(self) -> Bell:
@@ -36,7 +36,7 @@ class System:
         return Readiness()
 
     async def listen(self, address: str, port: int) -> list[trio.SocketListener]:
-        """OSError if the port is taken."""
+        """Opens the listeners. Raises OSError if the port is taken."""
         everywhere = address == "::"  # IPv4 too, for which trio has a listener of its own
         return await trio.open_tcp_listeners(port, host=None if everywhere else address)
 
@@ -44,6 +44,6 @@ class System:
         return await trio.open_tcp_stream(address, port)
 
     async def secure(self, plain: trio.SocketStream, tls: TlsSource, settings: RaftSettings, server_side: bool) -> Line:
-        """The TLS handshake, as `link.secured`."""
+        """Performs the TLS handshake; see `link.secured`."""
         context = tls.server_context() if server_side else tls.client_context()
         return await secured(plain, context, settings, server_side)

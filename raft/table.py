@@ -1,4 +1,4 @@
-"""One table of the store: objects by id, by secondary index and by unique key, all in memory.
+"""Implements an in-memory table, with lookups by id, secondary index and unique key.
 
 A parsed message takes 7 to 17 times its serialised size. So a large table keeps further objects serialised ("packed")
 until somebody walks through it, as the leader's planners do; from then on it keeps all of them parsed.
@@ -19,14 +19,14 @@ from raft.schema import Key, Kind
 M = TypeVar("M", bound=Message)
 D = TypeVar("D", bound=Derived)
 
-PARSED_MAX = 1024  # objects in a table, from which on it packs
+PARSED_MAX = 1024  # objects beyond this count are packed
 DERIVED_MAX = 64  # of a table; beyond, the oldest is dropped
 NOTED_MAX = 4096  # changed objects that are kept for a reader, besides a quarter of the table
 HELD_BYTES_MAX = 16 << 20  # of deleted revisions that are kept for a reader
 
 
 class Table(Generic[M]):
-    """Objects of one kind. They are shared and must never be altered; copy one to change it."""
+    """Holds the objects of one kind. They are shared, so copy an object before changing it."""
 
     def __init__(self, kind: Kind) -> None:
         self.kind = kind
@@ -34,14 +34,16 @@ class Table(Generic[M]):
         self._indexes: dict[str, dict[Key, dict[str, None]]] = {name: {} for name in kind.indexes}
         self._unique: dict[str, dict[Key, str]] = {name: {} for name in kind.unique}
         self._has_packed = False
-        self._walked = threading.Event()  # shared with its copies: to pack what another one keeps parsed saves nothing
+        self._walked = threading.Event()  # shared with copies: packing saves nothing if one keeps objects parsed
         self._followers: list[weakref.ref[Changed[M]]] = []
         self._derived: dict[Hashable, tuple[Any, Changed[M]]] = {}
 
     def copied(self) -> Table[M]:
-        """A table of the same objects, which changes by itself from now on."""
+        """Returns an independent table that shares the same objects."""
         copy = Table[M](self.kind)
-        copy._objects, copy._has_packed, copy._walked = self._objects.copy(), self._has_packed, self._walked
+        copy._objects = self._objects.copy()
+        copy._has_packed = self._has_packed
+        copy._walked = self._walked
         copy._indexes = {
             name: {key: bucket.copy() for key, bucket in index.items()} for name, index in self._indexes.items()
         }
@@ -52,7 +54,7 @@ class Table(Generic[M]):
         return len(self._objects)
 
     def __iter__(self) -> Iterator[M]:
-        """All objects as they are now; the table may change while the iterator is in use."""
+        """Iterates over the current objects. The table may change meanwhile."""
         if self._has_packed:
             self._unpack()
         return iter(list(self._objects.values()))
@@ -61,77 +63,80 @@ class Table(Generic[M]):
         return identifier in self._objects
 
     def get(self, identifier: str) -> M | None:
-        """The object with this id."""
+        """Returns the object with this id."""
         held = self._objects.get(identifier)
         return cast(M, self.kind.message.FromString(held)) if type(held) is bytes else held
 
     def by(self, index: str, key: Key) -> list[M]:
-        """All objects under `key` of a secondary index of raft/schema.py; KeyError for an unknown index."""
+        """Returns the objects under `key` in a secondary index (raft/schema.py).
+
+        Raises KeyError for an unknown index.
+        """
         if self._has_packed:
             self._unpack()
         return list(map(self._objects.__getitem__, self._indexes[index].get(key, ())))
 
     def index_keys(self, index: str) -> list[Key]:
-        """Those under which `by` finds something."""
+        """Returns the keys under which `by` finds objects."""
         return list(self._indexes[index])
 
     def unique(self, name: str, key: Key) -> M | None:
-        """The one object that holds `key` of a unique key of raft/schema.py; KeyError for an unknown one."""
+        """Returns the object with a unique key (raft/schema.py), or None. Raises KeyError for an unknown `name`."""
         holder = self._unique[name].get(key)
         return None if holder is None else self.get(holder)
 
     def by_id(self) -> dict[str, M]:
-        """All objects; far quicker than a walk."""
+        """Returns all objects by id, which is much faster than iterating."""
         if self._has_packed:
             self._unpack()
         return self._objects.copy()
 
     def ids_by(self, index: str, key: Key) -> list[str]:
-        """Of the objects that `by` finds."""
+        """Returns the ids of the objects that `by` finds."""
         return list(self._indexes[index].get(key, ()))
 
     # ---- derived from it (raft/derived.py) ----------------------------------------------------
-    # The function that is passed names what is kept, so it must be the same one each time: no lambda, no partial. It
+    # The function argument is the cache key, so it must be the same object each time: no lambda, no partial. It
     # must depend on nothing but the object.
 
     def where(self, matches: Callable[[M], object]) -> list[M]:
-        """All objects that match."""
+        """Returns all objects that match."""
         return list(self.derived(Matching, matches).found.values())
 
     def grouped(self, keys_of: Callable[[M], Iterable[Key]], key: Key) -> list[M]:
-        """As `by`, with an index of the caller's own."""
+        """Works like `by`, with an index that the caller defines."""
         return list(map(self._objects.__getitem__, self.derived(Groups, keys_of).ids.get(key, ())))
 
     def group_keys(self, keys_of: Callable[[M], Iterable[Key]]) -> list[Key]:
-        """Those under which `grouped` finds something."""
+        """Returns the keys under which `grouped` finds objects."""
         return list(self.derived(Groups, keys_of).ids)
 
     def after(self, key_of: Callable[[M], str], key: str) -> Iterator[M]:
-        """Those with a greater key, in its order, at the cost of those that are read. Read them before any change."""
+        """Lazily yields the objects with a greater key, in key order. Consume them before the table changes."""
         return map(self._objects.__getitem__, self.derived(Ordered, key_of).after(key))
 
     def derived(self, make: Callable[..., D], *arguments: Hashable) -> D:
-        """`make(*arguments)`, told of every object as it is now. The first call walks the table."""
+        """Returns the cached `make(*arguments)`, updated with all changes. The first call scans the table."""
         key = (make, *arguments)
-        known = self._derived.get(key)
-        if known is None or known[1].lost:
+        cached = self._derived.get(key)
+        if cached is None or cached[1].lost:
             made = make(*arguments)
             for identifier, stored in self.by_id().items():
                 made.change(identifier, None, stored)
-            if known is None and len(self._derived) >= DERIVED_MAX:
+            if cached is None and len(self._derived) >= DERIVED_MAX:
                 del self._derived[next(iter(self._derived))]
             self._derived[key] = (made, self.follow())
             return made
-        kept: D = known[0]
-        if known[1].before:
-            known[1].lost = True  # if it fails halfway
-            for identifier, before in known[1].take().items():
+        kept: D = cached[0]
+        if cached[1].before:
+            cached[1].lost = True  # if it fails halfway
+            for identifier, before in cached[1].take().items():
                 kept.change(identifier, before, self._objects.get(identifier))
-            known[1].lost = False
+            cached[1].lost = False
         return kept
 
     def follow(self) -> Changed[M]:
-        """Notes what is written from now on, as long as the caller keeps it."""
+        """Returns a record of all future writes, which is maintained while the caller holds it."""
         if self._has_packed:
             self._unpack()
         self._walked.set()
@@ -142,7 +147,7 @@ class Table(Generic[M]):
     # ---- only for the store -------------------------------------------------------------------
 
     def holder(self, name: str, key: Key) -> str | None:
-        """The id of what `unique` gives."""
+        """Returns the id of the object that `unique` finds."""
         return self._unique[name].get(key)
 
     def count_by(self, index: str, key: Key) -> int:
@@ -156,16 +161,19 @@ class Table(Generic[M]):
                 changed.held.append(referred)
                 changed.held_bytes += size_bytes
                 if changed.held_bytes > HELD_BYTES_MAX:
-                    changed.before, changed.held, changed.lost = {}, [], True
+                    changed.before = {}
+                    changed.held = []
+                    changed.lost = True
                     self._followers.remove(follower)
 
     def held(self) -> list[M | bytes]:
-        """All objects in the form that they are kept in."""
+        """Returns all objects as they are held, parsed or packed."""
         return list(self._objects.values())
 
     def replace(self, identifier: str, after: Message | None, content: bytes = b"") -> M | None:
-        """Puts or removes one object, returns what was there. `content`: `after` serialised, where it may be packed."""
-        before, keyed = None, self._indexes or self._unique
+        """Stores or removes an object, and returns the previous one. `content` is `after` serialised, for packing."""
+        before = None
+        keyed = self._indexes or self._unique
         if identifier in self._objects:
             before = self.get(identifier)
             del self._objects[identifier]
@@ -173,7 +181,8 @@ class Table(Generic[M]):
                 self._unlink(identifier, before)
         if after is not None:
             if content and len(self._objects) >= PARSED_MAX and not self._walked.is_set():
-                self._objects[identifier], self._has_packed = content, True
+                self._objects[identifier] = content
+                self._has_packed = True
             else:
                 self._objects[identifier] = after
             if keyed:
@@ -191,7 +200,9 @@ class Table(Generic[M]):
             elif len(noted := changed.before) < noted_max:
                 noted[identifier] = noted.pop(identifier, before)
             else:
-                changed.before, changed.held, changed.lost = {}, [], True
+                changed.before = {}
+                changed.held = []
+                changed.lost = True
                 self._followers.remove(follower)
 
     def _unpack(self) -> None:
@@ -224,7 +235,7 @@ class Table(Generic[M]):
 
 
 class Listing:
-    """Every object of some tables with its table's name, as all were at one moment. Leaves the tables packed."""
+    """Lists the objects of some tables at one moment, with their table names, without unpacking the tables."""
 
     def __init__(self, tables: Iterable[Table[Any]]) -> None:
         self._held = [(table.kind, table.held()) for table in tables]
@@ -237,5 +248,5 @@ class Listing:
 
     def __iter__(self) -> Iterator[tuple[str, Message]]:
         for kind, held in self._held:
-            for one in held:
-                yield kind.table, kind.message.FromString(one) if isinstance(one, bytes) else one
+            for stored in held:
+                yield kind.table, kind.message.FromString(stored) if isinstance(stored, bytes) else stored

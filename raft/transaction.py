@@ -1,4 +1,4 @@
-"""Putting a transaction together: what is created, changed, deleted or only compared."""
+"""Builds transactions that create, update, delete or check objects."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from raft.watch import Change
 
 ANY_VERSION = 2**64 - 1
 TRANSACTION_FORMAT = 1
-# From here on a plan that can go on later leaves the rest to its next transaction: half of what one may have.
+# A resumable plan leaves the rest to its next transaction at this size, which is half of the limit.
 PLAN_BYTES_MAX = 1 << 20
-_CHAINED_VERSION = 2**63  # no log comes near it, so where it is left in place nothing matches
+_CHAINED_VERSION = 2**63  # far above any log index, so an unresolved placeholder never matches
 
 
 class TransactionBuilder:
-    """Collects operations on objects; `build` makes the command that is proposed.
+    """Collects operations on objects, from which `build` makes a transaction.
 
-    An object takes part at most once (a check gives way to a write of the same object): ValueError where
-    it is written twice. An id must be set; table and expected version come from the object itself.
+    Each object appears at most once: a write replaces a check, and a second write raises ValueError. Objects must have
+    an id. The table and expected version come from the object.
     """
 
     def __init__(self) -> None:
@@ -35,22 +35,22 @@ class TransactionBuilder:
 
     @property
     def size_bytes(self) -> int:
-        """Of the objects in it; RaftSettings.transaction_bytes_max is the limit for all of it."""
+        """Returns the size of the objects. RaftSettings.transaction_bytes_max limits the whole transaction."""
         return self._size_bytes
 
     def __len__(self) -> int:
         return len(self._operations)
 
     def create(self, stored: Message) -> TransactionBuilder:
-        """`stored` must not exist yet."""
+        """Creates an object, which must not exist yet."""
         return self._write(stored, 0, stored.SerializeToString())
 
     def update(self, stored: Message) -> TransactionBuilder:
-        """`stored` replaces the object of the version it was read at (`meta.version`)."""
+        """Replaces an object if it still has the version at which it was read (`meta.version`)."""
         return self._write(stored, _version_of(stored), stored.SerializeToString())
 
     def put(self, stored: Message) -> TransactionBuilder:
-        """`stored` replaces whatever is there, if anything."""
+        """Creates or replaces an object unconditionally."""
         return self._write(stored, ANY_VERSION, stored.SerializeToString())
 
     def delete(self, stored: Message) -> TransactionBuilder:
@@ -58,26 +58,26 @@ class TransactionBuilder:
         return self._write(stored, _version_of(stored), b"")
 
     def check(self, stored: Message) -> TransactionBuilder:
-        """Only demands that the object still has the version that `stored` was read at."""
+        """Requires that the object still has the version at which it was read, without writing it."""
         operation = _operation(stored, _version_of(stored), b"")
         operation.check_only = True
         self._operations.setdefault((operation.table, operation.id), operation)
         return self
 
     def amend(self, stored: Message) -> None:
-        """Writes `stored` in place of what it was to write of the same object, on the same condition."""
+        """Replaces the pending write of this object, keeping its expected version."""
         operation = self._operations[kind_of_message(type(stored)).table, meta_of(stored).id]
         content = stored.SerializeToString()
         self._size_bytes += len(content) - len(operation.object)
         operation.object = content
 
     def needs(self, feature_level: int) -> TransactionBuilder:
-        """Members that know less than this level must not carry it out (raft/features.py)."""
+        """Requires a feature level of the members that apply the transaction (raft/features.py)."""
         self._level = max(self._level, feature_level)
         return self
 
     def extend(self, other: TransactionBuilder) -> TransactionBuilder:
-        """Takes over all operations of `other`."""
+        """Adds all operations of `other`."""
         for operation in other._operations.values():
             if operation.check_only:
                 self._operations.setdefault((operation.table, operation.id), operation)
@@ -89,7 +89,7 @@ class TransactionBuilder:
     def changes(
         self, get: Callable[[type[Message], str], Message | None], tables: Container[str] | None = None
     ) -> Iterator[Change]:
-        """What it writes, each object beside the one that is stored now; `get` is `Store.get`."""
+        """Yields each pending write with the currently stored object. `get` is `Store.get`."""
         for operation in self._operations.values():
             kind = kind_of_table(operation.table) if tables is None or operation.table in tables else None
             if kind is not None and not operation.check_only:
@@ -97,7 +97,7 @@ class TransactionBuilder:
                 yield Change(operation.table, operation.id, get(kind.message, operation.id), after)
 
     def build(self, request_id: str, actor: str, now_unix_ms: int) -> store_pb2.Transaction:
-        """The command. `request_id` (26 random characters) is kept by the caller for a retry."""
+        """Returns the transaction. The caller keeps `request_id` (26 random characters) for retries."""
         return store_pb2.Transaction(
             request_id=request_id,
             format=TRANSACTION_FORMAT,
@@ -123,30 +123,32 @@ class TransactionBuilder:
 
 
 def chained_version(position: int) -> int:
-    """Stands for the version that the transaction at `position` of a chain will give to what it writes."""
+    """Returns a placeholder for the version that the transaction at `position` in a chain will assign."""
     return _CHAINED_VERSION + position
 
 
 def chained(transaction: store_pb2.Transaction, before: store_pb2.Transaction, position: int) -> bool:
-    """Makes `transaction` depend on `before`, which is at `position` of their chain: it comes to nothing without it.
+    """Makes `transaction` fail unless `before`, which is at `position` in their chain, has succeeded.
 
-    False where that cannot be said, because `before` writes nothing that stays.
+    Returns False if that cannot be expressed, because `before` creates or updates no object.
     """
-    written = next((one for one in before.operations if one.object and not one.check_only), None)
+    written = next(
+        (operation for operation in before.operations if operation.object and not operation.check_only), None
+    )
     if written is None:
         return False
-    demand = store_pb2.Operation(
+    precondition = store_pb2.Operation(
         table=written.table, id=written.id, expected_version=chained_version(position), check_only=True
     )
-    operations = [demand, *transaction.operations]
+    operations = [precondition, *transaction.operations]
     del transaction.operations[:]
     transaction.operations.extend(operations)
     return True
 
 
 def resolved(transaction: store_pb2.Transaction, indexes: Sequence[int]) -> store_pb2.Transaction:
-    """With the versions that the log gives: `indexes` are those of the entries of its chain before it."""
-    if not any(_CHAINED_VERSION <= one.expected_version < ANY_VERSION for one in transaction.operations):
+    """Returns the transaction with its placeholder versions replaced by `indexes`, those of the earlier entries."""
+    if not any(_CHAINED_VERSION <= operation.expected_version < ANY_VERSION for operation in transaction.operations):
         return transaction
     copy = store_pb2.Transaction()
     copy.CopyFrom(transaction)
@@ -164,7 +166,7 @@ def _version_of(stored: Message) -> int:
 
 
 def _level_of(stored: Message) -> int:
-    """A Cluster needs the level that it states, so that who does not know that one stops before it."""
+    """Returns the level needed to write an object. A Cluster needs its own level, so that older builds stop at it."""
     needed = kind_of_message(type(stored)).level
     return max(needed, level(stored.feature_level)) if isinstance(stored, objects.Cluster) else needed
 

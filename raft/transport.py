@@ -1,8 +1,8 @@
-"""Frames between members over mutual TLS: who sent one is known from the connection's certificate.
+"""Carries frames between members over mutual TLS. The connection's certificate identifies the sender.
 
-Every member dials every other and sends on that connection only; what it hears comes on the connections
-that others dialled. So each direction is one ordered stream, and a newer one from the same member replaces
-the older. When a connection breaks, all that waited for it is dropped: the leader sends it anew.
+Each member sends only on the connections that it dialled, and receives on those that others dialled. Each direction is
+thus one ordered stream, and a newer connection from a member replaces the older one. When a connection breaks, its
+queue is dropped and the leader resends the entries.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ NOT_REACHED = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio
 
 
 class _Way:
-    """The way to one member; `line` while it is up."""
+    """Tracks the outgoing connection to one member. `line` is set while it is up."""
 
     def __init__(self) -> None:
         self.line: Line | None = None
-        self.stuck = trio.Event()  # the kernel takes nothing more: a task has to wait and send the rest
+        self.stuck = trio.Event()  # the kernel's buffer is full, so a task must send the rest
         self.used_at = clock.monotonic_s()
         self.scope = trio.CancelScope()
         self.up = False  # as last reported
@@ -45,9 +45,9 @@ class _Way:
 
 
 class Transport:
-    """Belongs to the raft thread's trio loop. What arrives gathers in `inbox` and `events`.
+    """Manages the connections, in the Raft thread's trio loop.
 
-    `ring` is called when something is there. `inbox`: (sender, message); `events`: (member, up).
+    Calls `ring` after it adds (sender, message) to `inbox` or (member, up) to `events`.
     """
 
     def __init__(
@@ -59,13 +59,16 @@ class Transport:
         ring: Callable[[], None],
         readiness: Readiness,
     ):
-        self._system, self._readiness = system, readiness
+        self._system = system
+        self._readiness = readiness
         self.inbox: deque[tuple[str, Message]] = deque()
         self.events: deque[tuple[str, bool]] = deque()
-        self._settings, self._tls, self._ring = settings, tls, ring
-        self._told = {peer.node_id: peer for peer in peers}  # by the daemon
-        self._greeted: dict[str, Peer] = {}  # by the member itself
-        self._voting: dict[str, Peer] = {}  # by the log
+        self._settings = settings
+        self._tls = tls
+        self._ring = ring
+        self._told = {peer.node_id: peer for peer in peers}  # addresses from the daemon
+        self._greeted: dict[str, Peer] = {}  # addresses from hello frames
+        self._voting: dict[str, Peer] = {}  # addresses from the log
         self._ways: dict[str, _Way] = {}
         self._inbound: dict[str, trio.CancelScope] = {}
         self._inbound_count = 0
@@ -73,13 +76,14 @@ class Transport:
         self._room = trio.lowlevel.ParkingLot()
         self._unsent: set[str] = set()  # members for whom something was queued since the last push
         self._last: tuple[Message, bytes] | None = None  # encoded last
-        self._refusals, self._newcomers = Refusals(), Newcomers(settings.newcomers_address_max)
+        self._refusals = Refusals()
+        self._newcomers = Newcomers(settings.newcomers_address_max)
         self._nursery: trio.Nursery | None = None
 
     # ---- for the turn loop --------------------------------------------------------------------
 
     def _send(self, member: str, message: Message) -> None:
-        """Queues a message; it is dropped where there is no connection, which Raft can bear."""
+        """Queues a message. Without a connection it is dropped, which Raft tolerates."""
         way = self._ways.get(member) or self._open_way(member)
         if way is None:
             return
@@ -95,7 +99,7 @@ class Transport:
         self._unsent.add(member)
 
     def send_all(self, messages: Iterable[tuple[str, Message]]) -> None:
-        """Sends messages, joined for each member; handed to the kernel on return as far as it takes them."""
+        """Sends messages, batched per member. On return, the kernel has as much as its buffers take."""
         for member, message in messages:
             self._send(member, message)
         for member in sorted(self._unsent):
@@ -121,7 +125,7 @@ class Transport:
         self._set_line(member, way, None)
 
     def take_inbox(self) -> list[tuple[str, Message]]:
-        """All that has arrived, in order for each sender."""
+        """Removes and returns all received messages, in order for each sender."""
         taken = list(self.inbox)
         self.inbox.clear()
         self._inbox_bytes = 0
@@ -130,29 +134,32 @@ class Transport:
         return taken
 
     def set_members(self, members: Collection[Peer]) -> None:
-        """Voters and learners by the log: those are always connected to."""
+        """Sets the voters and learners, to which connections are always kept open."""
         self._voting = {peer.node_id: peer for peer in members}
         for member in self._voting:
             if member not in self._ways:
                 self._open_way(member)
 
     def set_address(self, peer: Peer) -> None:
-        """The daemon knows where a member is; a connection to elsewhere is given up."""
+        """Sets a member's address, and reconnects if it has changed."""
         if self._told.get(peer.node_id) != peer:
             self._told[peer.node_id] = peer
             if peer.node_id in self._ways:
                 self._ways[peer.node_id].scope.cancel()
 
     def moved(self, address: str) -> None:
-        """This member has another address or trusts other CAs: it dials all others again, which tells them.
-        A connection counts as broken only if that fails, or a follower would take its leader for gone."""
+        """Redials all members after this member's address or trusted CAs have changed, which informs them.
+
+        A connection is reported as broken only if redialling fails. Otherwise a follower would think that its leader is
+        gone.
+        """
         self._settings = replace(self._settings, advertise_address=address)
         for way in self._ways.values():
             way.renewing = way.line is not None
             way.scope.cancel()
 
     def forget(self, member: str) -> None:
-        """It was removed from the cluster; its connections end, unless the log gives it a part."""
+        """Forgets a removed node and closes its connections, unless it is still a voter or learner."""
         self._told.pop(member, None)
         self._greeted.pop(member, None)
         if member not in self._voting:
@@ -167,7 +174,7 @@ class Transport:
     # ---- running ------------------------------------------------------------------------------
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Listens and dials until cancelled. OSError where the port is taken."""
+        """Listens and dials until cancelled. Raises OSError if the port is taken."""
         settings = self._settings
         listeners = await self._system.listen(settings.listen_address, settings.port)
         async with trio.open_nursery() as nursery:
@@ -191,8 +198,9 @@ class Transport:
         return way
 
     async def _keep_way(self, member: str, way: _Way) -> None:
-        """Connects again and again, with bounded back-off, as long as the member matters."""
-        backoff, reached = Backoff(self._settings.reconnect_ms_min, self._settings.reconnect_ms_max), True
+        """Keeps reconnecting, with bounded backoff, as long as the connection is needed."""
+        backoff = Backoff(self._settings.reconnect_ms_min, self._settings.reconnect_ms_max)
+        reached = True
         try:
             while self._wanted(member, way):
                 peer = self._address(member)
@@ -212,7 +220,8 @@ class Transport:
                     except Exception:
                         log.exception("the connection to %s failed", member)
                 if way.renewing:
-                    way.renewing, way.line = False, None
+                    way.renewing = False
+                    way.line = None
                     continue
                 self._set_line(member, way, None)
                 await trio.sleep(backoff.next() / 1000)
@@ -222,7 +231,7 @@ class Transport:
                 del self._ways[member]
 
     async def _dial(self, peer: Peer) -> Line:
-        """Raises one of NOT_REACHED: ValueError if another member answers at that address."""
+        """Connects to a peer. Raises one of NOT_REACHED, such as ValueError if another member answers there."""
         with trio.fail_after(self._settings.connect_ms_max / 1000):
             plain = await self._system.connect(self._settings.address_of(peer.node_id, peer.address), peer.port)
             line = await self._system.secure(plain, self._tls, self._settings, server_side=False)
@@ -270,8 +279,10 @@ class Transport:
         scope.cancel()
 
     def _set_line(self, member: str, way: _Way, line: Line | None) -> None:
-        """Each new line is reported, since the one before has lost what was on it."""
-        was_up, way.up, way.line = way.up, line is not None, line
+        """Sets the connection. Every new one is reported, because the previous one lost its messages in flight."""
+        was_up = way.up
+        way.up = line is not None
+        way.line = line
         if was_up or way.up:
             self.events.append((member, way.up))
             self._ring()
@@ -303,7 +314,7 @@ class Transport:
             self._inbound_count -= 1
 
     async def _welcomed(self, plain: trio.SocketStream, address: str) -> Line | None:
-        """The connection after its handshake; None where that fails."""
+        """Performs the server's handshake. Returns None if it fails."""
         try:
             with trio.fail_after(self._settings.connect_ms_max / 1000):
                 return await self._system.secure(plain, self._tls, self._settings, server_side=True)
@@ -337,7 +348,7 @@ class Transport:
                     del self._inbound[member]
 
     def _is_known(self, member: str) -> bool:
-        """A new member that knows nobody yet believes any certificate of the cluster."""
+        """Returns whether a node may connect. A new member that knows no peers accepts any cluster certificate."""
         known = self._told.keys() | self._voting.keys()
         return member != self._settings.node_id and (not known or member in known)
 
@@ -367,7 +378,7 @@ class Transport:
             await self._readiness.serve(line.fileno(), read)
 
     def _take_hello(self, member: str, content: bytes, line: Line) -> None:
-        """Where it is, it knows best; the log tells of a new address only when a majority is connected."""
+        """Adopts the address that a peer announces, because the log can record a new one only with a quorum."""
         port, address = decode_hello(content)
         greeted = self._greeted[member] = Peer(member, address or line.address(), port)
         known = self._address(member)

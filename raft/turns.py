@@ -1,4 +1,4 @@
-"""When a member takes its turns: at once where something arrives, and when a timer is due."""
+"""Schedules a member's turns: immediately when input arrives, and when a timer is due."""
 
 from __future__ import annotations
 
@@ -10,22 +10,23 @@ PAUSE_SECONDS_MIN = 1e-6  # a shorter one can be lost to rounding when it is add
 
 
 class Turns:
-    """Takes turns for whoever rings, never one within another, and when a timer is due.
+    """Runs a turn on `ring` or when a timer is due. Turns never nest.
 
-    A turn happens where something arrives, which spares every message the way to another task. What such a
-    turn raises is raised by `run`.
+    `ring` runs the turn in its caller's task, which saves a task switch per message. `run` raises any exception from
+    such a turn.
     """
 
     def __init__(self, turn: Callable[[], None], pause: Callable[[], float]) -> None:
-        """`pause`: seconds until the next turn is due if nobody rings; 0 or less: at once."""
-        self._turn, self._pause = turn, pause
+        """Takes `pause`, which returns the seconds until the next turn is due (0 or less: immediately)."""
+        self._turn = turn
+        self._pause = pause
         self._under_way = False
         self._failure: Exception | None = None
         self._waiter = trio.lowlevel.ParkingLot()
         self._scope: trio.CancelScope | None = None  # while `run` waits for a timer
 
     def ring(self) -> None:
-        """Something is there: a turn now, unless one is under way, after which `pause` says so."""
+        """Runs a turn now. If one is already running, `pause` reports the new input afterwards."""
         if self._under_way or self._failure is not None:
             return
         try:
@@ -38,11 +39,11 @@ class Turns:
         if pause <= 0:
             self._waiter.unpark_all()
         elif self._scope is not None and (due := trio.current_time() + pause) < self._scope.deadline:
-            # A timer that became later stays, since moving it costs as much as a turn: `run` looks when it fires.
+            # Never postpone the timer, since moving it costs as much as a turn. `run` rechecks when it fires.
             self._scope.deadline = due
 
     async def run(self) -> None:
-        """Until cancelled, or until a turn raises."""
+        """Runs turns until cancelled, or until a turn raises."""
         due = True
         while self._failure is None:
             if due:

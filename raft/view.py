@@ -1,4 +1,4 @@
-"""A store as one reader may see it: the same reading methods, over fewer objects."""
+"""Filters a store down to the objects that one reader may see, with the same read methods."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Show = Callable[[Any], Any]  # the object, a copy without some of its fields, or
 
 
 class StoreView(Store):
-    """Follows its store. It has no state of its own, so every method that is not defined here fails."""
+    """Reads through to a store. It has no tables of its own, so inherited methods that need them fail."""
 
     def __init__(self, store: Store, show: Show, named: Store | None = None) -> None:
         self.unfiltered = unfiltered(store)
@@ -77,10 +77,10 @@ class _TableView(Table[M]):
         return self._one(self._table.unique(name, key))
 
     def by_id(self) -> dict[str, M]:
-        return {meta_of(each).id: each for each in self}
+        return {meta_of(visible).id: visible for visible in self}
 
     def ids_by(self, index: str, key: Key) -> list[str]:
-        return [meta_of(each).id for each in self.by(index, key)]
+        return [meta_of(visible).id for visible in self.by(index, key)]
 
     def where(self, matches: Callable[[M], object]) -> list[M]:
         return self._shown(self._table.where(matches))
@@ -92,10 +92,10 @@ class _TableView(Table[M]):
         return [key for key in self._table.group_keys(keys_of) if self.grouped(keys_of, key)]
 
     def after(self, key_of: Callable[[M], str], key: str) -> Iterator[M]:
-        return (each for each in map(self._show, self._table.after(key_of, key)) if each is not None)
+        return (visible for visible in map(self._show, self._table.after(key_of, key)) if visible is not None)
 
     def _one(self, stored: M | None) -> M | None:
         return None if stored is None else self._show(stored)
 
     def _shown(self, stored: Iterable[M]) -> list[M]:
-        return [each for each in map(self._show, stored) if each is not None]
+        return [visible for visible in map(self._show, stored) if visible is not None]

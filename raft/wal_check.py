@@ -1,11 +1,11 @@
-"""Whether SQLite's write-ahead log lost what was durable: looked at before SQLite opens the file.
+"""Checks, before SQLite opens a database, whether its write-ahead log has lost durable transactions.
 
-SQLite ends its recovery at the first frame that does not check out and takes the rest for a write that a power
-cut interrupted; where the frame was damaged later, that drops transactions which were durable, votes among them,
-without a word. With synchronous=FULL each transaction is durable before the next is begun, so a frame of a later
-transaction behind the bad one proves damage. Of the newest transaction alone it cannot be told.
+SQLite ends recovery at the first invalid frame, and assumes that a power cut interrupted the write. If the frame was
+damaged later, that silently drops durable transactions, including votes. With synchronous=FULL each transaction is
+durable before the next begins, so a later transaction after the bad frame proves damage. Damage to the newest
+transaction cannot be detected this way.
 
-The format: https://sqlite.org/fileformat2.html#walformat
+Format: https://sqlite.org/fileformat2.html#walformat
 """
 
 from __future__ import annotations
@@ -25,24 +25,24 @@ _WORDS_MASK = 0xFFFFFFFF
 
 
 def check_wal(database: Path) -> None:
-    """StateDamaged where the log beside `database` lost durable transactions; OSError."""
+    """Raises StateDamaged if the database's WAL has lost durable transactions, and OSError if it is unreadable."""
     path = database.with_name(database.name + SUFFIX)
     content = path.read_bytes() if path.exists() else b""
     if len(content) < _HEADER.size + _FRAME.size:
         return  # the header is durable before the first frame is written
     magic, _, page_bytes, _, salt_1, salt_2, sum_1, sum_2 = _HEADER.unpack_from(content)
-    words = ">" if magic & 1 else "<"
-    whole = magic & ~1 == _MAGIC and page_bytes in _PAGE_BYTES and page_bytes & (page_bytes - 1) == 0
-    if not whole or _checksum(content[: _HEADER.size - 8], words, (0, 0)) != (sum_1, sum_2):
+    byte_order = ">" if magic & 1 else "<"
+    valid = magic & ~1 == _MAGIC and page_bytes in _PAGE_BYTES and page_bytes & (page_bytes - 1) == 0
+    if not valid or _checksum(content[: _HEADER.size - 8], byte_order, (0, 0)) != (sum_1, sum_2):
         raise _damaged(path, "its header")
     step = _FRAME.size + page_bytes
     frames = range(_HEADER.size, len(content) - step + 1, step)
     sums = (sum_1, sum_2)
-    for number, at in enumerate(frames):
-        _, _, found_1, found_2, sum_1, sum_2 = _FRAME.unpack_from(content, at)
+    for number, offset in enumerate(frames):
+        _, _, found_1, found_2, sum_1, sum_2 = _FRAME.unpack_from(content, offset)
         if (found_1, found_2) == (salt_1, salt_2):
-            sums = _checksum(content[at : at + 8], words, sums)
-            sums = _checksum(content[at + _FRAME.size : at + step], words, sums)
+            sums = _checksum(content[offset : offset + 8], byte_order, sums)
+            sums = _checksum(content[offset + _FRAME.size : offset + step], byte_order, sums)
             if sums == (sum_1, sum_2):
                 continue
         if _later_transaction(content, frames[number:], (salt_1, salt_2)):
@@ -51,16 +51,16 @@ def check_wal(database: Path) -> None:
 
 
 def empty_header(salts: bytes) -> bytes:
-    """The header of a log without frames: those that follow it in the file have other `salts`, which are 8 bytes."""
+    """Returns the header of an empty WAL. The new `salts` (8 bytes) invalidate any frames left in the file."""
     start = struct.pack(">4I", _MAGIC, _FORMAT, 4096, 0) + salts
     return start + struct.pack(">2I", *_checksum(start, "<", (0, 0)))
 
 
 def _later_transaction(content: bytes, frames: range, salts: tuple[int, int]) -> bool:
-    """Whether frames of this run of the log (its salts) follow the transaction that the first of them is of."""
+    """Returns whether a frame with these salts follows the transaction to which the first frame belongs."""
     ended = False
-    for at in frames:
-        _, pages_after_commit, salt_1, salt_2, _, _ = _FRAME.unpack_from(content, at)
+    for offset in frames:
+        _, pages_after_commit, salt_1, salt_2, _, _ = _FRAME.unpack_from(content, offset)
         if (salt_1, salt_2) != salts:
             continue
         if ended:

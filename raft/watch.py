@@ -1,4 +1,4 @@
-"""Watching a store: batches of changes in order, bounded, with a resync where a reader was too slow."""
+"""Delivers a store's changes in ordered batches. A reader that falls too far behind gets a resync."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ import trio
 from google.protobuf.message import Message
 
 
-@dataclass(slots=True)  # not frozen, which would cost thrice as much for every object written
+@dataclass(slots=True)  # not frozen: that would triple the cost for every object written
 class Change:
-    """One object before and after; None where it did not or does not exist. Never alter the objects."""
+    """Holds an object before and after a write, with None if it is absent. Never modify the objects."""
 
     table: str
     id: str
@@ -27,7 +27,7 @@ class Change:
 
 @dataclass(slots=True)
 class ChangeBatch:
-    """Changes up to `revision`. With `resync` the list is empty and anything may have changed: look again."""
+    """Holds the changes up to `revision`. With `resync` it is empty, and the reader must reread the store."""
 
     revision: int
     changes: Sequence[Change] = field(default_factory=tuple)
@@ -35,7 +35,7 @@ class ChangeBatch:
 
 
 class Subscription:
-    """One watcher. Use it as `async with store.watch() as batches: async for batch in batches:`.
+    """Queues changes for one watcher: `async with store.watch() as batches: async for batch in batches:`.
 
     It holds at most `changes_max` changes; when that is passed everything held is dropped and the next
     batch says resync. Iteration never ends by itself. It belongs to the trio loop of its reader.
@@ -71,7 +71,7 @@ class Subscription:
         return batch
 
     async def gathered(self, changes_max: int) -> ChangeBatch:
-        """The next batch, joined with those that wait behind it until it has `changes_max` changes."""
+        """Waits for the next batch, and merges queued ones into it until it has `changes_max` changes."""
         batch = await anext(self)
         if batch.resync:
             return batch
@@ -83,7 +83,7 @@ class Subscription:
         return ChangeBatch(batch.revision, changes)
 
     def take(self) -> ChangeBatch:
-        """All that is held, without waiting; its revision is 0 where that is nothing."""
+        """Removes and returns all queued changes without waiting. The revision is 0 if there are none."""
         batches, self._batches, self._change_count = self._batches, deque(), 0
         changes = [change for batch in batches for change in batch.changes]
         return ChangeBatch(batches[-1].revision, changes, batches[0].resync) if batches else ChangeBatch(0)
@@ -94,7 +94,7 @@ class Subscription:
         self._batches.clear()
 
     def publish(self, batch: ChangeBatch) -> None:
-        """Called by the store with every batch, in order."""
+        """Queues a batch. The store calls this for every batch, in order."""
         if self._batches and self._batches[0].resync:
             # The reader will look at everything anyway; only the revision it has to reach moves.
             self._batches[0] = ChangeBatch(batch.revision, resync=True)

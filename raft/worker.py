@@ -1,4 +1,4 @@
-"""The raft thread: one trio loop in which a driver, its database and its connections live.
+"""Runs the Raft thread: one trio loop that owns a driver, its database and its connections.
 
 It is woken by messages, requests and timers, never by polling. A fault of the disk or of the state stops
 the member until the daemon is started again; a full disk or an unforeseen exception rebuilds the driver
@@ -40,14 +40,14 @@ log = logging.getLogger(__name__)
 
 RESTART_MS_MIN = 500
 RESTART_MS_MAX = 10_000
-SEEN_MS = 20  # `seen` trails what it tells by so long, except for roles, terms and voters
-BUSY_MS = 3  # after a turn that led, changed or answered something, more is expected for so long
-CALM_MS = 60_000  # a life longer than this makes the next pause short again
+SEEN_MS = 20  # maximum lag of `seen`, except for roles, terms and voters
+BUSY_MS = 3  # how long more input is expected after a turn that led, changed or answered something
+CALM_MS = 60_000  # a driver that ran longer than this resets the restart backoff
 
 
 @dataclass(frozen=True)
 class PeerSeen:
-    """Another member, with times as clock.monotonic_s() gives them."""
+    """Describes another member, with times as clock.monotonic_s() gives them."""
 
     node_id: str
     heard_at: float  # 0: never
@@ -57,7 +57,7 @@ class PeerSeen:
 
 @dataclass(frozen=True)
 class Seen:
-    """The member after a turn; RaftStatus is made of it."""
+    """Describes the member after a turn. RaftStatus is built from it."""
 
     at: float = 0.0
     role: Role = "stopped"
@@ -80,7 +80,7 @@ class Seen:
 
 @dataclass(frozen=True)
 class _End:
-    """How a life ended: why, and whether another may follow."""
+    """Says why a driver stopped, and whether it may be restarted."""
 
     reason: str
     final: bool
@@ -105,21 +105,23 @@ class Worker:
         handover: Handover,
         started: Callable[[], None],
     ) -> None:
-        """`started` is called in the raft thread when the state is loaded, or cannot be."""
+        """Takes `started`, which is called in the Raft thread once the state is loaded or has failed to load."""
         self.seen = Seen()
         self.requests: deque[Asked] = deque()  # the main thread appends, then calls `wake`
-        self._called = False  # the bell was rung for requests, and no turn has looked since
+        self._called = False  # a wake-up for requests is pending
         self._bell = system.bell()
         self._system = system
         self._busy_until = self._turn_due = 0.0
-        self._settings, self._peers, self._tls = settings, {peer.node_id: peer for peer in peers}, tls
+        self._settings = settings
+        self._peers = {peer.node_id: peer for peer in peers}
+        self._tls = tls
         self._handover = handover
         self._started = started
         self._token: trio.lowlevel.TrioToken | None = None
         self._turning: Turns | None = None
         self._seen_voters: frozenset[str] = frozenset()  # when `seen` was made
         self._held: list[ChangeBatch] = []  # applied, and not shipped to the main thread yet
-        self._show_due = NEVER  # when `seen` and what is held have to follow
+        self._show_due = NEVER  # when to refresh `seen` and ship the held changes
         self._stopping = trio.Event()
         self._stop_asked = False
         self._transport: Transport | None = None
@@ -130,7 +132,7 @@ class Worker:
     # ---- from the main thread -----------------------------------------------------------------
 
     def wake(self) -> None:
-        """There are requests."""
+        """Wakes the Raft thread to handle new requests."""
         if not self._called:
             self._called = True
             self._bell.ring()
@@ -141,17 +143,17 @@ class Worker:
         self._soon(self._stopping.set)
 
     def set_address(self, peer: Peer) -> None:
-        """The daemon knows where a member is."""
+        """Updates a peer's address."""
         if self._token is None:
             self._peers[peer.node_id] = peer
         self._soon(self._take_address, peer)
 
     def moved(self, address: str) -> None:
-        """The others reach this member at another address now."""
+        """Updates this member's advertised address."""
         self._soon(self._take_own_address, address)
 
     def forget_peer(self, node_id: str) -> None:
-        """The daemon knows that a member was removed."""
+        """Forgets a member that was removed."""
         if self._token is None:
             self._peers.pop(node_id, None)
         self._soon(self._drop_peer, node_id)
@@ -166,7 +168,7 @@ class Worker:
     # ---- the thread ---------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Until `stop`."""
+        """Runs until `stop`."""
         self._token = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._lives)
@@ -215,7 +217,7 @@ class Worker:
             await trio.sleep(backoff.next() / 1000)
 
     async def _life(self) -> _End:
-        """From loading the state to the end of this driver."""
+        """Loads the state and runs one driver until it stops."""
         database: sqlite3.Connection | None = None
         try:
             database = self._system.open_database(self._settings.state_folder / FILE_NAME)
@@ -246,7 +248,8 @@ class Worker:
                     f"cannot listen on {settings.listen_address} port {settings.port} for raft: {error}",
                     final=False,
                 )
-            self._transport, self._members = transport, ()
+            self._transport = transport
+            self._members = ()
             nursery.start_soon(readiness.run, lambda: min(self._busy_until, self._turn_due))
             nursery.start_soon(readiness.serve, self._bell.fileno(), self._hear_bell)
             self._handover.ship(driver.store, (), (), whole=True)
@@ -267,7 +270,8 @@ class Worker:
             raise
         finally:
             self._handover.ship(driver.store, self._held, driver.close(write=usable))
-            self._held, self._show_due = [], NEVER
+            self._held = []
+            self._show_due = NEVER
         return _End("it ended without a reason", final=False)
 
     async def _turn_forever(self, driver: Driver, transport: Transport) -> None:
@@ -295,7 +299,7 @@ class Worker:
             messages_only = False
             driver.request(self.requests.popleft())
         if messages_only and self._show_due > now and driver.idle(now) and self._seen_lately(driver, now):
-            return  # the answer of the slower half, of which there is one for every change
+            return  # typically a slower follower's reply, which arrives for every change
         turn = driver.turn(now, transport.send_all)
         if turn.batches or turn.answers or driver.consensus.leads:
             self._busy_until = now + BUSY_MS / 1000
@@ -309,25 +313,28 @@ class Worker:
 
     def _publish(self, driver: Driver, transport: Transport, turn: Turn, now: float) -> None:
         self._held += turn.batches
-        # Nobody waits for what others have changed, so it need not wake the main thread each time.
+        # No request waits for a follower's changes, so they need not wake the main thread each time.
         urgent = turn.restored or turn.answers or (turn.batches and driver.consensus.leads)
-        told = self._seen_lately(driver, now)
-        if told and (urgent or self._held):
+        status_fresh = self._seen_lately(driver, now)
+        if status_fresh and (urgent or self._held):
             self._show_due = self.seen.at + SEEN_MS / 1000
-        if told and not urgent:
+        if status_fresh and not urgent:
             return
         before = self.seen
-        if not told:
-            self.seen, self._seen_voters, self._show_due = _seen(driver, transport, now), driver.consensus.voters, NEVER
+        if not status_fresh:
+            self.seen = _seen(driver, transport, now)
+            self._seen_voters = driver.consensus.voters
+            self._show_due = NEVER
         if urgent or self._held or before.gist() != self.seen.gist():
             self._handover.ship(driver.store, self._held, turn.answers, whole=turn.restored)
             self._held = []
-        if not told:
+        if not status_fresh:
             self._started()
 
     def _seen_lately(self, driver: Driver, now: float) -> bool:
-        """Whether `seen` is so fresh and like the present that this turn, of many, need not make it again."""
-        seen, consensus = self.seen, driver.consensus
+        """Returns whether `seen` is recent and accurate enough that this turn need not rebuild it."""
+        seen = self.seen
+        consensus = driver.consensus
         return (
             now < seen.at + SEEN_MS / 1000  # the same sum as `_show_due`, so that both round alike
             and seen.quorum
@@ -339,8 +346,10 @@ class Worker:
 
 
 def _seen(driver: Driver, transport: Transport, now: float) -> Seen:
-    consensus, journal = driver.consensus, driver.journal
-    algorithm, leads = consensus.algorithm, consensus.leads
+    consensus = driver.consensus
+    journal = driver.journal
+    algorithm = consensus.algorithm
+    leads = consensus.leads
     others = sorted((consensus.voters | consensus.learners.keys()) - {algorithm.selfNode.id})
     return Seen(
         at=now,
@@ -353,12 +362,12 @@ def _seen(driver: Driver, transport: Transport, now: float) -> Seen:
         voters=tuple(sorted(consensus.voters)),
         peers=tuple(
             PeerSeen(
-                one,
-                consensus.heard_at.get(one, 0.0),
-                journal.last_index - algorithm.match_index(one) if leads else -1,
-                transport.is_up(one),
+                member,
+                consensus.heard_at.get(member, 0.0),
+                journal.last_index - algorithm.match_index(member) if leads else -1,
+                transport.is_up(member),
             )
-            for one in others
+            for member in others
         ),
         lost_logs=tuple(sorted(consensus.lost_logs)) if leads else (),
         leader_heard_at=now if leads else max(consensus.leader_heard_at, 0.0),

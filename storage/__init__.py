@@ -1,1 +1,1 @@
-"""Volumes and the mounts of tasks."""
+"""Manages volumes and the mounts of tasks."""

@@ -1,4 +1,4 @@
-"""Files below a folder whose contents others may change meanwhile: no link is ever followed."""
+"""Accesses files below a folder that others may change concurrently, without ever following a symlink."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 @contextmanager
 def opened_top(path: Path) -> Iterator[int]:
-    """A descriptor of the folder. Raises NotADirectoryError also where its last name is a link."""
+    """Yields a descriptor of the folder. Raises NotADirectoryError if the last component is a symlink."""
     folder = os.open(path, _FOLDER)
     try:
         yield folder
@@ -27,7 +27,7 @@ def opened_top(path: Path) -> Iterator[int]:
 
 @contextmanager
 def opened_folder(root: int, parts: Sequence[bytes]) -> Iterator[int]:
-    """A descriptor of the folder. Raises FileNotFoundError; NotADirectoryError also where a part is a link."""
+    """Yields a descriptor of the folder. Raises FileNotFoundError, or NotADirectoryError (also for a symlink)."""
     folder = open_folder(root, parts)
     try:
         yield folder
@@ -36,7 +36,7 @@ def opened_folder(root: int, parts: Sequence[bytes]) -> Iterator[int]:
 
 
 def open_folder(root: int, parts: Sequence[bytes]) -> int:
-    """As `opened_folder`, for the caller to close."""
+    """Works like `opened_folder`, but the caller closes the descriptor."""
     here = os.dup(root)
     try:
         for part in parts:
@@ -50,7 +50,7 @@ def open_folder(root: int, parts: Sequence[bytes]) -> int:
 
 
 def rename_with(flag: int, old_folder: int, old: bytes, new_folder: int, new: bytes) -> bool:
-    """renameat2(2). False where the file system does not support the flag, as NFS. Raises OSError."""
+    """Calls renameat2(2). Returns False if the file system lacks the flag, as NFS does. Raises OSError."""
     if not _libc.renameat2(old_folder, old, new_folder, new, flag):
         return True
     if (code := ctypes.get_errno()) in (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP):
@@ -59,14 +59,14 @@ def rename_with(flag: int, old_folder: int, old: bytes, new_folder: int, new: by
 
 
 def split(path: bytes) -> tuple[list[bytes], bytes]:
-    """The folders on the way, and the last name."""
+    """Splits a path into its parent components and its last name."""
     *folders, name = path.split(b"/")
     return folders, name
 
 
 @contextmanager
 def placed(folder: int, name: bytes) -> Iterator[bytes]:
-    """A temporary name in `folder` to make something under, which gets `name` in the end; on failure it goes away."""
+    """Yields a temporary name in `folder`, which is renamed to `name` on success and removed on failure."""
     temporary = f".fairway-{secrets.token_hex(8)}".encode()
     try:
         yield temporary

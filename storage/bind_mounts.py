@@ -1,4 +1,4 @@
-"""Which paths of the host a task may mount: those below prefixes that operators allow, and a few that harm nobody."""
+"""Restricts bind mounts to the prefixes that operators allow, and a few harmless paths."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from proto.process.umask import usual_umask
 from storage.errors import NotAllowed, NotFound
 
 CONFIGURATION_KEY = "storage.allowed_bind_mounts"
-# What everybody mounts and every user of the host may read: always allowed, and never mounted for writing.
+# These paths are commonly mounted and world-readable, so they are always allowed read-only.
 HARMLESS = (
     "/etc/localtime",
     "/etc/timezone",
@@ -28,12 +28,12 @@ HARMLESS = (
     "/etc/pki/tls/certs",
 )
 DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
-FOLDER_MODE = 0o755  # of those that are made where a mount asks for them, as Docker does
+FOLDER_MODE = 0o755  # for missing source folders, as in Docker
 
 
 @dataclass(frozen=True)
 class CheckedSource:
-    """A path, and which file or folder stood there when it was checked: what is mounted must be that one."""
+    """Identifies the file or folder that was at a path when it was checked. Only that one may be mounted."""
 
     path: Path
     device: int  # st_dev
@@ -42,12 +42,12 @@ class CheckedSource:
 
 
 def is_docker_socket(source: str) -> bool:
-    """Mounted where it is and operators allow it, and else left out: most of what asks for it runs without, too."""
+    """Returns whether this is Docker's socket, which is skipped if missing or forbidden: most apps run without it."""
     return os.path.normpath(source) in DOCKER_SOCKETS
 
 
 def is_harmless(source: str) -> bool:
-    """Whether tasks may always read it."""
+    """Returns whether tasks may always read it."""
     path = Path(os.path.normpath(source))
     return any(_below(path, Path(prefix)) for prefix in HARMLESS)
 
@@ -55,13 +55,14 @@ def is_harmless(source: str) -> bool:
 def allowed_source(
     source: str, allowed: Sequence[Path], read_only: Sequence[Path] = (), create: bool = False
 ) -> CheckedSource:
-    """The path with every link resolved, to be mounted as it is returned. `read_only`: prefixes below which nothing may
-    be mounted for writing. `create`: where nothing is there, a folder is made.
+    """Checks a bind mount's source, and returns the resolved path to mount.
 
-    Links are followed before the comparison, on both sides, so none leads out of a prefix; a link that
-    somebody puts there later shows in device and inode, which whoever mounts it compares. Raises
-    NotAllowed, or NotFound where the path does not exist (but only below a prefix: what exists elsewhere
-    is not told).
+    Paths below the `read_only` prefixes may only be read. With `create`, a missing source is created as a folder.
+
+    Symlinks in both the source and the prefixes are resolved first, so none can escape a prefix. A symlink added later
+    changes the device and inode, which the caller compares when it mounts.
+
+    Raises NotAllowed, or NotFound for a missing path below a prefix. It never reveals what exists elsewhere.
     """
     resolved = Path(os.path.realpath(source))
     for_writing = [Path(os.path.realpath(prefix)) for prefix in allowed]
@@ -76,13 +77,13 @@ def allowed_source(
     try:
         file = os.open(resolved, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
     except (FileNotFoundError, NotADirectoryError):
-        if not create or resolved.suffix == ".sock":  # a folder in its place would keep the real one away
+        if not create or resolved.suffix == ".sock":  # a folder there would block the real socket
             raise NotFound(
                 f"bind mount of {source}: there is no such path on this host; create it there first"
             ) from None
         file = _make_folder(source, resolved)
     try:
-        # Where the kernel really ended up: a folder on the way may have become a link meanwhile.
+        # Check the path that was really opened: a parent may have become a symlink meanwhile.
         reached = Path(f"/proc/self/fd/{file}").readlink()
         if not any(_below(reached, prefix) for prefix in prefixes):
             raise refusal
@@ -95,8 +96,10 @@ def allowed_source(
 
 @usual_umask()
 def _make_folder(source: str, resolved: Path) -> int:
-    """A descriptor of the folder, made with what lacks above it. It follows no link: `resolved` had none, so one that
-    is there now leads elsewhere. Raises NotFound."""
+    """Creates a folder and its parents, and returns its descriptor. Raises NotFound.
+
+    It follows no symlinks: `resolved` had none, so a new one would lead to an unchecked path.
+    """
     folder = os.open("/", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         for part in resolved.parts[1:]:

@@ -1,4 +1,4 @@
-"""When a file was created, which Python's `os.stat` does not report on Linux."""
+"""Reads a file's creation time, which Python's `os.stat` does not report on Linux."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ def _converted(folder: Path, conversion_id: str) -> Path:
 
 
 def _check_one_file_system(data: Path) -> None:
-    """A btrfs subvolume has a device number of its own. Blocking."""
+    """Raises StorageFailure if there is a btrfs subvolume, which has its own device number. Blocking."""
     device = data.stat().st_dev
     for parent, folders, _ in os.walk(data):
         for path in (Path(parent, name) for name in folders):
@@ -41,9 +41,10 @@ def _check_one_file_system(data: Path) -> None:
 
 
 async def copy_into(source: Driver, target: Driver, conversion_id: str) -> None:
-    """`source` is mounted and unused. `target` is a driver for the new storage, and is used up.
+    """Copies a mounted, unused volume to its new storage. The `target` driver cannot be reused afterwards.
 
-    Raises StorageFailure or OSError, and then leaves nothing."""
+    On failure, removes the partial copy and raises StorageFailure or OSError.
+    """
     converted = _converted(target.folder, conversion_id)
     if await trio.Path(converted).exists():  # the cluster may already count on it
         return
@@ -66,15 +67,15 @@ async def copy_into(source: Driver, target: Driver, conversion_id: str) -> None:
 async def discard(target: Driver) -> None:
     """Deletes what earlier conversions have left, and points `target` at the place for the next one."""
     folder = target.folder
-    for left in await trio.Path(folder.parent).glob(_converted(folder, "*").name):
-        await trio.to_thread.run_sync(erase.discarded, Path(left))
+    for leftover in await trio.Path(folder.parent).glob(_converted(folder, "*").name):
+        await trio.to_thread.run_sync(erase.discarded, Path(leftover))
     target.folder = folder.with_name(f".converting-{folder.name}")
     target.mount_point = target.mount_point.with_suffix(".converting")
     await Replica(target).delete()
 
 
 async def replace_old(old_folder: Path, target: Driver, conversion_id: str, note: FoundVolume | None = None) -> None:
-    """`target` is the volume's driver with its new storage. With a `note`, the old folder goes to the trash."""
+    """Moves the converted data into place for the new driver `target`. With a `note`, the old data go to the trash."""
     await target.unmount()
 
     def blocking() -> None:

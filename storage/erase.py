@@ -1,4 +1,4 @@
-"""Removes the data of volumes for good. No other module does, and `./run check` holds that.
+"""Deletes volume data permanently. `./run check` enforces that no other module does.
 
 Each function stands for one reason why nothing is lost. Data that fit none of them go to the trash (storage/trash.py).
 All but `subvolumes` block.
@@ -71,7 +71,7 @@ def _remove_tree(path: Path) -> None:
         path.unlink()
     with suppress(RecursionError):
         shutil.rmtree(path, ignore_errors=True)
-    if path.is_dir() and not path.is_symlink():  # tasks can make files that resist, and folders of any depth
+    if path.is_dir() and not path.is_symlink():  # tasks can create immutable files, and folders of any depth
         with suppress(OSError, RecursionError):
             for _, _, names, folder in os.fwalk(path):
                 _unprotect(folder, names)

@@ -1,4 +1,4 @@
-"""What can go wrong with volumes and mounts; `str()` is a sentence for a person."""
+"""Defines the errors of volumes and mounts. Their messages are meant for users."""
 
 from __future__ import annotations
 
@@ -6,27 +6,27 @@ from pathlib import Path
 
 
 class StorageFailure(Exception):
-    """Base of all."""
+    """Serves as the base class of all storage errors."""
 
 
 class InvalidMount(StorageFailure):
-    """A mount that contradicts another one, or names no proper path."""
+    """Reports a mount that conflicts with another or has an invalid path."""
 
 
 class NotAllowed(StorageFailure):
-    """A bind mount that this host's configuration does not allow."""
+    """Reports a bind mount that this host's configuration does not allow."""
 
 
 class NotFound(StorageFailure):
-    """The volume or path that was named does not exist on this host."""
+    """Reports that the volume or path that was named does not exist on this host."""
 
 
 class NoSpace(StorageFailure):
-    """The disk that holds the volumes is full."""
+    """Reports that the disk that holds the volumes is full."""
 
 
 class VolumeFull(NoSpace):
-    """The files of an image or a project do not fit into the volume whose data are at `path`."""
+    """Reports that the files of an image or a project do not fit into the volume whose data are at `path`."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(f"the disk below {path.parent} is full")
@@ -34,8 +34,8 @@ class VolumeFull(NoSpace):
 
 
 class NoTracker(StorageFailure):
-    """An image whose changed blocks should be tracked has no running tracker."""
+    """Reports that an image whose changed blocks should be tracked has no running tracker."""
 
 
 class InUse(StorageFailure):
-    """An image that a loop device or a program still has."""
+    """Reports that a loop device or a program still holds an image."""

@@ -1,4 +1,4 @@
-"""A program that clones image files and sends the differences between two clones. Only the standard library is used.
+"""Clones image files and sends the differences between clones, as a program that needs only the standard library.
 
     extents.py clone IMAGE CLONE [MOUNT]       freezes the file system at MOUNT meanwhile
     extents.py send IMAGE [PARENT]
@@ -29,22 +29,22 @@ _MAP, _EXTENT = struct.Struct("QQIII4x"), struct.Struct("QQQ16xI12x")  # <linux/
 _SYNC, _UNWRITTEN, _PLACE_UNKNOWN = 0x1, 0x800, 0x2 | 0x4 | 0x8 | 0x100
 _PUNCH_HOLE = 0x3
 RANGE = struct.Struct("!QQ?")
-Extent = tuple[int, int, int | None]  # start, end, place on the disk less start; None: unknown
+Extent = tuple[int, int, int | None]  # start, end, physical offset minus start (None if unknown)
 Range = tuple[int, int, bool]  # start, end, has data
 
 
 def differences(new: Sequence[Extent], old: Sequence[Extent]) -> Iterator[Range]:
-    """Where two files may differ. Pure."""
+    """Yields the ranges in which two files may differ."""
 
     def at(extents: Sequence[Extent], offset: int) -> Extent | None:
-        index = bisect.bisect_right(extents, offset, key=lambda each: each[0]) - 1
+        index = bisect.bisect_right(extents, offset, key=lambda extent: extent[0]) - 1
         return extents[index] if index >= 0 and offset < extents[index][1] else None
 
-    for start, end in itertools.pairwise(sorted({edge for each in (*new, *old) for edge in each[:2]})):
-        now, before = at(new, start), at(old, start)
-        if now is None and before is not None:
+    for start, end in itertools.pairwise(sorted({edge for extent in (*new, *old) for edge in extent[:2]})):
+        after, before = at(new, start), at(old, start)
+        if after is None and before is not None:
             yield start, end, False
-        elif now is not None and (before is None or now[2] is None or now[2] != before[2]):
+        elif after is not None and (before is None or after[2] is None or after[2] != before[2]):
             yield start, end, True
 
 
@@ -57,14 +57,14 @@ def _extents(file: int) -> list[Extent]:
         count = _MAP.unpack_from(answer)[3]
         if not count:
             return found
-        for start, place, length, flags in _EXTENT.iter_unpack(answer[_MAP.size :][: count * _EXTENT.size]):
+        for start, physical, length, flags in _EXTENT.iter_unpack(answer[_MAP.size :][: count * _EXTENT.size]):
             offset = start + length
             if not flags & _UNWRITTEN:
-                found.append((start, offset, None if flags & _PLACE_UNKNOWN else place - start))
+                found.append((start, offset, None if flags & _PLACE_UNKNOWN else physical - start))
 
 
 def data_ranges(file: int, offset: int = 0) -> Iterator[Range]:
-    """Yields what is no hole, from that offset on."""
+    """Yields the ranges that are not holes, from `offset` on."""
     end = offset
     while True:
         try:
@@ -83,7 +83,8 @@ def _fresh(path: str) -> int:
 
 
 def clone(image: str, target: str, mount: str = "") -> None:
-    source, file = os.open(image, os.O_RDONLY), _fresh(target)
+    source = os.open(image, os.O_RDONLY)
+    file = _fresh(target)
     top = os.open(mount, os.O_RDONLY) if mount else None
     if top is not None and not os.path.ismount(mount):
         raise OSError(f"{mount} is not mounted")
@@ -97,7 +98,8 @@ def clone(image: str, target: str, mount: str = "") -> None:
 
 
 def send(image: str, parent: str = "") -> None:
-    file, out = os.open(image, os.O_RDONLY), sys.stdout.buffer
+    file = os.open(image, os.O_RDONLY)
+    out = sys.stdout.buffer
     size = os.fstat(file).st_size
     ranges = differences(_extents(file), _extents(os.open(parent, os.O_RDONLY))) if parent else [*data_ranges(file)]
     for start, end, has_data in ranges:
@@ -112,7 +114,8 @@ def send(image: str, parent: str = "") -> None:
 
 
 def receive(image: str, bytes_max: str, parent: str = "") -> None:
-    file, libc = _fresh(image), ctypes.CDLL(None, use_errno=True)
+    file = _fresh(image)
+    libc = ctypes.CDLL(None, use_errno=True)
     if parent:
         fcntl.ioctl(file, FICLONE, os.open(parent, os.O_RDONLY))
     for offset, length, data in read_ranges(sys.stdin.buffer, int(bytes_max)):

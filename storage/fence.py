@@ -1,4 +1,4 @@
-"""The fence: a program that kills the tasks of a volume and unmounts it when its lease runs out.
+"""Implements the fence: a program that kills a volume's tasks and unmounts it when its lease expires.
 
     fence.py FOLDER CGROUP_PARENT [WATCHDOG]
 
@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import IO, Any
 
 HOLDS, LOCK, ARMED = "holds.json", "fence.lock", "fence.armed"
-FENCED = ".fenced"  # after a volume's id: when the fence acted last, and on which tasks
+FENCED = ".fenced"  # suffix after a volume's id; the file says when the fence last acted, and on which tasks
 LOOK_S = 0.25
 WATCHDOG_S = 5
 _CGROUPS = Path("/sys/fs/cgroup")
@@ -37,7 +37,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def now_s() -> float:
-    """The clock of leases. Nobody can set it, and it runs while the host is suspended."""
+    """Returns the time on the lease clock, which cannot be set and keeps running while the host is suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
@@ -58,7 +58,7 @@ def read_leases(folder: Path) -> dict[str, Any]:
 
 
 def _kill(parent: str, task_id: str) -> bool:
-    """Whether the task or one of its init tasks still had a process."""
+    """Kills the processes of a task and its init tasks, and returns whether there were any."""
     found = False
     for root in (_CGROUPS, _CGROUPS / "freezer", _CGROUPS / "pids"):
         for top in (root / parent.strip("/")).glob(f"{task_id}*"):
@@ -75,7 +75,7 @@ def _kill(parent: str, task_id: str) -> bool:
 
 
 def _note(folder: Path, volume_id: str, tasks: list[str], at_s: float) -> None:
-    """Before the kill, so that the daemon can tell why a task has ended."""
+    """Records the fencing before the kill, so that the daemon can tell why a task has ended."""
     with contextlib.suppress(OSError):
         fresh = folder / f"{FENCED}.new"
         fresh.write_text(json.dumps({"at_s": at_s, "tasks": tasks}))
@@ -110,8 +110,9 @@ def enforce(
     kill: Callable[[str], bool],
     unmount: Callable[[str, list[str]], None],
 ) -> tuple[bool, float]:
-    """Acts on the leases that have run out. Returns whether their tasks were gone, and when to look again."""
-    gone, next_s = True, clock() + LOOK_S
+    """Enforces expired leases. Returns whether their tasks were already gone, and when to check again."""
+    gone = True
+    next_s = clock() + LOOK_S
     for name, lease in leases.items():
         if lease["until_s"] > clock():
             next_s = min(next_s, lease["until_s"])
@@ -124,12 +125,12 @@ def enforce(
 
 
 def _watch(folder: Path, parent: str, watchdog: int | None) -> None:
-    """Until no lease is left. Unmounting may hang, so it has threads."""
+    """Enforces leases until none is left. Unmounts run in threads, because they may hang."""
     unmounting: dict[str, threading.Thread] = {}
 
     def unmount(name: str, mounts: list[str]) -> None:
         if name not in unmounting:
-            with contextlib.suppress(RuntimeError):  # no thread is left: at the next look
+            with contextlib.suppress(RuntimeError):  # out of threads: retry on the next pass
                 unmounting[name] = threading.Thread(target=_unmount, args=(mounts,))
                 unmounting[name].start()
 
@@ -148,9 +149,9 @@ def main(folder: Path, parent: str, watchdog_path: str = "") -> None:
     with contextlib.suppress(OSError):
         os.nice(-20)
     _libc.mlockall(_MCL_CURRENT)
-    while read_leases(folder):  # again after the locks are gone: the daemon may just have relied on them
-        with (folder / LOCK).open("a") as only, (folder / ARMED).open("a") as armed:
-            if not try_lock(only):
+    while read_leases(folder):  # recheck after unlocking: the daemon may just have relied on the locks
+        with (folder / LOCK).open("a") as instance_lock, (folder / ARMED).open("a") as armed:
+            if not try_lock(instance_lock):
                 return
             watchdog = _open_watchdog(watchdog_path) if watchdog_path else None
             fcntl.flock(armed, fcntl.LOCK_EX)

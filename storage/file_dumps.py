@@ -43,11 +43,11 @@ def put_files(dump: Path, top: Path, subpath: str, names: Sequence[str]) -> None
         )
     ]
     while waiting:
-        source, goal = waiting.pop()
-        for each in sorted(source.iterdir()):
-            if any(fnmatchcase(each.name, name) for name in names) or not os.path.lexists(goal / each.name):
-                erase.scratch(goal / each.name)
-                each.rename(goal / each.name)
+        source, target = waiting.pop()
+        for entry in sorted(source.iterdir()):
+            if any(fnmatchcase(entry.name, name) for name in names) or not os.path.lexists(target / entry.name):
+                erase.scratch(target / entry.name)
+                entry.rename(target / entry.name)
             else:
-                waiting.append((checked_source(source, each.name).path, checked_source(goal, each.name).path))
+                waiting.append((checked_source(source, entry.name).path, checked_source(target, entry.name).path))
     erase.scratch(unpacked)

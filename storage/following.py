@@ -1,7 +1,7 @@
-"""Carries out following_plan.py: a volume that began with files of a project gets newer ones.
+"""Updates the project files in a volume that was initialised from them, as planned by following_plan.py.
 
-Which files it was given last stands in RECORD beside its data. All here is blocking, and may be done again from the
-beginning wherever it was interrupted.
+RECORD, beside the data, lists the files that were last shipped. All functions block, and can be repeated after an
+interruption.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ KEPT_TOLD_MAX = 100
 
 
 def compare(data: Path, tree: ShippedTree) -> list[KeptFile]:
-    """What would stay in the volume with its data here although the project has something else."""
+    """Returns the files that the volume would keep although they differ in `tree`."""
     before = _recorded(data)
     if before.digest == tree.digest or not data.is_dir():
         return []
@@ -41,10 +41,11 @@ def compare(data: Path, tree: ShippedTree) -> list[KeptFile]:
 
 
 def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()) -> list[KeptFile]:
-    """Gives the volume the files of this digest, which are in the folder `files`; returns what it keeps instead.
+    """Updates the volume from the folder `files`, and returns the conflicting files that it keeps.
 
-    `mounted`: subpaths that tasks have mounted. Those are never removed or replaced, or a later task would get another
-    file than the running ones. Raises VolumeFull, OSError."""
+    `mounted` lists the subpaths that tasks have mounted. They are never removed or replaced, or a later task would get
+    a different file than the running ones. Raises VolumeFull or OSError.
+    """
     before = _recorded(data)
     if before.digest == digest:
         return []
@@ -75,13 +76,13 @@ def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()
 
 
 def begun_with(data: Path) -> ShippedTree:
-    """What the volume was given last; without a digest: nothing."""
+    """Returns the tree that was last shipped to the volume. Its digest is empty if there was none."""
     return _recorded(data)
 
 
 def names_of(kept: Iterable[KeptFile]) -> str:
-    """For a log."""
-    return ", ".join(os.fsdecode(each.path) for each in list(kept)[:KEPT_TOLD_MAX])
+    """Formats the paths for a log message."""
+    return ", ".join(os.fsdecode(file.path) for file in list(kept)[:KEPT_TOLD_MAX])
 
 
 def _plan(root: int, before: ShippedTree, after: ShippedTree) -> Update:
@@ -114,7 +115,7 @@ def _remove(root: int, entry: ShippedEntry) -> None:
 
 
 def _write(root: int, source: int, entry: ShippedEntry, in_place: bool = False) -> bool:
-    """False where something that the app has made meanwhile is in the way."""
+    """Writes one entry. Returns False if something that the app has created meanwhile is in the way."""
     folders, name = split(entry.path)
     try:
         with opened_folder(root, folders) as folder:
@@ -150,16 +151,16 @@ def _rewrite(source: int, folder: int, name: bytes, entry: ShippedEntry) -> None
 
 
 def _copy(source: int, entry: ShippedEntry, target: int) -> None:
-    """Closes `target`."""
-    above, last = split(entry.path)
-    with os.fdopen(target, "wb") as copy, opened_folder(source, above) as there:
-        reading = os.open(last, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=there)
+    """Copies a file with its attributes to `target`, and closes that descriptor."""
+    parents, name = split(entry.path)
+    with os.fdopen(target, "wb") as copy, opened_folder(source, parents) as folder:
+        reading = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
         with os.fdopen(reading, "rb", buffering=0) as file:
             while data := file.read(CHUNK_BYTES):
                 copy.write(data)
             copy.truncate()
             os.fchown(target, entry.uid, entry.gid)
-            os.fchmod(target, stat.S_IMODE(entry.mode))  # after the owner, whose change takes bits away
+            os.fchmod(target, stat.S_IMODE(entry.mode))  # after chown, which clears setuid and setgid
             info = os.fstat(reading)
             os.utime(target, ns=(info.st_atime_ns, info.st_mtime_ns))
             os.fsync(target)

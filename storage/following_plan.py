@@ -1,8 +1,7 @@
-"""What newer files of a project do to a volume that began with earlier ones. Pure.
+"""Plans the update of a volume's project files, without I/O.
 
-As dpkg treats configuration files: what the app has not changed follows the project, what it has changed stays, and
-where both have changed a file it is named. Three trees decide: what was shipped last, what is there now, and what is
-shipped now.
+It works like dpkg with configuration files: unchanged files are updated, files that the app changed are kept, and
+conflicts are reported. It compares three trees: the last shipped, the current and the newly shipped.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _REWRITING = "rewriting"  # as the digest of a tree, and as the content of a fil
 
 @dataclass
 class Update:
-    """Removals come first, the deepest before what they are in; then writes, folders before what is in them."""
+    """Lists the changes in order: removals with children first, then writes with parents first."""
 
     remove: list[ShippedEntry] = field(default_factory=list)
     write: list[ShippedEntry] = field(default_factory=list)
@@ -27,35 +26,40 @@ class Update:
 
 
 def entries_of(tree: ShippedTree) -> dict[bytes, ShippedEntry]:
-    """By path, without the root."""
+    """Returns the entries by path, without the root."""
     return {entry.path: entry for entry in tree.entries if entry.path}
 
 
 def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
-    """`present`: what there is now at the paths of the two others; a kind that is none of theirs is unspecified."""
+    """Plans a three-way merge. `present` has the volume's entries at the paths of `before` and `after`.
+
+    Special files in it have an unspecified kind.
+    """
     update = Update()
-    closed: set[bytes] = set()  # folders of the project that are none in the volume, and stay so
+    blocked: set[bytes] = set()  # project folders that the app has removed or replaced
     for path in sorted(before.keys() | after.keys()):
-        old, here, new = before.get(path), present.get(path), after.get(path)
-        if old is not None and here is not None and old.content == _REWRITING.encode() and old.kind == here.kind:
-            old = here  # it is not the app that has changed it
-        if any(above in closed for above in _above(path)):
+        old = before.get(path)
+        current = present.get(path)
+        new = after.get(path)
+        if old is not None and current is not None and old.content == _REWRITING.encode() and old.kind == current.kind:
+            old = current  # an interrupted update changed it, not the app
+        if any(parent in blocked for parent in _above(path)):
             if new is not None and (old is None or not same(old, new)):
                 update.kept.append(KeptFile(path=path, reason=KeptFile.REASON_REMOVED_BY_APP))
             continue
         if new is None:
-            if here is not None and old is not None:
-                _remove(update, old, here)
+            if current is not None and old is not None:
+                _remove(update, old, current)
             continue
-        kept = _write(update, old, here, new)
+        kept = _write(update, old, current, new)
         if kept and new.kind == ShippedEntry.KIND_FOLDER:
-            closed.add(path)
+            blocked.add(path)
     update.remove.sort(key=lambda entry: entry.path, reverse=True)
     return update
 
 
 def sparing(update: Update, mounted: Collection[bytes]) -> Update:
-    """The update without removing or replacing these paths, which exist, and the folders above them."""
+    """Returns an update that neither removes nor replaces these existing paths or their parents."""
     pinned = {*mounted, *(above for path in mounted for above in _above(path))}
     staying = {entry.path for entry in update.remove} & pinned
     result = Update([entry for entry in update.remove if entry.path not in staying], kept=[*update.kept])
@@ -70,8 +74,8 @@ def sparing(update: Update, mounted: Collection[bytes]) -> Update:
 
 
 def while_rewriting(before: ShippedTree, files: Iterable[ShippedEntry]) -> ShippedTree:
-    """The record that lets the next update repair these files if this one is interrupted."""
-    marked = {each.path: ShippedEntry(path=each.path, kind=each.kind, content=_REWRITING.encode()) for each in files}
+    """Returns the record that lets the next update repair these files if this one is interrupted."""
+    marked = {file.path: ShippedEntry(path=file.path, kind=file.kind, content=_REWRITING.encode()) for file in files}
     return ShippedTree(digest=_REWRITING, entries=[marked.get(entry.path, entry) for entry in before.entries])
 
 
@@ -83,7 +87,7 @@ def _remove(update: Update, old: ShippedEntry, here: ShippedEntry) -> None:
 
 
 def _write(update: Update, old: ShippedEntry | None, here: ShippedEntry | None, new: ShippedEntry) -> bool:
-    """Whether the volume keeps something else than the project has at a path."""
+    """Plans the write of one path. Returns whether the volume keeps something other than the project's version."""
     if here is not None and same(here, new):
         if old is not None and here.mode == old.mode != new.mode:
             update.write.append(with_attributes(new, here, new.mode))
@@ -106,12 +110,12 @@ def _write(update: Update, old: ShippedEntry | None, here: ShippedEntry | None, 
 
 
 def same(one: ShippedEntry, other: ShippedEntry) -> bool:
-    """By what is in them: apps give files other owners as they start."""
+    """Compares only kind and content, because apps change the owners of files when they start."""
     return one.kind == other.kind and one.content == other.content
 
 
 def with_attributes(entry: ShippedEntry, here: ShippedEntry, mode: int) -> ShippedEntry:
-    """With the owner that it has, and `mode`."""
+    """Returns `entry` with the owner of `here` and this mode."""
     return ShippedEntry(path=entry.path, kind=entry.kind, content=entry.content, mode=mode, uid=here.uid, gid=here.gid)
 
 

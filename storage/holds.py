@@ -1,4 +1,4 @@
-"""Which tasks have which volumes on this host, and until when. The fence reads it, and so does the next daemon."""
+"""Records which tasks hold which volumes on this host and until when, for the fence and the next daemon."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ START_S_MAX = 5.0
 
 
 class Successor(NamedTuple):
-    """A host that could take a volume over."""
+    """Identifies a host that could take a volume over."""
 
     node_id: str
     name: str
@@ -30,7 +30,7 @@ class Successor(NamedTuple):
 
 
 class Terms(NamedTuple):
-    """Of a lease, as the leader granted it last."""
+    """Describes a lease as the leader last granted it."""
 
     claim: int
     lease_s: float
@@ -45,13 +45,16 @@ class Hold:
     terms: Terms | None = None  # None below feature level 5
 
     def leased(self, claim: int, now_s: float) -> bool:
-        """Whether a lease is running that was granted for this claim."""
+        """Returns whether a lease is running that was granted for this claim."""
         return now_s < (self.until_s or 0) and (self.terms is None or self.terms.claim == claim)
 
     def covers(self, node_id: str) -> bool:
-        """Whether that host would wait for the lease's end before it takes over. Only then may it get the data."""
+        """Returns whether that host would wait for the lease's end before it takes over.
+
+        Only then may it get the data.
+        """
         successors = self.terms.successors if self.terms is not None else None
-        return successors is None or any(each.node_id == node_id for each in successors)
+        return successors is None or any(successor.node_id == node_id for successor in successors)
 
 
 class Fencing(NamedTuple):
@@ -60,20 +63,21 @@ class Fencing(NamedTuple):
 
 
 class Holds(dict[str, Hold]):
-    """By volume id; `save` after a change. `folder` is in memory, and also has the mount points.
+    """Maps volume ids to holds. Call `save` after a change.
 
-    Another thread renews the leases: change `until_s` and `terms` only under `lock`.
+    `folder` is in memory, and also contains the mount points. Another thread renews the leases, so change `until_s` and
+    `terms` only under `lock`.
     """
 
     def __init__(self, folder: Path, cgroup_parent: str, watchdog: str, detaching: Callable[[], Sequence[str]]) -> None:
-        """`detaching`: what goes before a command that is to outlive the daemon."""
+        """Loads the saved holds. `detaching` returns the command prefix that lets a program outlive the daemon."""
         self.folder = folder
         self.lock = threading.RLock()
         self._fence = [sys.executable, "-I", "-S", fence.__file__, str(folder), cgroup_parent, watchdog]
         self._detaching = detaching
         self._starting = trio.Lock()
         with contextlib.suppress(FileNotFoundError):
-            self.update({name: _read(each) for name, each in json.loads((folder / fence.HOLDS).read_text()).items()})
+            self.update({name: _read(hold) for name, hold in json.loads((folder / fence.HOLDS).read_text()).items()})
 
     def save(self) -> None:
         with self.lock:
@@ -86,20 +90,20 @@ class Holds(dict[str, Hold]):
         return {name: (hold.until_s, hold.terms) for name, hold in self.copy().items()}
 
     def end_lease(self, volume_id: str) -> None:
-        """The fence acts at once."""
+        """Expires the lease now, which triggers the fence."""
         with self.lock:
             if self[volume_id].until_s:
                 self[volume_id].until_s = 0.0
                 self.save()
 
     def last_fencing(self, volume_id: str) -> Fencing | None:
-        """What the fence did last to a volume."""
+        """Returns the fence's last action on a volume, if any."""
         with contextlib.suppress(OSError):
             return Fencing(**json.loads((self.folder / f"{volume_id}{fence.FENCED}").read_text()))
         return None
 
     async def arm(self) -> None:
-        """Returns when the fence runs. Raises StorageFailure."""
+        """Starts the fence if necessary, and waits until it is armed. Raises StorageFailure."""
         async with self._starting:
             if self._armed():
                 return
@@ -131,7 +135,7 @@ class Holds(dict[str, Hold]):
 
 
 def _written(hold: Hold) -> dict[str, Any]:
-    """Without terms it has no key for them: a build below feature level 5 may still have to read it."""
+    """Serialises a hold, omitting absent terms because a build below feature level 5 may have to read it."""
     return {key: value for key, value in vars(hold).items() if key != "terms" or value is not None}
 
 
@@ -139,5 +143,5 @@ def _read(written: dict[str, Any]) -> Hold:
     hold = Hold(**written)
     if hold.terms is not None:
         claim, lease_s, successors = hold.terms
-        hold.terms = Terms(claim, lease_s, successors and [Successor(*each) for each in successors])
+        hold.terms = Terms(claim, lease_s, successors and [Successor(*fields) for fields in successors])
     return hold

@@ -21,7 +21,10 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 @contextlib.contextmanager
 def detached(image: Path, shared: bool = False) -> Iterator[int]:
-    """The image, locked; blocking. A loop device keeps the lock of its file, so no image ever has two of them."""
+    """Locks the image and yields its descriptor. Blocking.
+
+    A loop device keeps the lock of its file, so an image never has two loop devices.
+    """
     with image.open("r+b", 0) as file:
         until_s = time.monotonic() + DETACH_S_MAX
         while True:
@@ -36,7 +39,7 @@ def detached(image: Path, shared: bool = False) -> Iterator[int]:
 
 
 def fill_holes(file: int) -> None:
-    """Reserves space for the holes of a file that may be in use: posix_fallocate(3) could write to it. Blocking."""
+    """Allocates a file's holes without posix_fallocate(3), which could write to a file in use. Blocking."""
     size = os.fstat(file).st_size
     failed = size and _libc.fallocate64(file, 0, ctypes.c_int64(0), ctypes.c_int64(size))
     if failed and (code := ctypes.get_errno()) != errno.EOPNOTSUPP:
@@ -44,11 +47,12 @@ def fill_holes(file: int) -> None:
 
 
 def reserve(file: int, size_bytes: int) -> None:
-    """Makes the file at least that large, with all of its space. Raises NoSpace or OSError."""
-    before, disk = os.fstat(file), os.fstatvfs(file)
+    """Grows the file to at least this size, fully allocated. Raises NoSpace or OSError."""
+    before = os.fstat(file)
+    disk = os.fstatvfs(file)
     try:
         if size_bytes - before.st_blocks * 512 > disk.f_bavail * disk.f_frsize:
-            raise OSError(errno.ENOSPC, "")  # before the disk is full for others
+            raise OSError(errno.ENOSPC, "")  # fail without filling the disk for others
         fill_holes(file)
         if size_bytes > before.st_size:
             os.posix_fallocate(file, before.st_size, size_bytes - before.st_size)

@@ -39,7 +39,7 @@ def read(data: Path) -> Initial:
 
 
 def is_unwritten(data: Path) -> bool:
-    """Returns whether it is empty or as it was filled; False where that is not known."""
+    """Returns whether the volume is known to be empty or unchanged since it was filled."""
     initial = read(data)
     try:
         return is_empty(data) or _observe(data, initial.source, initial.count + 1) == initial

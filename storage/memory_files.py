@@ -1,4 +1,4 @@
-"""Files that are only in memory: on a ramfs, whose pages the kernel never writes to a swap device, unlike tmpfs."""
+"""Keeps files in memory on a ramfs, which unlike tmpfs is never swapped out."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class MemoryFiles:
-    """A folder for each owner below one that only root may enter. The mount outlives the daemon, not the machine."""
+    """Keeps one folder per owner below a root-only mount, which survives daemon restarts but not reboots."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
 
     def write(self, owner: str, name: str, content: bytes, uid: int, gid: int, mode: int) -> Path:
-        """Makes or replaces a file. Raises StorageFailure where it cannot be kept in memory."""
+        """Creates or replaces a file. Raises StorageFailure if it cannot be kept in memory."""
         self._mount()
         folder = self._folder / owner
         folder.mkdir(mode=0o700, exist_ok=True)
         return write_file(folder / name, content, uid, gid, mode)
 
     def remove(self, owner: str) -> None:
-        """All files of an owner; safe to repeat. Who has mounted one keeps it."""
+        """Removes all files of an owner. Existing mounts of them stay valid. Safe to repeat."""
         shutil.rmtree(self._folder / owner, ignore_errors=True)
 
     def owners(self) -> set[str]:
-        """Who has files here."""
+        """Returns the owners that have files here."""
         return {path.name for path in self._folder.iterdir()} if self._folder.is_dir() else set()
 
     def _mount(self) -> None:
@@ -39,7 +39,7 @@ class MemoryFiles:
 
 
 def mount_memory(folder: Path, group_id: int = 0) -> None:
-    """For root, and for a group to read; safe to repeat. Raises StorageFailure."""
+    """Mounts a ramfs for root, optionally readable by a group. Safe to repeat. Raises StorageFailure."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     flags = ctypes.c_ulong(_MS_NOSUID | _MS_NODEV | _MS_NOEXEC)
     mounted = folder.stat().st_dev != folder.parent.stat().st_dev
@@ -51,7 +51,7 @@ def mount_memory(folder: Path, group_id: int = 0) -> None:
 
 
 def write_file(path: Path, content: bytes, uid: int, gid: int, mode: int) -> Path:
-    """Makes or replaces a file with this owner and these permissions; its path. Raises OSError."""
+    """Creates or replaces a file with this owner and mode, and returns its path. Raises OSError."""
     path.unlink(missing_ok=True)
     file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with os.fdopen(file, "wb") as stream:

@@ -1,4 +1,4 @@
-"""From the mounts of a task's spec to what is to be prepared for it. Pure."""
+"""Validates the mounts in a task's spec and lists what to prepare for them, without I/O."""
 
 from __future__ import annotations
 
@@ -15,25 +15,28 @@ from storage.errors import InvalidMount
 
 @dataclass(frozen=True)
 class VolumeNeed:
-    """A volume by its name within the app; "" is an anonymous one, which the next task of the slot takes over."""
+    """Requests a volume by its name in the app.
+
+    An empty name means an anonymous one, which the slot's next task gets.
+    """
 
     name: str
     target: str
     read_only: bool = False
-    no_copy: bool = False  # it stays as empty as it is
+    no_copy: bool = False  # do not fill it from the image
     subpath: str = ""  # within it; empty: all of it
-    make_subpath: bool = False  # where it has none, as a folder
-    digest: str = ""  # of files of the project that it begins with and follows
+    make_subpath: bool = False  # create a missing subpath as a folder
+    digest: str = ""  # of the project files that initialise and update it
 
 
 @dataclass(frozen=True)
 class BindNeed:
-    """A path of the host that operators must allow."""
+    """Requests a path of the host that operators must allow."""
 
     source: str
     target: str
     read_only: bool = False
-    create: bool = False  # a folder, where nothing is there
+    create: bool = False  # create a missing source as a folder
     propagation: str = ""  # of mount(8): "rslave"; empty: none
 
 
@@ -48,7 +51,7 @@ class TmpfsNeed:
 
 @dataclass(frozen=True)
 class RemoteNeed:
-    """A file system of another machine."""
+    """Requests a network file system."""
 
     source: str
     target: str
@@ -59,7 +62,7 @@ class RemoteNeed:
 
 @dataclass(frozen=True)
 class ShippedNeed:
-    """Files of the project: the host's own where they are only read, else a copy that lives as long as the task."""
+    """Requests project files: the host's shared copy if read-only, otherwise a private copy for the task."""
 
     digest: str
     file: str  # the single one that is mounted; empty: a folder
@@ -71,7 +74,7 @@ Need = VolumeNeed | BindNeed | TmpfsNeed | RemoteNeed | ShippedNeed
 
 
 def plan(mounts: Iterable[Mount], image_volumes: Iterable[str] = ()) -> list[Need]:
-    """What a task needs, outer targets before inner ones.
+    """Returns what a task needs, outer targets before inner ones.
 
     `image_volumes`: paths that the image declares as volumes; each that no mount covers becomes an
     anonymous volume, as in Docker. Raises InvalidMount where a target is not an absolute path below /, is
@@ -90,7 +93,7 @@ def plan(mounts: Iterable[Mount], image_volumes: Iterable[str] = ()) -> list[Nee
 
 
 def clean_target(target: str) -> str:
-    """The path without . and .. parts; raises InvalidMount."""
+    """Returns the path without . and .. components. Raises InvalidMount."""
     cleaned = normal_target(target)
     if not target.startswith("/") or cleaned == "/" or "\0" in target:
         raise InvalidMount(f"mount target {target!r}: it must be an absolute path below /")
@@ -98,7 +101,7 @@ def clean_target(target: str) -> str:
 
 
 def clean_subpath(subpath: str) -> str:
-    """The path without . parts; "" for none. Raises InvalidMount where it leads out of the volume."""
+    """Normalises a subpath, which may be empty. Raises InvalidMount if it leads out of the volume."""
     if not subpath:
         return ""
     cleaned = posixpath.normpath(subpath)
@@ -108,7 +111,7 @@ def clean_subpath(subpath: str) -> str:
 
 
 def anonymous_id(task_id: str, target: str) -> str:
-    """The id of a task's anonymous volume; the same each time, so that preparing may be repeated."""
+    """Returns the id of a task's anonymous volume. It is deterministic, so preparation can be repeated."""
     return f"{task_id}-{target_key(target)}"
 
 

@@ -1,4 +1,4 @@
-"""The one check for whatever is mounted or read from a volume or from project files.
+"""Checks every path that is mounted or read from a volume or from project files.
 
 Their content comes from archives, other hosts and storage servers. A link where the folder should be would give a task
 any path of the host.
@@ -18,12 +18,13 @@ _KINDS = {stat.S_IFDIR: "a folder", stat.S_IFREG: "a regular file", stat.S_IFLNK
 
 
 def checked_source(trusted: Path, *names: str, file: bool = False) -> CheckedSource:
-    """The folder at `names` below the host's own folder `trusted`, or with `file` the regular file. Blocking.
+    """Checks that `names` leads from the host's `trusted` folder to a folder or, with `file`, a regular file. Blocking.
 
     No link is followed below `trusted`. The runtime compares device and inode with what the container has got.
     Raises NotFound, InvalidMount, OSError.
     """
-    path, top = trusted, None
+    path = trusted
+    top = None
     try:
         top = os.open(trusted, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         for count, name in enumerate(names):
@@ -42,5 +43,5 @@ def checked_source(trusted: Path, *names: str, file: bool = False) -> CheckedSou
 
 
 def checked_folder(path: Path) -> CheckedSource:
-    """`checked_source` for a folder whose parent is the host's own, or has been checked."""
+    """Calls `checked_source` for a folder whose parent is trusted or already checked."""
     return checked_source(path.parent, path.name)

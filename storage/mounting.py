@@ -1,4 +1,4 @@
-"""Mounts, loop devices and the programs that work on file systems."""
+"""Manages mounts and loop devices, and runs file system tools."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def mount(source: str, target: Path, file_system: str, options: str = "", flags: int = MS_NODEV) -> None:
-    """Blocking."""
+    """Creates the mount point and mounts a file system on it. Blocking."""
     target.mkdir(mode=0o700, exist_ok=True)
     if _libc.mount(source.encode(), bytes(target), file_system.encode(), ctypes.c_ulong(flags), options.encode()):
         code = ctypes.get_errno()
@@ -43,7 +43,7 @@ def mount(source: str, target: Path, file_system: str, options: str = "", flags:
 
 
 async def unmount(target: Path) -> None:
-    """Removes the folder too, which detaches it in other mount namespaces."""
+    """Unmounts and removes the mount point, which also detaches it in other mount namespaces."""
 
     def blocking() -> None:
         if _libc.umount2(bytes(target), 0) and (code := ctypes.get_errno()) not in (errno.EINVAL, errno.ENOENT):
@@ -66,9 +66,11 @@ def mount_image(
     options: str,
     around: Callable[[str], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
 ) -> None:
-    """Blocking. The device goes with the mount. Direct I/O keeps the data from being cached twice.
+    """Mounts an image on a loop device that is released with the mount. Blocking.
 
-    `around` gets the name of the device, and returns the context in which it is mounted."""
+    Direct I/O avoids caching the data twice. `around` takes the device's name, and returns the context in which to
+    mount.
+    """
     with detached(image) as file, Path("/dev/loop-control").open("rb", 0) as control:
         for _ in range(ATTACH_TRIES_MAX):
             name = f"/dev/loop{fcntl.ioctl(control, _LOOP_CTL_GET_FREE)}"
@@ -87,14 +89,16 @@ def mount_image(
 
 
 async def mount_attached(image: Path, target: Path, file_system: str, options: str) -> bool:
-    """Where an image still has a loop device, mounts that again: it is the same file system, not a second one.
+    """Mounts the image's existing loop device, so that no second file system arises. Returns False if it has none.
 
-    An open file keeps the device, and so does a freeze whose program was killed."""
+    An open file keeps the device, and so does a freeze whose program was killed.
+    """
     name = (await run(["losetup", "--noheadings", "--output=NAME", "--associated", image])).strip()
 
     def blocking() -> bool:
         with Path(name).open("rb", 0) as device:  # from now on it cannot become another image's
-            status, file = fcntl.ioctl(device, _LOOP_GET_STATUS64, bytes(_LOOP_INFO.size)), image.stat()
+            status = fcntl.ioctl(device, _LOOP_GET_STATUS64, bytes(_LOOP_INFO.size))
+            file = image.stat()
             if _LOOP_INFO.unpack(status) != (file.st_dev, file.st_ino):
                 return False
             mount(name, target, file_system, options)
@@ -107,17 +111,18 @@ async def mount_attached(image: Path, target: Path, file_system: str, options: s
 
 
 def device_at(target: Path) -> str:
-    """The device that is mounted there; empty where there is none. Blocking."""
+    """Returns the device mounted at `target`, or an empty string. Blocking."""
     place = re.sub(rb"[ \t\n\\]", lambda found: b"\\%03o" % found[0][0], bytes(target.parent.resolve() / target.name))
     lines = (line.split(b" ") for line in Path("/proc/self/mounts").read_bytes().splitlines())
     return next((os.fsdecode(fields[0]) for fields in reversed([*lines]) if fields[1] == place), "")
 
 
 def allow_discards(target: Path, allowed: bool) -> None:
-    """For the loop device that is mounted there, which punches a hole into its file for each. Blocking.
+    """Enables or disables discards, which punch holes in the image, on the loop device at `target`. Blocking.
 
-    The setting outlives the mount, so it is taken back for the next user of the device. Where /sys is read-only,
-    nothing changes."""
+    The setting outlives the mount, so it must be restored for the device's next user. Does nothing if /sys is
+    read-only.
+    """
     if (device := device_at(target)).startswith("/dev/loop"):
         queue = Path("/sys/block", Path(device).name, "queue")
         with contextlib.suppress(OSError):
@@ -125,7 +130,7 @@ def allow_discards(target: Path, allowed: bool) -> None:
 
 
 async def resize_device(target: Path) -> str:
-    """Tells the loop device that is mounted there the size of its file; returns its name."""
+    """Resizes the loop device at `target` to match its file, and returns the device's name."""
     if not (name := await trio.to_thread.run_sync(device_at, target)):
         raise StorageFailure("it is no longer mounted")
     async with await trio.open_file(name, "rb") as device:
@@ -135,7 +140,10 @@ async def resize_device(target: Path) -> str:
 
 @contextlib.asynccontextmanager
 async def running(command: Command, codes: Sequence[int] = (0,)) -> AsyncIterator[trio.abc.Stream]:
-    """The program's input and output. It is killed where the block fails; else its exit code must be one of `codes`."""
+    """Runs a program and yields its input and output.
+
+    It is killed if the block fails, and otherwise must exit with one of `codes`.
+    """
     with tempfile.TemporaryFile(dir="/run") as errors:
         try:
             process = await trio.lowlevel.open_process(
@@ -144,14 +152,14 @@ async def running(command: Command, codes: Sequence[int] = (0,)) -> AsyncIterato
         except FileNotFoundError:
             raise StorageFailure(f"{command[0]} is not installed on this host") from None
         assert process.stdio is not None
-        whole = False
+        completed = False
         for pipe in (process.stdin, process.stdout):
-            with contextlib.suppress(OSError):  # only slower without
+            with contextlib.suppress(OSError):  # only an optimisation
                 fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, PIPE_BYTES)  # type: ignore[call-overload]
         try:
-            with contextlib.suppress(trio.BrokenResourceError):  # it has ended, and says why
+            with contextlib.suppress(trio.BrokenResourceError):  # the program exited; its error is raised below
                 yield process.stdio
-                whole = True
+                completed = True
             await process.stdio.send_eof()
             await process.wait()
         finally:
@@ -159,14 +167,14 @@ async def running(command: Command, codes: Sequence[int] = (0,)) -> AsyncIterato
             with trio.CancelScope(shield=True):
                 await process.stdio.aclose()
                 await process.wait()
-        if process.returncode not in codes or not whole:
+        if process.returncode not in codes or not completed:
             errors.seek(max(errors.seek(0, os.SEEK_END) - MESSAGE_BYTES_MAX, 0))
-            said = " ".join(errors.read().decode(errors="replace").split())
-            raise StorageFailure(said or f"{command[0]} ended with {process.returncode}")
+            stderr = " ".join(errors.read().decode(errors="replace").split())
+            raise StorageFailure(stderr or f"{command[0]} ended with {process.returncode}")
 
 
 async def run(command: Command, codes: Sequence[int] = (0,)) -> str:
-    """What the program printed. It runs to its end: a file system must not be left half changed."""
+    """Runs a program and returns its output. It cannot be cancelled, or a file system could be left half changed."""
     with trio.CancelScope(shield=True):
         async with running(command, codes) as stream:
             printed = b"".join([data async for data in stream])

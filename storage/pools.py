@@ -1,4 +1,4 @@
-"""The disks and folders that a host offers to volumes. Blocking."""
+"""Describes the disks and folders that a host offers to volumes. Blocking."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from proto.storage_pb2 import HostStorage, Pool
 from spec.volumes.storage import IMAGE_BYTES_MIN
 from storage.extents import FICLONE
 
-FREE_STEPS = 64  # free space is told in such parts of the disk, so that it seldom changes
+FREE_STEPS = 64  # free space is reported in steps of 1/64 of the disk, so that it seldom changes
 
 
 @dataclass(frozen=True)
@@ -26,7 +26,7 @@ class PoolPlace:
 
 
 def describe(place: PoolPlace) -> Pool:
-    """Writes to the disk, to see that it works."""
+    """Returns a pool's size and state. For a folder, it tests the disk with a write."""
     pool = Pool(name=place.name, classes=place.classes)
     try:
         if place.path.is_block_device():
@@ -35,9 +35,10 @@ def describe(place: PoolPlace) -> Pool:
                 pool.size_bytes = pool.free_bytes = device.seek(0, os.SEEK_END)
             return pool
         status = os.statvfs(place.path)
-        whole, free = status.f_blocks * status.f_frsize, status.f_bavail * status.f_frsize
-        pool.size_bytes = min(place.size_bytes or whole, whole)
-        pool.free_bytes = free - free % max(whole // FREE_STEPS, 1)
+        total = status.f_blocks * status.f_frsize
+        free = status.f_bavail * status.f_frsize
+        pool.size_bytes = min(place.size_bytes or total, total)
+        pool.free_bytes = free - free % max(total // FREE_STEPS, 1)
         pool.reflinks = _has_reflinks(place.path)
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -48,11 +49,11 @@ def describe(place: PoolPlace) -> Pool:
 
 
 def _has_reflinks(folder: Path) -> bool:
-    with tempfile.TemporaryFile(dir=folder, buffering=0) as one, tempfile.TemporaryFile(dir=folder) as other:
-        one.write(bytes(4096))
-        os.fsync(one.fileno())
+    with tempfile.TemporaryFile(dir=folder, buffering=0) as source, tempfile.TemporaryFile(dir=folder) as clone:
+        source.write(bytes(4096))
+        os.fsync(source.fileno())
         try:
-            fcntl.ioctl(other, FICLONE, one.fileno())
+            fcntl.ioctl(clone, FICLONE, source.fileno())
         except OSError:
             return False
     return True

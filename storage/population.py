@@ -1,6 +1,6 @@
-"""Fills a fresh volume with what the image has at the place where it is mounted, as Docker does.
+"""Fills a new volume with the image's files at its mount point, as Docker does.
 
-All here is blocking; the source may be visible in the calling thread's mount namespace only.
+All functions block. The source may be visible only in the calling thread's mount namespace.
 """
 
 from __future__ import annotations
@@ -31,13 +31,14 @@ _finding_lock = threading.Lock()
 
 
 def populate(volume_path: Path, image_root: Path, inside: str) -> bool:
-    """Copies the folder `inside` of the image into an empty volume; True where something was copied.
+    """Copies the image's folder `inside` into an empty volume, and returns whether it did.
 
     Owners, modes, times, links, holes and attributes are kept, and the volume's own folder gets those of the
     image's. That folder is never replaced, because a running task may have mounted it: the copy is made beside it,
     and its entries move in when it is complete. Raises VolumeFull or OSError, and then the volume stays empty.
     """
-    source, filling = _in_root(image_root, inside), volume_path.with_name(FILLING)
+    source = _in_root(image_root, inside)
+    filling = volume_path.with_name(FILLING)
     with _lock_of(volume_path):
         _move_in(volume_path)
         if source is None or not is_empty(volume_path):
@@ -92,7 +93,7 @@ def _has(folder: int, name: bytes) -> bool:
 
 
 def _in_root(root: Path, inside: str) -> Path | None:
-    """The folder with links followed as if `root` were /; None where there is no such folder."""
+    """Resolves a folder's path as if `root` were /. Returns None if there is no such folder."""
     done: list[str] = []
     pending = inside.split("/")
     links = 0
@@ -118,8 +119,10 @@ def _in_root(root: Path, inside: str) -> Path | None:
 
 
 def _copy_folder(source: Path, target: Path) -> None:
-    """By way of an archive, which keeps what an export and an import keep. As in Docker, attributes that the
-    volume cannot store do not keep the task from starting."""
+    """Copies a folder through an archive, which preserves the same attributes as an export and import.
+
+    As in Docker, attributes that the volume cannot store do not keep the task from starting.
+    """
     with contextlib.closing(Packing(exact=True).pack(os.open(source, os.O_PATH | os.O_CLOEXEC), ".")) as chunks:
         try:
             unpack_folder(_Chunks(chunks), target.parent.resolve(), target.name, needs_attributes=False)

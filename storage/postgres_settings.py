@@ -1,4 +1,4 @@
-"""Carries PostgreSQL's files of settings through a restore, also to another folder or version. All functions block.
+"""Preserves PostgreSQL's configuration files across a restore, even to another folder or version. Blocking.
 
 The files are held back while the server initialises its folder and loads the dump. No task runs during either call, but
 tasks have written the files, so no link is followed.
@@ -43,14 +43,14 @@ def hold_back(top: Path, is_postgres: bool = False) -> HeldSettings:
     found = postgres_folders(top)
     if is_postgres and not found and all(map(_is_leftover, top.iterdir())):
         (held := top.with_name(_LEFTOVERS)).mkdir()
-        for each in [*top.iterdir()]:
-            each.rename(held / each.name)
-    whole = [each for each in found if os.path.lexists(top / each / "global")]
-    folders = [each for each in found if each not in whole]
+        for path in [*top.iterdir()]:
+            path.rename(held / path.name)
+    whole = [path for path in found if os.path.lexists(top / path / "global")]
+    folders = [path for path in found if path not in whole]
     for number, folder in enumerate(folders):
         (held := _held(top, number)).mkdir()
-        for each in [*(top / folder).iterdir()]:
-            each.rename(held / each.name)
+        for path in [*(top / folder).iterdir()]:
+            path.rename(held / path.name)
         if folder.parts:  # some images initialise only a folder that does not exist
             (top / folder).rmdir()
         if folder.parent.name and folder.parent.name == _read(held / _VERSION).strip():
@@ -61,29 +61,33 @@ def hold_back(top: Path, is_postgres: bool = False) -> HeldSettings:
 
 def put_back(top: Path, settings: HeldSettings) -> list[str]:
     """Replaces the server's new settings with the held ones. Returns a warning if some could not be put back."""
-    made, left_out = [each for each in postgres_folders(top) if each not in settings.whole], list[str]()
+    created = [path for path in postgres_folders(top) if path not in settings.whole]
+    left_out = list[str]()
     for number, folder in enumerate(settings.folders):
-        held, goal = _held(top, number), made[0] if len(made) == len(settings.folders) == 1 else folder
-        names = sorted({each.name for each in held.iterdir()} - {_VERSION})
-        if goal not in made:
+        held = _held(top, number)
+        target = created[0] if len(created) == len(settings.folders) == 1 else folder
+        names = sorted({path.name for path in held.iterdir()} - {_VERSION})
+        if target not in created:
             left_out += (str(folder / name) for name in names)
             continue
-        upgraded = _read(held / _VERSION) != _read(top / goal / _VERSION)
-        if upgraded or goal != folder:
-            known = {*_LISTED.findall(_read(top / goal / _MAIN).lower())} if upgraded else set()
+        upgraded = _read(held / _VERSION) != _read(top / target / _VERSION)
+        if upgraded or target != folder:
+            known = {*_LISTED.findall(_read(top / target / _MAIN).lower())} if upgraded else set()
             left_out += _adapt(held, names, known)
-        left_out += _move(held, names, top, goal)
+        left_out += _move(held, names, top, target)
     if (held := top.with_name(_LEFTOVERS)).exists():
-        for each in [each for each in held.iterdir() if not os.path.lexists(top / each.name)]:
-            each.rename(top / each.name)
-    shown = ["".join(filter(str.isprintable, each[:NAME_CHARACTERS_MAX])) for each in left_out]
+        for path in [path for path in held.iterdir() if not os.path.lexists(top / path.name)]:
+            path.rename(top / path.name)
+    shown = ["".join(filter(str.isprintable, item[:NAME_CHARACTERS_MAX])) for item in left_out]
     warning = "these settings do not fit the server's present version or folder, and were not put back"
     return [f"{warning}: {names_text(shown, 'settings', SHOWN_MAX)}"] if shown else []
 
 
 def _is_leftover(path: Path) -> bool:
-    """Returns whether it may be from a time when the volume was mounted above the server's folder: a mount point, or
-    a file such as .psql_history. Once that mount is corrected, initdb would refuse a folder that has it."""
+    """Returns whether the path may date from when the volume was mounted above the server's folder.
+
+    That is a mount point, or a file such as .psql_history. Once the mount is corrected, it would make initdb fail.
+    """
     return path.name.startswith(".") or (not path.is_symlink() and path.is_dir() and is_empty(path))
 
 
@@ -97,7 +101,8 @@ def _adapt(held: Path, names: Collection[str], known: Collection[str]) -> Iterat
         for index, line in enumerate(lines):
             if (setting := _SETTING.match(line)) is None:
                 continue
-            name, path = setting[1].lower(), PurePosixPath(setting[2] or "")
+            name = setting[1].lower()
+            path = PurePosixPath(setting[2] or "")
             own = next((at for at, part in enumerate(path.parts) if part in names), 0)
             is_known = not known or name in known or "." in name  # a server accepts any parameter of an extension
             if name in _LOCATIONS or not is_known:
@@ -111,14 +116,15 @@ def _adapt(held: Path, names: Collection[str], known: Collection[str]) -> Iterat
 
 def _move(held: Path, names: Collection[str], top: Path, folder: PurePosixPath) -> Iterator[str]:
     """Moves the files to the server, whose user may have changed with the image. Yields those that do not fit."""
-    with opened_top(top) as root, opened_folder(root, [*map(os.fsencode, folder.parts)]) as goal:
-        old, new = (held / _VERSION).lstat(), os.lstat(_VERSION, dir_fd=goal)
-        for each in _below(held) if old.st_uid != new.st_uid else ():
-            if each.lstat().st_uid == old.st_uid:
-                os.lchown(each, new.st_uid, new.st_gid)
+    with opened_top(top) as root, opened_folder(root, [*map(os.fsencode, folder.parts)]) as target:
+        old = (held / _VERSION).lstat()
+        new = os.lstat(_VERSION, dir_fd=target)
+        for path in _below(held) if old.st_uid != new.st_uid else ():
+            if path.lstat().st_uid == old.st_uid:
+                os.lchown(path, new.st_uid, new.st_gid)
         for name in names:
             try:
-                os.rename(held / name, name, dst_dir_fd=goal)
+                os.rename(held / name, name, dst_dir_fd=target)
             except OSError:
                 yield name
 

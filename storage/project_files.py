@@ -1,6 +1,6 @@
-"""Files of projects that tasks here mount, unpacked: FOLDER/<digest>/<user>-<group>/files.
+"""Keeps the unpacked project files that tasks mount, in FOLDER/<digest>/<user>-<group>/files.
 
-What belonged to whoever packed them belongs to the user that the container runs as, so that there is one copy for each.
+Files of the user who packed them are given to the container's user, so there is one copy per user.
 """
 
 from __future__ import annotations
@@ -34,27 +34,27 @@ CHANGED_SHOWN_MAX = 5
 
 @dataclass(frozen=True)
 class Owner:
-    """The user that a container runs as."""
+    """Identifies the user that a container runs as."""
 
     uid: int
     gid: int
 
 
 class ProjectFiles:
-    """All methods block; each is safe to repeat."""
+    """Unpacks and removes project files. All methods block and are safe to repeat."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
 
     def path(self, digest: str, owner: Owner) -> Path:
-        """The folder that was packed, or the one that holds the single file. Raises InvalidMount."""
+        """Returns the folder that was packed, or the one that holds the single file. Raises InvalidMount."""
         match = _DIGEST.fullmatch(digest)
         if match is None:
             raise InvalidMount(f"{digest!r} is no digest of files")
         return self._folder / match[1] / f"{owner.uid}-{owner.gid}" / TOP
 
     def unpack(self, digest: str, owner: Owner, layer: IO[bytes], unix_ms: int) -> Path:
-        """From the layer that has the files; they get the time `unix_ms`. Raises NoSpace, InvalidMount, OSError."""
+        """Unpacks a layer, giving its files the time `unix_ms`. Raises NoSpace, InvalidMount or OSError."""
         path = self.path(digest, owner)
         if path.is_dir():
             return path
@@ -92,9 +92,9 @@ class ProjectFiles:
 
 
 def changed_names(files: Path, copy: Path) -> list[str]:
-    """What differs in a task's own copy of files: a few names, sorted."""
-    one, other = (_contents(folder) for folder in (files, copy))
-    return sorted(os.fsdecode(path) for path in one.keys() | other.keys() if one.get(path) != other.get(path))
+    """Returns the sorted paths at which a task's copy differs from the original files."""
+    old, new = (_contents(folder) for folder in (files, copy))
+    return sorted(os.fsdecode(path) for path in old.keys() | new.keys() if old.get(path) != new.get(path))
 
 
 def _contents(folder: Path) -> dict[bytes, tuple[ShippedEntry.Kind.ValueType, bytes]]:
@@ -122,7 +122,7 @@ def _unpack(layer: IO[bytes], folder: Path, owner: Owner) -> None:
 
 
 def _set_times(top: Path, unix_ms: int) -> None:
-    """Those of folders after those of what is in them."""
+    """Sets the timestamps of a tree, children before their parents."""
     times = (unix_ms * 1_000_000, unix_ms * 1_000_000)
     for here, folders, files in os.walk(top, topdown=False):
         for name in (*files, *folders):

@@ -1,4 +1,4 @@
-"""File systems of other machines, mounted on this host for one task each, and bound into its container."""
+"""Mounts network file systems on this host, once per task, to be bound into its container."""
 
 from __future__ import annotations
 
@@ -24,12 +24,15 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def restrictions(need: RemoteNeed) -> tuple[str, ...]:
-    """Flags of mount(8). What is there is nobody's of this host."""
+    """Returns the restricting mount(8) flags, because this host does not trust remote content."""
     return "nosuid", "nodev", *({"noexec"} & read_options(need.source, need.options).flags)
 
 
 def mount_remote(folder: Path, task_id: str, need: RemoteNeed) -> Path:
-    """Where it is mounted now; repeatable. May take as long as the other machine lets it. Raises StorageFailure."""
+    """Mounts the file system and returns its path.
+
+    Safe to repeat, but blocks until the server answers. Raises StorageFailure.
+    """
     path = folder / task_id / hashlib.sha256(need.target.encode()).hexdigest()[:12]
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     if os.path.ismount(path):
@@ -48,7 +51,10 @@ def mount_remote(folder: Path, task_id: str, need: RemoteNeed) -> Path:
 
 
 def unmount_remotes(folder: Path, task_id: str) -> None:
-    """All of a task; repeatable. Never deletes a file: what is still mounted keeps its folder."""
+    """Unmounts a task's network file systems.
+
+    Safe to repeat. It never deletes files, and keeps folders that are still mounted.
+    """
     own = folder / task_id
     if not own.is_dir():
         return
@@ -59,7 +65,7 @@ def unmount_remotes(folder: Path, task_id: str) -> None:
 
 
 def _detach(path: Path) -> None:
-    """Does not wait for a server that is gone."""
+    """Unmounts lazily, without waiting for an unreachable server."""
     _libc.umount2(os.fsencode(path), _MNT_DETACH)
     with contextlib.suppress(OSError):
         path.rmdir()
@@ -79,13 +85,13 @@ def _mount_in_kernel(file_system: str, source: str, path: Path, options: list[st
 
 
 def _mount_gluster(source: str, path: Path, options: list[str], flags: list[str]) -> None:
-    """The client goes into the background once the volume answers, and ends with the mount."""
+    """Starts the Gluster client, which goes into the background once the volume answers and exits on unmount."""
     if not _FUSE.exists():
         raise StorageFailure(f"this host's kernel has no FUSE: {_FUSE} is missing")
     [(server, _)], inner = split_source(GLUSTER, source)
     volume, _, below = inner.lstrip("/").partition("/")
     arguments = [
-        *(f"volfile-server={each}" for each in dict.fromkeys([server, *servers_in(options, (GLUSTER_BACKUPS,))])),
+        *(f"volfile-server={host}" for host in dict.fromkeys([server, *servers_in(options, (GLUSTER_BACKUPS,))])),
         f"volfile-id={volume}",
         *([f"subdir-mount=/{below}"] if below else []),
         *(option for option in options if not option.startswith(GLUSTER_BACKUPS)),
@@ -93,7 +99,8 @@ def _mount_gluster(source: str, path: Path, options: list[str], flags: list[str]
         f"log-file={GLUSTER_LOG}",
         "log-level=WARNING",
     ]
-    command, null = [GLUSTER, *(f"--{each}" for each in arguments), str(path)], subprocess.DEVNULL
+    command = [GLUSTER, *(f"--{argument}" for argument in arguments), str(path)]
+    null = subprocess.DEVNULL
     try:
         done = subprocess.run(command, stdin=null, stdout=null, stderr=null, timeout=GLUSTER_S_MAX, check=False)
     except FileNotFoundError:
@@ -105,7 +112,7 @@ def _mount_gluster(source: str, path: Path, options: list[str], flags: list[str]
 
 
 def _resolved(file_system: str, source: str, options: list[str]) -> tuple[str, list[str]]:
-    """Source and options with addresses: the kernel looks up no names."""
+    """Resolves the host names in the source and options, because the kernel does not."""
     if file_system == CEPH:
         return _ceph_source(source), options
     if file_system in PROTOCOLS and not servers_in(options, PROTOCOLS[file_system].instead):
@@ -118,9 +125,10 @@ def _resolved(file_system: str, source: str, options: list[str]) -> tuple[str, l
 
 
 def _ceph_source(source: str) -> str:
-    """One monitor whose address is known is enough."""
+    """Resolves the monitors' names in a Ceph source. At least one must resolve."""
     monitors, path = split_source(CEPH, source)
-    known, unknown = [], []
+    known = []
+    unknown = []
     for name, port in monitors:
         try:
             address = _address(name)

@@ -1,4 +1,4 @@
-"""The data of one volume on one host, as its primary or as a copy. POOL/ID/claim.json says which.
+"""Manages a volume's data on one host, as the primary or as a copy. POOL/ID/claim.json says which.
 
 Data that tasks may have written and that no other host is known to have are never overwritten.
 """
@@ -30,22 +30,22 @@ log = logging.getLogger(__name__)
 
 RECORD = "claim.json"
 STORAGE = "storage.pb"  # its driver and options, which a restored backup may not know
-COPY_PREFIX = "copy-"  # of points that are no snapshots
-FULL_BYTES = 4 << 20  # left in a file system that counts as full
+COPY_PREFIX = "copy-"  # for points that are not snapshots
+FULL_BYTES = 4 << 20  # a file system with less free space counts as full
 _COPY_POINT = re.compile(rf"{COPY_PREFIX}\d+-(?P<taken>\d+)-")
 _POINT = re.compile(r"[a-z0-9][a-z0-9-]{9,63}")
 
 
 @dataclass(frozen=True)
 class Record:
-    claim: int = 0  # under which it was the primary last
+    claim: int = 0  # the last claim under which it was the primary
     primary: bool = False  # else `point` is its content
     released: bool = False  # the next host has all of it
     point: str = ""
 
     @property
     def taken_unix_ms(self) -> int:
-        """Of a copy's content; 0 if it has none."""
+        """Returns when a copy's content was captured, or 0 if it has none."""
         return taken_unix_ms(self.point) if self.released or not self.primary else 0
 
 
@@ -60,7 +60,7 @@ def taken_unix_ms(point: str) -> int:
 
 
 class Missing(NotFound):
-    """A volume has held data, and they are not on this host."""
+    """Reports that a volume once had data, but they are not on this host."""
 
 
 def missing(folder: Path) -> Missing:
@@ -68,7 +68,10 @@ def missing(folder: Path) -> Missing:
 
 
 def has_data(folder: Path, names: Collection[str] = ("data", "image")) -> bool:
-    """Whether the folder of a local or image volume has its data; blocking. An import may just be replacing them."""
+    """Returns whether the folder of a local or image volume has its data; blocking.
+
+    An import may just be replacing them.
+    """
     return any(os.path.lexists(folder / name) for name in (*names, volume_import.BESIDE))
 
 
@@ -78,7 +81,7 @@ def has_content(folder: Path) -> bool:
 
 
 def find_in(folder: Path) -> VolumeFind:
-    """What the folder of a volume holds; blocking. Raises OSError."""
+    """Reports what a volume's folder holds. Blocking. Raises OSError."""
     record = _read_record(folder)
     if not record.primary or not has_data(folder):
         return VolumeFind()
@@ -96,7 +99,8 @@ def set_aside(folder: Path, note: FoundVolume) -> Path:
     with contextlib.suppress(FileNotFoundError, DecodeError):
         note.storage.CopyFrom(Storage.FromString((folder / STORAGE).read_bytes()))
     if not note.name and (described := read_description(folder)) is not None:
-        note.app, note.name = described.app, described.name
+        note.app = described.app
+        note.name = described.name
     trash.write_note(folder, note)
     durable.rename(folder, aside := folder.with_name(note.id))
     return aside
@@ -113,7 +117,7 @@ def _read_record(folder: Path) -> Record:
 
 
 class Replica:
-    """Not for two operations at a time. Raises StorageFailure or OSError."""
+    """Manages one replica, one operation at a time. Methods raise StorageFailure or OSError."""
 
     def __init__(self, driver: Driver) -> None:
         self.driver = driver
@@ -147,11 +151,11 @@ class Replica:
         return found
 
     async def newest(self) -> str:
-        """The point that is a copy's content. The host may have stopped between a full copy and its record."""
+        """Returns the copy's newest point, even if the host stopped between a full transfer and recording it."""
         point, points = (await self.record()).point, await self.driver.points()
         if not point or point in points:
             return point
-        return max((each for each in points if each.startswith(COPY_PREFIX)), default=point)
+        return max((name for name in points if name.startswith(COPY_PREFIX)), default=point)
 
     async def _promote(self) -> None:
         await self.driver.restore(await self.newest())
@@ -172,7 +176,7 @@ class Replica:
         log.warning("%s has data that its volume lacks; they are in the trash as %s", self.driver.folder, aside)
 
     async def receive(self, header: CopyHeader, stream: AsyncIterable[bytes], snapshots: Collection[str]) -> None:
-        """`stream` raises where it breaks off. Until its end, the point before stays the copy's content."""
+        """Receives a point. The previous one stays current until `stream` ends, which must raise if it is cut short."""
         driver, record = self.driver, await self.record()
         points = await driver.points()
         known_parent = header.parent in points if header.parent else not header.snapshot
@@ -196,9 +200,9 @@ class Replica:
                 await self._write(Record(record.claim, point=header.point))
 
     async def adopt(self, volume_id: str) -> bool:
-        """Takes the data that another volume has left in this pool; False where there are none."""
+        """Takes over the data that another volume left in this pool. Returns False if there are none."""
         folder = trio.Path(self.driver.folder)
-        await folder.parent.stat()  # a pool whose disk is missing says nothing of them
+        await folder.parent.stat()  # fail if the pool's disk is missing, rather than report no data
         if not await folder.exists() and await folder.with_name(volume_id).exists():
             await folder.with_name(volume_id).rename(folder)
             await self._write(await self.record())

@@ -20,7 +20,7 @@ _ANY_HOST = ""
 
 class SentPoints:
     def __init__(self, folder: Path, first_point: str) -> None:
-        """`first_point` is later than all that hosts may have got before the data had a record."""
+        """Loads the record. `first_point` must be later than any point sent before the record existed."""
         self._path = folder / SENT
         self._lock = threading.Lock()
         self._points = {_ANY_HOST: first_point}

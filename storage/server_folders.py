@@ -17,7 +17,7 @@ from pathlib import Path, PurePosixPath
 from spec.volumes.backups import literal_pattern
 from storage.beneath import opened_folder, opened_top
 
-DEPTH_MAX, FOLDERS_MAX, ENTRIES_MAX = 4, 1000, 10_000  # that are searched; the last of one folder
+DEPTH_MAX, FOLDERS_MAX, ENTRIES_MAX = 4, 1000, 10_000  # search limits; the last is per folder
 TABLESPACES_MAX = 100  # the files of further ones are copied beside the dump
 _POSTGRES = "PG_VERSION"
 _MARKERS = {_POSTGRES: "postgres", "ibdata1": "mariadb", "WiredTiger": "mongodb"}
@@ -32,22 +32,25 @@ def _entries(folder: Path) -> list[os.DirEntry[str]]:
 
 
 def _server_folders(top: Path) -> Iterator[tuple[PurePosixPath, str]]:
-    """Paths relative to `top`, each with the file that gives it away."""
+    """Yields each server folder relative to `top`, with the marker file that identifies it."""
     waiting = deque([PurePosixPath()])
     for _ in range(FOLDERS_MAX):
         if not waiting:
             return
         folder = waiting.popleft()
-        if marker := next((each for each in _MARKERS if os.path.lexists(top / folder / each)), ""):
+        if marker := next((name for name in _MARKERS if os.path.lexists(top / folder / name)), ""):
             yield folder, marker
         elif len(folder.parts) < DEPTH_MAX and len(waiting) < FOLDERS_MAX:
-            below = (each.name for each in _entries(top / folder) if each.is_dir(follow_symlinks=False))
+            below = (entry.name for entry in _entries(top / folder) if entry.is_dir(follow_symlinks=False))
             waiting.extend(folder / name for name in sorted(below))
 
 
 def server_patterns(top: Path, recipe: str = "") -> list[str]:
-    """Of the files that a dump stands for. A recipe dumps no other kind of server, and no dump has a PostgreSQL folder
-    without a running server, such as one from before an upgrade."""
+    """Returns the patterns of the files that a dump replaces.
+
+    A recipe dumps only its own kind of server. No dump covers a PostgreSQL folder without a running server, such as one
+    from before an upgrade.
+    """
     patterns = []
     for folder, marker in _server_folders(top):
         at_rest = marker == _POSTGRES and not os.path.lexists(top / folder / "postmaster.pid")
@@ -55,20 +58,26 @@ def server_patterns(top: Path, recipe: str = "") -> list[str]:
             continue
         names = ["" if folder.parts else "*"]
         if marker == _POSTGRES:
-            entries = (each for each in _entries(top / folder) if not each.is_file(follow_symlinks=False))
-            names = [*_POSTGRES_DATA, *(literal_pattern(each.name) for each in entries if each.name.startswith("pg_"))]
-            patterns += [literal_pattern(str(each)) for each in _tablespaces(top, folder)]
+            entries = (entry for entry in _entries(top / folder) if not entry.is_file(follow_symlinks=False))
+            names = [
+                *_POSTGRES_DATA,
+                *(literal_pattern(entry.name) for entry in entries if entry.name.startswith("pg_")),
+            ]
+            patterns += [literal_pattern(str(path)) for path in _tablespaces(top, folder)]
         patterns += [str(PurePosixPath(*map(literal_pattern, folder.parts), name)) for name in names]
     return patterns
 
 
 def _tablespaces(top: Path, server: PurePosixPath) -> Iterator[PurePosixPath]:
-    """Their links name paths in the container, which has mounted the server's folder or one above it."""
+    """Yields a server's tablespace folders.
+
+    Their symlinks hold paths in the container, which mounts the server's folder or one of its parents.
+    """
     for link in filter(os.DirEntry.is_symlink, _entries(top / server / "pg_tblspc")[:TABLESPACES_MAX]):
         parts = Path(link.path).readlink().parts[1:][-DEPTH_MAX:]
         for start, above in itertools.product(range(len(parts) + 1), [server, *server.parents]):
             folder = above.joinpath(*parts[start:])
-            if names := [each.name for each in _entries(top / folder) if _TABLESPACE.fullmatch(each.name)]:
+            if names := [entry.name for entry in _entries(top / folder) if _TABLESPACE.fullmatch(entry.name)]:
                 yield folder / max(names, key=lambda name: name.rpartition("_")[2])
                 break
 
@@ -79,9 +88,9 @@ def postgres_folders(top: Path) -> list[PurePosixPath]:
 
 
 def make_subpaths(top: Path, subpaths: Iterable[str]) -> None:
-    """Creates those that are missing from restored files, since a task may mount just its server's folder."""
+    """Creates the subpaths that the restored files lack, since a task may mount only its server's folder."""
     with opened_top(top) as root:
-        for parts in ([*map(os.fsencode, PurePosixPath(each).parts)] for each in subpaths):
+        for parts in ([*map(os.fsencode, PurePosixPath(subpath).parts)] for subpath in subpaths):
             for count, name in enumerate(parts):
                 with (
                     contextlib.suppress(FileExistsError, NotADirectoryError),

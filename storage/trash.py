@@ -1,4 +1,4 @@
-"""Sets data aside on a disk, by a rename. All functions block, and raise OSError.
+"""Moves data to the trash by renaming them. All functions block, and raise OSError.
 
 An entry is a folder with the data and a note. In a pool it is POOL/ID, which the cluster stores as a volume once the
 host has reported the note. Within an image or a CSI volume it is .trash/NAME beside the volume's data.
@@ -50,7 +50,7 @@ def pool_note(folder: Path) -> FoundVolume | None:
 
 
 def put_beside(folder: Path, note: FoundVolume) -> None:
-    """Turns a folder that lies beside a volume's data, and has earlier ones in its own `data`, into an entry."""
+    """Turns a folder beside a volume's data into a trash entry. Its `data` subfolder holds the old data."""
     top = folder.parent
     if not note.id.isalnum():
         raise OSError(errno.EINVAL, f"the note in {folder} is damaged")
@@ -124,8 +124,8 @@ def _present_note(folder: Path) -> FoundVolume | None:
 
 
 def take_in_old_folders(top: Path, new_note: Callable[[], FoundVolume]) -> bool:
-    """Makes entries of what restores have kept before feature level 13, and returns whether there were any."""
-    times = {each.name.removeprefix(_OLD_REPLACED).partition(".")[0] for each in top.glob(f"{_OLD_REPLACED}*")}
+    """Moves data kept by restores before feature level 13 to the trash, and returns whether there were any."""
+    times = {path.name.removeprefix(_OLD_REPLACED).partition(".")[0] for path in top.glob(f"{_OLD_REPLACED}*")}
     for unix_ms in sorted(filter(str.isdecimal, times)):
         old = top / f"{_OLD_REPLACED}{unix_ms}"
         durable.make_folder(folder := top / f"{old.name}.entry", 0o700)

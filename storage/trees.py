@@ -1,4 +1,4 @@
-"""The entries of a folder, as `ShippedTree` has them: kinds, modes, owners, and hashes of what is in files."""
+"""Walks, unpacks and describes folder trees, with kinds, modes, owners and content hashes as in `ShippedTree`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MEASURED_FILES_MAX = 1_000_000
 
 
 def is_empty(folder: Path) -> bool:
-    """Stops at the first name; `Path.iterdir` would read them all."""
+    """Returns whether a folder is empty. It reads only one name, unlike `Path.iterdir`."""
     with os.scandir(folder) as entries:
         return next(entries, None) is None
 
@@ -69,13 +69,13 @@ def unpack_folder(
 
 
 def read_all(root: int) -> Iterator[ShippedEntry]:
-    """Everything below a folder, and first the folder itself, which has no path."""
+    """Yields the folder itself with an empty path, then everything below it."""
     yield entry_at(root, b".", b"")
     yield from _below(root, b"")
 
 
 def read_at(root: int, paths: Iterable[bytes]) -> dict[bytes, ShippedEntry]:
-    """What there is at these paths; those where nothing is, or whose folders are none, are left out."""
+    """Returns the entries at these paths, omitting those that are missing or whose parents are not folders."""
     found = {}
     for path in paths:
         folders, name = split(path)
@@ -88,7 +88,7 @@ def read_at(root: int, paths: Iterable[bytes]) -> dict[bytes, ShippedEntry]:
 
 
 def entry_at(folder: int, name: bytes, path: bytes) -> ShippedEntry:
-    """Of one name in a folder. What is neither file, folder nor link is of no kind. Raises OSError."""
+    """Describes one name in a folder. A special file gets no kind. Raises OSError."""
     info = os.stat(name, dir_fd=folder, follow_symlinks=False)
     entry = ShippedEntry(path=path, mode=stat.S_IMODE(info.st_mode), uid=info.st_uid, gid=info.st_gid)
     if stat.S_ISDIR(info.st_mode):

@@ -1,4 +1,4 @@
-"""Whether a volume still is what it began with: then it can be made again from the files of its project."""
+"""Detects whether a volume still equals its project files, in which case it can be recreated from them."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from storage.beneath import opened_folder
 from storage.following_plan import entries_of, same
 from storage.trees import read_all
 
-CHANGED_AGAIN_S = 60.0  # before one that has changed is looked at again: many change for good
+CHANGED_AGAIN_S = 60.0  # between checks of a changed volume, since many never change back
 Signature = tuple[tuple[bytes, int, int, int], ...]
 
 
 @dataclass
 class _Known:
-    recorded: tuple[int, int]  # of the record of what it began with: inode and time
+    recorded: tuple[int, int]  # inode and mtime of following.RECORD
     expected: dict[bytes, ShippedEntry]
     signature: Signature | None = None
     unchanged: bool = False
@@ -27,17 +27,17 @@ class _Known:
 
 
 class Unchanged:
-    """Remembers what it has read: files are read again only where something has touched them."""
+    """Caches comparisons, so that a volume's files are reread only if their metadata have changed."""
 
     def __init__(self) -> None:
         self._known: dict[Path, _Known] = {}
 
     def look(self, data: Path, now_s: float | None = None) -> bool:
-        """Blocks. False where that is not known, too."""
+        """Returns whether the volume is known to be unchanged. Blocking."""
         now_s = clock.monotonic_s() if now_s is None else now_s
         try:
             record = data.with_name(following.RECORD).stat()
-        except OSError:  # it was given nothing, or is gone
+        except OSError:  # it has no project files, or is gone
             self._known.pop(data, None)
             return False
         recorded = record.st_ino, record.st_mtime_ns
@@ -49,8 +49,9 @@ class Unchanged:
         known.looked_s = now_s
         try:
             known.unchanged = self._compare(data, known)
-        except OSError:  # something goes on in it
-            known.unchanged, known.signature = False, None
+        except OSError:  # it is being modified
+            known.unchanged = False
+            known.signature = None
         return known.unchanged
 
     def _compare(self, data: Path, known: _Known) -> bool:
@@ -67,7 +68,7 @@ class Unchanged:
 
 
 def _signature(root: int, expected: dict[bytes, ShippedEntry]) -> Signature | None:
-    """None as soon as there is something that it did not begin with."""
+    """Returns every entry's path, inode, ctime and size, or None if the paths differ from `expected`."""
     found: list[tuple[bytes, int, int, int]] = []
     waiting = [b""]
     while waiting:

@@ -1,4 +1,4 @@
-"""Folders of a pool that hold data which tasks have written, and that the cluster does not ask this host for."""
+"""Finds the folders in a pool that hold tasks' data but that the cluster does not assign to this host."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SAMPLED_FILES_MAX = 200
 
 
 def unused_in(pool: Path, known: Collection[str]) -> list[UnusedData]:
-    """`known`: ids of volumes. Blocking. Raises OSError."""
+    """Lists a pool's unused data, skipping the volume ids in `known`. Blocking. Raises OSError."""
     found = []
     for folder in unknown_folders(pool, known):
         if (note := pool_note(folder)) is not None:
@@ -32,7 +32,7 @@ def unused_in(pool: Path, known: Collection[str]) -> list[UnusedData]:
         if find.kind != VolumeFind.KIND_DATA or ((folder / "data").is_dir() and is_empty(folder / "data")):
             continue
         find.volume_id = folder.name
-        app, name = (str(each)[:NAME_CHARACTERS_MAX] for each in (described.app, described.name))
+        app, name = (str(text)[:NAME_CHARACTERS_MAX] for text in (described.app, described.name))
         found.append(
             UnusedData(find=find, path=str(folder), app=app, name=name, written_unix_ms=_written_unix_ms(folder))
         )
@@ -40,7 +40,7 @@ def unused_in(pool: Path, known: Collection[str]) -> list[UnusedData]:
 
 
 def _written_unix_ms(folder: Path) -> int:
-    """Tells several folders of one volume apart."""
+    """Estimates the time of the last write, which helps to tell several folders of one volume apart."""
     with contextlib.suppress(OSError):
         sample = itertools.islice(walk(folder), SAMPLED_FILES_MAX)
         return max((info.st_mtime_ns for _, info in sample), default=0) // 1_000_000
@@ -48,10 +48,10 @@ def _written_unix_ms(folder: Path) -> int:
 
 
 def unknown_folders(pool: Path, known: Collection[str]) -> list[Path]:
-    unknown = (each for each in pool.iterdir() if each.name not in known and each.name.replace("-", "").isalnum())
+    unknown = (path for path in pool.iterdir() if path.name not in known and path.name.replace("-", "").isalnum())
     return sorted(filter(Path.is_dir, unknown))
 
 
 def old_aside_folders(pool: Path) -> list[tuple[Path, str]]:
     """Returns the folders that were set aside before feature level 13, each with the id of its volume."""
-    return [(each, each.name.split("-")[1]) for each in sorted(pool.glob(".aside-*-*"))]
+    return [(path, path.name.split("-")[1]) for path in sorted(pool.glob(".aside-*-*"))]

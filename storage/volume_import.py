@@ -1,4 +1,4 @@
-"""Fills a volume from a tar archive: beside its data, and then in its place, so that it is all there or nothing."""
+"""Fills a volume from a tar archive atomically, by unpacking beside its data and then swapping the two."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _ROOT, _OLD = "data", "old"
 
 
 def make_beside(path: Path) -> Path:
-    """Makes room beside the data at `path`; blocking. Returns where the folder with the new data must be created."""
+    """Creates a staging folder beside `path`, and returns the path in it for the new data. Blocking."""
     population.finish(path)
     clean_up(path)
     _beside(path).mkdir(mode=0o700)
@@ -43,15 +43,17 @@ def make_top(path: Path) -> None:
 
 
 def add_file(file: Path, folder: Path) -> None:
-    """Moves it into a folder that no task has, under its own name or else as NAME.1 and so on; blocking."""
+    """Moves a file into a folder that no task uses, as NAME.1 and so on if its name is taken. Blocking."""
     names = itertools.chain([file.name], (f"{file.name}.{number}" for number in itertools.count(1)))
-    file.rename(next(folder / each for each in names if not os.path.lexists(folder / each)))
+    file.rename(next(folder / name for name in names if not os.path.lexists(folder / name)))
 
 
 @usual_umask()
 def unpack_beside(path: Path, incoming: Incoming, before_file: Callable[[int], None] | None = None) -> Unpacking:
-    """Unpacks an archive of a folder beside the volume's data at `path`, with all that describes its files; blocking.
-    Raises StorageFailure, and then nothing of it is left."""
+    """Unpacks a folder's archive beside the volume's data at `path`, with all file metadata. Blocking.
+
+    On failure, removes what it unpacked and raises StorageFailure.
+    """
     beside = make_beside(path).parent
     try:
         unpacking = unpack_folder(incoming, beside, _ROOT, before_file=before_file)
@@ -75,8 +77,10 @@ def unpack_beside(path: Path, incoming: Incoming, before_file: Callable[[int], N
 
 
 def keep_replaced(path: Path, note: FoundVolume) -> bool:
-    """Before the new data are put in place: makes `clean_up` move the old ones to the trash, even after a power cut.
-    Returns whether there are any; blocking."""
+    """Makes `clean_up` move the old data to the trash, even after a power cut, and returns whether there are any.
+
+    Call it before the new data are put in place. Blocking.
+    """
     relative = note.trash.path
     if not (_inode(path, relative) if relative else holds_data(path)):
         return False
@@ -86,8 +90,10 @@ def keep_replaced(path: Path, note: FoundVolume) -> bool:
 
 
 def put_in_place(path: Path, replace: bool) -> None:
-    """What was unpacked becomes the volume's data. It does not wait for the disk: `commit` does. Raises StorageFailure
-    where there is data that must not be replaced."""
+    """Makes the unpacked files the volume's data. They are durable only after `commit`.
+
+    Raises StorageFailure if the volume has data and `replace` is not set.
+    """
     if replace:
         with opened_top(_beside(path)) as beside, opened_top(path.parent.resolve()) as folder:
             info = os.stat(_ROOT, dir_fd=beside, follow_symlinks=False)
@@ -112,10 +118,10 @@ def put_path_in_place(path: Path, relative: str, replace: bool) -> int:
     if not _inode(_beside(path) / _ROOT, relative):
         raise NotFound(f"the backup has no {relative}")
     with ExitStack() as stack:
-        new, old = (stack.enter_context(opened_top(each)) for each in (_beside(path) / _ROOT, path))
+        new, old = (stack.enter_context(opened_top(folder)) for folder in (_beside(path) / _ROOT, path))
         while len(names) > 1 and _exists(old, names[0]):
             try:
-                new, old = (stack.enter_context(opened_folder(each, names[:1])) for each in (new, old))
+                new, old = (stack.enter_context(opened_folder(folder, names[:1])) for folder in (new, old))
             except NotADirectoryError:
                 raise InvalidMount(f"{os.fsdecode(names[0])} is no longer a folder in the volume") from None
             del names[0]
@@ -132,10 +138,10 @@ def put_path_in_place(path: Path, relative: str, replace: bool) -> int:
 
 
 def _exchange_in_steps(new: int, old: int, name: bytes) -> None:
-    waiting = os.urandom(8).hex()
-    os.rename(name, waiting, src_dir_fd=new, dst_dir_fd=new)
+    temporary = os.urandom(8).hex()
+    os.rename(name, temporary, src_dir_fd=new, dst_dir_fd=new)
     os.rename(name, name, src_dir_fd=old, dst_dir_fd=new)
-    os.rename(waiting, name, src_dir_fd=new, dst_dir_fd=old)
+    os.rename(temporary, name, src_dir_fd=new, dst_dir_fd=old)
 
 
 def _add_missing(new: int, old: int, name: bytes) -> tuple[int, int]:
@@ -147,16 +153,16 @@ def _add_missing(new: int, old: int, name: bytes) -> tuple[int, int]:
             os.fsync(old)
             return 1, 0
     try:
-        with opened_folder(new, [name]) as source, opened_folder(old, [name]) as goal:
+        with opened_folder(new, [name]) as source, opened_folder(old, [name]) as target:
             names = os.listdir(source)  # noqa: PTH208 a descriptor
-            counts = [_add_missing(source, goal, os.fsencode(each)) for each in names]
+            counts = [_add_missing(source, target, os.fsencode(child)) for child in names]
     except NotADirectoryError:
         return 0, 1
     return sum(added for added, _ in counts), sum(left for _, left in counts)
 
 
 def _inode(top: Path, relative: str) -> int:
-    """Returns that of a path below `top`, or 0 if nothing is there. Links are not followed."""
+    """Returns the inode of a path below `top`, or 0 if it is missing. Symlinks are not followed."""
     *folders, name = map(os.fsencode, (relative or ".").split("/"))
     try:
         with opened_top(top) as root, opened_folder(root, folders) as folder:
@@ -202,9 +208,9 @@ def trash_replaced(path: Path) -> None:
         durable.rename(beside / _OLD, beside / _ROOT)
     if _inode(beside / _ROOT, note.trash.path) in (0, note.trash.new_inode):
         return
-    for each in beside.iterdir():
-        if each.name not in (_ROOT, trash.NOTE):
-            erase.scratch(each)
+    for entry in beside.iterdir():
+        if entry.name not in (_ROOT, trash.NOTE):
+            erase.scratch(entry)
     if not note.trash.path:
         erase.record(path.with_name(initial_files.RECORD))
         with suppress(FileNotFoundError):

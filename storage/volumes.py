@@ -1,4 +1,4 @@
-"""Volumes as local folders: FOLDER/<volume id>/data, with volume.json beside it saying whose it is."""
+"""Keeps volumes as local folders: FOLDER/<volume id>/data, with a volume.json beside it that names the owner."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class LocalVolume:
 
 @dataclass(frozen=True)
 class PreparedMount:
-    """Ready to be mounted; the daemon turns it into the runtime's own words."""
+    """Describes a mount that is ready, for the daemon to convert to the runtime's format."""
 
     target: str
     source: Path | None  # None: a tmpfs
@@ -67,46 +67,46 @@ class PreparedMount:
 
 @dataclass(frozen=True)
 class AllowedPaths:
-    """Paths of this host that a task may mount, each with all below it."""
+    """Lists the host path prefixes that a task may mount."""
 
     writable: tuple[Path, ...] = ()
     read_only: tuple[Path, ...] = ()
-    configured: bool = True  # those of the host's configuration too
+    configured: bool = True  # also allow those in the host's configuration
 
 
 class LocalVolumes:
-    """Raises StorageFailure; every method is safe to repeat."""
+    """Manages this host's local volumes. Methods raise StorageFailure and are safe to repeat."""
 
     def __init__(self, folder: Path, allowed_bind_mounts: tuple[Path, ...] = ()) -> None:
         self._folder = folder
         self._allowed = allowed_bind_mounts
-        self._making = trio.Lock()  # tasks that share a volume are prepared at once
-        self._following = trio.Lock()  # the same
+        self._making = trio.Lock()  # tasks that share a volume are prepared concurrently
+        self._following = trio.Lock()  # for the same reason
         self._looked = Unchanged()
 
     async def ensure(self, volume_id: str, app: str, name: str) -> Path:
-        """Makes the volume where it is lacking; returns the folder that tasks mount."""
+        """Creates the volume if it is missing, and returns the folder that tasks mount."""
         return await self._ensure(LocalVolume(volume_id, app, name))
 
     def path(self, volume_id: str) -> Path:
-        """Where the volume's data is, if it exists; raises InvalidMount on an id that is none."""
+        """Returns the path of a volume's data, which need not exist. Raises InvalidMount for an invalid id."""
         if not _ID.fullmatch(volume_id):
             raise InvalidMount(f"{volume_id!r} is no id of a volume")
         return self._folder / volume_id / "data"
 
     async def compare(self, volume_id: str, tree: ShippedTree) -> Sequence[KeptFile]:
-        """What a volume would keep if its project's files were these. Raises InvalidMount, OSError."""
+        """Returns the conflicting files that an update to `tree` would keep. Raises InvalidMount or OSError."""
         async with self._following:
             return await trio.to_thread.run_sync(following.compare, self.path(volume_id), tree)
 
     async def unchanged(self, volume_ids: Iterable[str]) -> Sequence[str]:
-        """Those of the volumes that have nothing but what they began with."""
+        """Returns the ids of the volumes that still equal their project files."""
         paths = {self.path(volume_id): volume_id for volume_id in volume_ids}
         async with self._following:
             return await trio.to_thread.run_sync(lambda: [paths[path] for path in paths if self._looked.look(path)])
 
     async def remove(self, volume_id: str) -> None:
-        """Removes the volume and its data; harmless where it is gone."""
+        """Removes the volume and its data, if it exists."""
         await trio.to_thread.run_sync(erase.discarded, self.path(volume_id).parent)
 
     async def release(self, task_id: str) -> None:
@@ -114,21 +114,21 @@ class LocalVolumes:
         await trio.to_thread.run_sync(unmount_remotes, self._folder / _REMOTE, task_id)
 
     def forget_imports(self) -> None:
-        """Sets aside what imports left that a stop of the daemon has interrupted; `list` removes it for good."""
+        """Sets aside the leftovers of imports that a daemon stop interrupted. `list` deletes them."""
         try:
-            for left in [*self._folder.glob(f"*/{volume_import.BESIDE}")]:
-                volume_import.recover(left.with_name("data"))
-                volume_import.trash_replaced(left.with_name("data"))
+            for leftover in [*self._folder.glob(f"*/{volume_import.BESIDE}")]:
+                volume_import.recover(leftover.with_name("data"))
+                volume_import.trash_replaced(leftover.with_name("data"))
                 with suppress(FileNotFoundError):
-                    left.replace(self._folder / f"{erase.REMOVING}import-{left.parent.name}")
+                    leftover.replace(self._folder / f"{erase.REMOVING}import-{leftover.parent.name}")
         except OSError as error:  # a disk that fails must not keep fairwayd from starting
             log.warning("what broken imports left below %s stays: %s", self._folder, error)
 
     async def list(self, named: bool = True) -> Sequence[LocalVolume]:
-        """All volumes here, by id; what an interrupted removal left is removed for good."""
+        """Returns the volumes sorted by id, and finishes interrupted removals."""
         async with self._making:
             found, left = await trio.to_thread.run_sync(_list_folder, self._folder, named)
-        for folder in left:  # with much data in it this takes long, and nobody waits for it to make a volume
+        for folder in left:  # outside the lock: deleting can be slow, and must not delay new volumes
             await trio.to_thread.run_sync(erase.scratch, folder)
         return found
 
@@ -144,12 +144,15 @@ class LocalVolumes:
         opened: Mapping[str, Path] | None = None,
         subpaths: Mapping[str, Collection[str]] | None = None,
     ) -> Sequence[PreparedMount]:
-        """Makes ready what `mount_plan.plan` asks for; `volume_ids`: name within the app -> id; `files`: digest of a
-        project's files -> where they are unpacked; `anonymous_ids`: mount point -> id of an anonymous volume
-        that the task takes over; `opened`: name -> data of the volumes that a driver has mounted;
-        `subpaths`: volume id -> the parts of it that other tasks mount.
+        """Prepares the mounts that `mount_plan.plan` returned.
 
-        Raises NotAllowed, NotFound, InvalidMount or NoSpace; volumes made before that stay.
+        - `volume_ids`: volume ids, by name within the app.
+        - `files`: the folders of unpacked project files, by digest.
+        - `anonymous_ids`: the anonymous volumes that the task takes over, by mount point.
+        - `opened`: the data of volumes that a driver has mounted, by name.
+        - `subpaths`: the subpaths that other tasks mount, by volume id.
+
+        Raises NotAllowed, NotFound, InvalidMount or NoSpace. Volumes created before the error remain.
         """
         prepared = []
         for need in needs:
@@ -189,7 +192,10 @@ class LocalVolumes:
         raise StorageFailure(f"mount {need.target}: {need.source} did not answer within {REMOTE_S_MAX:.0f} s")
 
     def _bind(self, need: BindNeed, allowed: AllowedPaths) -> PreparedMount | None:
-        """None: what a task is to run without, as /etc/timezone on a host that has none: the image's own stays."""
+        """Checks a bind mount.
+
+        Returns None if an optional source, such as /etc/timezone, is unavailable; the task then sees the image's file.
+        """
         writable = (*(self._allowed if allowed.configured else ()), *allowed.writable)
         read_only = (*map(Path, HARMLESS), *allowed.read_only)
         harmless = is_harmless(need.source)
@@ -220,7 +226,7 @@ class LocalVolumes:
         await trio.to_thread.run_sync(population.populate, await self._ensure(volume), folder, "/")
 
     def own_copies(self, task_id: str, mounts: Iterable[Mount]) -> Sequence[tuple[ShippedFiles, Path]]:
-        """Files of its project that a task may write to, and where its copies of them are."""
+        """Returns the project files that a task may write to, each with the path of its copy."""
         return [
             (mount.shipped, self.path(mount_plan.anonymous_id(task_id, mount.target)))
             for mount in mounts
@@ -264,7 +270,7 @@ def _make_folder(path: Path, volume: LocalVolume) -> None:
                 describe_folder(path.parent, volume)
         return
     durable.make_folder(path.parent)
-    path.parent.parent.chmod(0o711)  # tasks' users pass through, nobody lists
+    path.parent.parent.chmod(0o711)  # tasks' users may traverse it, but not list it
     describe_folder(path.parent, volume)
     durable.make_folder(path, 0o755)
 
@@ -281,10 +287,11 @@ def read_description(folder: Path) -> LocalVolume | None:
 
 
 def _list_folder(folder: Path, named: bool) -> tuple[Sequence[LocalVolume], Sequence[Path]]:
-    """The volumes, and the folders that an interrupted removal left."""
+    """Returns the volumes, and the folders that an interrupted removal left."""
     if not folder.is_dir():
         return [], []
-    found, left = [], []
+    found = []
+    left = []
     # Only the ids of volumes that began as anonymous ones have a dash.
     for entry in (folder / name for name in sorted(os.listdir(folder)) if named or "-" in name):  # noqa: PTH208
         if entry.name.startswith(erase.REMOVING):
@@ -301,10 +308,10 @@ def _list_folder(folder: Path, named: bool) -> tuple[Sequence[LocalVolume], Sequ
 def _volume_mount(path: Path, need: mount_plan.VolumeNeed) -> PreparedMount:
     if need.make_subpath:
         _make_within(path, need)
-    if need.subpath:  # what tasks have put there may be a link: it must not lead out, now or when it is mounted
+    if need.subpath:  # tasks may create symlinks, which must not lead outside, now or at mount time
         return _mount_of(_within(path, need), need, exposed=True)
     empty = is_empty(path)
-    population.finish(path)  # after the look: what that has seen may be the first part of an image's files
+    population.finish(path)  # after the check, which may have seen a partly filled volume
     return _mount_of(checked_folder(path), need, wants_image_content=empty and not need.no_copy)
 
 
@@ -344,7 +351,7 @@ def _within(path: Path, need: mount_plan.VolumeNeed) -> CheckedSource:
 
 @usual_umask()
 def _make_within(path: Path, need: mount_plan.VolumeNeed) -> None:
-    """Missing folders on the way to the subpath, with the owner of what they are in. Links are not followed."""
+    """Creates the subpath's missing folders, each with its parent's owner. Symlinks are not followed."""
     root = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     parts = [os.fsencode(part) for part in need.subpath.split("/")]
     try:

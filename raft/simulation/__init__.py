@@ -1,4 +1,4 @@
-"""Whole clusters in one process under faults that a seed decides: `./run sim --seeds A..B`.
+"""Simulates whole clusters in one process, under faults chosen by a seed: `./run sim --seeds A..B`.
 
 The guard, PySyncObj behind it, driver, journal and store are the real ones; network, disks, clocks and clients are
 simulated (network.py, disk.py, clock.py, clients.py, chains.py). plan.py turns a seed into a schedule of faults,

@@ -1,4 +1,4 @@
-"""The command `./run sim`: many seeds, or one again."""
+"""Implements `./run sim`, which runs many seeds or replays one."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SHOWN_MAX = 5
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Exit status 1 where a promise was broken."""
+    """Runs the simulator, and returns exit status 1 if an invariant was violated."""
     options = _parser().parse_args(arguments)
     quiet()
     rules = all_but(options.guard_off) if options.guard_off else ALL_RULES
@@ -79,16 +79,18 @@ def _chosen(options: argparse.Namespace) -> Iterator[int]:
 
 
 def _many(options: argparse.Namespace, rules: Rules) -> int:
-    began = told = time.monotonic()
-    runs, operations, failed = 0, 0, []
+    began = reported_at = time.monotonic()
+    runs = 0
+    operations = 0
+    failed = []
     counts: Counter[str] = Counter()
     found = results(_chosen(options), rules, max(options.jobs, 1))
     for seed, result in found:
         now = time.monotonic()
         if options.minutes is not None and now - began > options.minutes * 60:
             break
-        if now - told > PROGRESS_SECONDS:
-            told = now
+        if now - reported_at > PROGRESS_SECONDS:
+            reported_at = now
             print(f"{runs} seeds to {seed}, {runs / (now - began):.1f} a second", file=sys.stderr)
         runs += 1
         operations += result.operations

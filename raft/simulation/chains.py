@@ -1,6 +1,6 @@
-"""A client that proposes chains: changes of one register at once, of which each expects the one before it.
+"""Simulates a client that proposes chains: batches of writes to one register, each expecting the one before.
 
-A chain is not tried again: a retry would find its first part done. What got no answer may happen or not.
+Chains are not retried, because a retry would find the first part done. An unanswered write may or may not take effect.
 """
 
 from __future__ import annotations
@@ -36,21 +36,24 @@ class ChainClient:
     tasks: list[Task] = field(default_factory=list)
     chain: list[Task] = field(default_factory=list)  # the one under way
     _leader: str = ""
-    _refused: set[str] = field(default_factory=set)  # ids of what nobody took into a log
+    _refused: set[str] = field(default_factory=set)  # ids of requests that reached no log
 
     @property
     def task(self) -> Task | None:
-        """What it waits for."""
+        """Returns the first task of the pending chain, if any."""
         return self.chain[0] if self.chain else None
 
     def begin(self) -> None:
-        """Proposes the next chain to who led last, or to anybody."""
+        """Proposes the next chain to the last known leader or a random member."""
         if not self.active or self.chain:
             return
-        dice, register, chain = self.dice, self.dice.choice(REGISTERS), self.chain
+        dice = self.dice
+        register = self.dice.choice(REGISTERS)
+        chain = self.chain
         transactions: list[Transaction] = []
         for position in range(dice.randint(2, LENGTH_MAX)):
-            request_id, before = f"{self.name}-{len(self.tasks)}", chain[-1].value if chain else None
+            request_id = f"{self.name}-{len(self.tasks)}"
+            before = chain[-1].value if chain else None
             kind: Kind = "compare-and-set" if chain else "write"
             transactions.append(_transaction(request_id, register, position))
             chain.append(Task(self, request_id, kind, register, request_id, before, b"", self.events.now))
@@ -61,21 +64,22 @@ class ChainClient:
         self.events.after(PATIENCE_SECONDS, self._done, chain)
 
     def answered(self, attempt: Attempt, outcome: object, _seen: object) -> None:
-        """An answer for one part arrives, however late."""
+        """Handles the answer to one part of a chain, however late it is."""
         task = attempt.task
         if isinstance(outcome, TransactionResult):
             self._leader = attempt.member
-            task.succeeded, task.returned = outcome.code == TransactionResult.OK, self.events.now
+            task.succeeded = outcome.code == TransactionResult.OK
+            task.returned = self.events.now
             if not task.succeeded:
                 raise Violation(f"{task.request_id}, a part of a chain, failed though nothing came between: {outcome}")
         elif isinstance(outcome, NotLeader | Unavailable):
             self._leader = (outcome.leader_id or "") if isinstance(outcome, NotLeader) else ""
             self._refused.add(task.request_id)
-        if all(one.succeeded or one.request_id in self._refused for one in self.chain):
+        if all(part.succeeded or part.request_id in self._refused for part in self.chain):
             self._done(self.chain)
 
     def history(self) -> list[tuple[str, Operation]]:
-        """All parts with their register, but those of which it was said that nothing was changed."""
+        """Returns every operation with its register, except those that were refused."""
         return [
             (
                 task.register,

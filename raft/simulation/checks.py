@@ -1,4 +1,4 @@
-"""What must hold at every moment of a run; Violation as soon as something does not."""
+"""Checks the invariants of consensus throughout a run, and raises Violation as soon as one fails."""
 
 from __future__ import annotations
 
@@ -19,26 +19,27 @@ Digest = tuple[tuple[str, int, str], ...]
 
 
 class Violation(Exception):
-    """A promise of consensus was broken."""
+    """Reports a violated invariant."""
 
 
 class Checks:
-    """Sees every turn of every member after it became durable and before anything of it is sent."""
+    """Checks every turn of every member, after its disk write and before its outbox is sent."""
 
     def __init__(self, members: dict[str, SimulatedMember], corruption: bool) -> None:
         self.committed: dict[int, tuple[int, bytes]] = {1: (0, b"\x01")}
         self.commit_index = 1  # the newest of all members
         self.leaders: dict[int, str] = {}
         self.acknowledged = 0
-        self._members, self._corruption = members, corruption
-        self._votes: dict[tuple[int, str, int], str] = {}  # for whom, by term, member and its log
+        self._members = members
+        self._corruption = corruption
+        self._votes: dict[tuple[int, str, int], str] = {}  # the candidate, by term, voter and log id
         self._reference = Store()
         self._reference_index = 1
         self._digests: dict[int, Digest] = {1: ()}
         self._effects: dict[str, int] = {}
 
     def after_turn(self, member: SimulatedMember, driver: Driver, turn: Turn) -> None:
-        """All that one turn could have broken."""
+        """Checks every invariant that one turn could violate."""
         consensus = driver.consensus
         algorithm = consensus.algorithm
         if consensus.leads:
@@ -67,11 +68,12 @@ class Checks:
             raise Violation(f"{member.name} ended a turn with something that is not on its disk")
 
     def after_failed_turn(self, member: SimulatedMember, driver: Driver) -> None:
-        """A fault ended the turn and the member is down: what had it committed of what its disk has?
+        """Records the durable entries that a member had committed when a fault ended its turn.
 
-        Nobody was told, but the next start may know it, when the membership may be another.
+        It told nobody, but may report them after a restart, when the membership may have changed.
         """
-        journal, commit = driver.journal, driver.consensus.algorithm.commit_index()
+        journal = driver.journal
+        commit = driver.consensus.algorithm.commit_index()
         while commit > member.commit_seen:
             term = journal.term_at(commit)
             if term is not None and member.holds(commit, term, journal.log_id):
@@ -80,7 +82,7 @@ class Checks:
             commit -= 1
 
     def applied(self, member: SimulatedMember, driver: Driver) -> None:
-        """The member's store is what the committed entries make of it."""
+        """Checks that the member's store equals the result of applying the committed entries."""
         index = driver.consensus.algorithm.applied_index()
         if index < member.applied_seen:
             raise Violation(f"{member.name} went back from applied entry {member.applied_seen} to {index}")
@@ -95,7 +97,7 @@ class Checks:
         if found != wanted:
             raise Violation(f"{member.name} after entry {index} has {found}, the committed log makes {wanted}")
 
-    # ---- each promise -------------------------------------------------------------------------
+    # ---- invariants ---------------------------------------------------------------------------
 
     def _leader(self, name: str, driver: Driver) -> None:
         term = driver.consensus.algorithm.term()
@@ -105,7 +107,9 @@ class Checks:
             raise Violation(f"two leaders in term {term}: {self.leaders[term]} and {name}")
         self.leaders[term] = name
         voters = driver.consensus.voters
-        given = {one for one in voters if self._votes.get((term, one, driver.consensus.log_ids[one])) == name} | {name}
+        given = {
+            voter for voter in voters if self._votes.get((term, voter, driver.consensus.log_ids[voter])) == name
+        } | {name}
         if 2 * len(given) <= len(voters):
             raise Violation(f"{name} leads term {term} by the votes of {sorted(given)} out of {sorted(voters)}")
         newest, _ = self.committed[self.commit_index]
@@ -116,12 +120,14 @@ class Checks:
             raise Violation(f"{name} leads term {term} without the committed entry {self.commit_index}")
 
     def _acknowledgements(self, name: str, driver: Driver) -> None:
-        """What a leader believes to be on another disk is there, unless a newer leader had it replaced."""
-        algorithm, journal = driver.consensus.algorithm, driver.journal
+        """Checks that followers hold what the leader believes they hold, unless a newer leader replaced it."""
+        algorithm = driver.consensus.algorithm
+        journal = driver.journal
         for other in driver.consensus.voters:
             if other == name:
                 continue
-            matched, follower = algorithm.match_index(other), self._members[other].driver
+            matched = algorithm.match_index(other)
+            follower = self._members[other].driver
             term = journal.term_at(matched)
             if term is None or follower is None or follower.consensus.algorithm.term() > algorithm.term():
                 continue
@@ -145,7 +151,7 @@ class Checks:
         memberships = (member.membership_seen or journal.membership, journal.membership)
         if not any(self._majority_holds(membership, commit, term) for membership in memberships):
             voters = [peer.node_id for peer in journal.membership]
-            holders = [one.node_id for one in journal.membership if self._holds(one, commit, term)]
+            holders = [peer.node_id for peer in journal.membership if self._holds(peer, commit, term)]
             raise Violation(f"{member.name} committed entry {commit} that only {holders} of {voters} have on disk")
         self.commit_index = commit
 
@@ -197,6 +203,6 @@ class Checks:
 
 
 def _digest(store: Store) -> Digest:
-    """All of a store that the simulated clients use: ids, versions and values."""
-    found = [(one.meta.id, one.meta.version, one.description[:40]) for one in store.table(objects.Tenant)]
+    """Returns the ids, versions and values of the registers that the simulated clients use."""
+    found = [(tenant.meta.id, tenant.meta.version, tenant.description[:40]) for tenant in store.table(objects.Tenant)]
     return tuple(sorted(found))

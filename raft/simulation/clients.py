@@ -1,7 +1,7 @@
-"""Clients that read, write and compare-and-set a few registers, and remember what they saw when.
+"""Simulates clients that read, write and compare-and-set a few registers, and record their history.
 
-A client keeps to one operation until it knows the outcome, and asks again with the same request id: whoever
-leads, after restarts, and sometimes two members at once.
+A client normally retries an operation with the same request id until it knows the outcome: across leader changes and
+restarts, and sometimes on two members at once.
 """
 
 from __future__ import annotations
@@ -24,30 +24,30 @@ from raft.transaction import TransactionBuilder
 REGISTERS = ("r1", "r2", "r3")
 PATIENCE_SECONDS = 1.0
 THINK_SECONDS = 0.08
-GIVES_UP_SHARE = 0.03  # of the attempts that were in vain
+GIVES_UP_SHARE = 0.03  # probability of giving up after a failed attempt
 LARGE_CHARACTERS = 6000
-POISON = bytes([TRANSACTION]) + b"\xff"  # how a command begins that nobody can read
+POISON = bytes([TRANSACTION]) + b"\xff"  # prefix of an unparsable command
 
 
 class Hosts(Protocol):
-    """What a client knows of the cluster."""
+    """Gives clients access to the cluster."""
 
     def ask(self, name: str, request: Asked) -> bool:
-        """Hands a request to a host; False where nobody answers there."""
+        """Submits a request to a host. Returns False if the host is down."""
         ...
 
 
 class Asking(Protocol):
-    """Who waits for an answer."""
+    """Receives the answers to requests."""
 
     def answered(self, attempt: Attempt, outcome: object, seen: tuple[str | None, int]) -> None:
-        """An answer arrives; `seen` is the register's value and version for a read."""
+        """Handles an answer. For a read, `seen` is the register's value and version."""
         ...
 
 
 @dataclass(eq=False)
 class Task:
-    """One operation of one client, from its first attempt to its outcome."""
+    """Tracks one operation of one client, from its first attempt to its outcome."""
 
     client: Asking
     request_id: str
@@ -64,14 +64,14 @@ class Task:
 
 @dataclass(eq=False)
 class Probe:
-    """The ticket of a current read that nobody waits for: the checks look how current the answer is."""
+    """Serves as the ticket of a linearizable read, so that the checks can detect a stale answer."""
 
     committed_before: int = field(default=0, kw_only=True)  # newest committed entry of the cluster when it arrived
 
 
 @dataclass(eq=False)
 class Attempt(Probe):
-    """The ticket of one request."""
+    """Serves as the ticket of one request."""
 
     task: Task
     member: str
@@ -83,7 +83,7 @@ class Attempt(Probe):
 
 @dataclass(eq=False)
 class Client:
-    """Does one thing after the other while `active`."""
+    """Runs one operation after another while `active`."""
 
     name: str
     events: Events
@@ -101,11 +101,15 @@ class Client:
         """Starts the next operation."""
         if not self.active or self.task is not None:
             return
-        number, dice = len(self.tasks), self.dice
-        register, request_id = dice.choice(REGISTERS), f"{self.name}-{number}"
+        number = len(self.tasks)
+        dice = self.dice
+        register = dice.choice(REGISTERS)
+        request_id = f"{self.name}-{number}"
         kind: Kind = dice.choice(("read", "write", "compare-and-set", "compare-and-set"))
         known, version = self._seen.get(register, (None, 0))
-        value, command, poison = None, b"", False
+        value = None
+        command = b""
+        poison = False
         if kind != "read":
             value = request_id
             filling = "." * LARGE_CHARACTERS if dice.random() < self.plan.large_share else ""
@@ -128,7 +132,7 @@ class Client:
         self._try(self.task)
 
     def answered(self, attempt: Attempt, outcome: object, seen: tuple[str | None, int]) -> None:
-        """An answer arrives; `seen` is the register's value and version for a read."""
+        """Handles an answer. For a read, `seen` is the register's value and version."""
         task = attempt.task
         if task is not self.task:
             return
@@ -140,7 +144,8 @@ class Client:
             self._done(task)
         elif outcome is None:
             self._leader = attempt.member
-            task.value, task.succeeded = seen[0], True
+            task.value = seen[0]
+            task.succeeded = True
             self._seen[task.register] = seen
             self._done(task)
         else:
@@ -148,7 +153,7 @@ class Client:
             self.events.after(self.dice.uniform(0.01, 0.15), self._try_again, task, self._attempts)
 
     def history(self) -> list[tuple[str, Operation]]:
-        """Its operations with the register of each; a read without outcome and poison say nothing."""
+        """Returns the operations with their registers, except unanswered reads and unparsable commands."""
         return [
             (
                 task.register,
@@ -159,7 +164,8 @@ class Client:
         ]
 
     def _done(self, task: Task) -> None:
-        task.returned, self.task = self.events.now, None
+        task.returned = self.events.now
+        self.task = None
         self.events.after(self.dice.expovariate(1 / THINK_SECONDS), self.begin)
 
     def _try(self, task: Task) -> None:
@@ -181,7 +187,7 @@ class Client:
         if task is not self.task or attempts != self._attempts:
             return
         if self.active and self.dice.random() < GIVES_UP_SHARE:
-            # What it wanted may happen even so, at any time from now on.
+            # The abandoned operation may still take effect at any time.
             self.task = None
             self.events.after(self.dice.expovariate(1 / THINK_SECONDS), self.begin)
             return
@@ -189,6 +195,6 @@ class Client:
 
 
 def register_of(driver: Driver, register: str) -> tuple[str | None, int]:
-    """A register's value and version in a member's store."""
+    """Returns a register's value and version in a member's store."""
     stored = driver.store.get(objects.Tenant, register)
     return (stored.description.split(" ", 1)[0], stored.meta.version) if stored is not None else (None, 0)

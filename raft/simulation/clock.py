@@ -1,4 +1,4 @@
-"""A member's own clock: it drifts and jumps ahead, but like CLOCK_MONOTONIC it never goes back."""
+"""Simulates a member's clock, which drifts and jumps ahead but, like CLOCK_MONOTONIC, never goes back."""
 
 from __future__ import annotations
 
@@ -6,24 +6,25 @@ FIRST_SECONDS = 100.0
 
 
 class Clock:
-    """`rate`: seconds it counts in one second of the simulation."""
+    """Advances by `rate` seconds per simulated second."""
 
     def __init__(self, rate: float = 1.0) -> None:
         self.rate = rate
         self._ahead = FIRST_SECONDS
 
     def read(self, now: float) -> float:
-        """What it shows at `now` of the simulation."""
+        """Converts simulation time to this clock's time."""
         return now * self.rate + self._ahead
 
     def when(self, shown: float) -> float:
-        """When in the simulation it will show that, or did."""
+        """Converts this clock's time to simulation time."""
         return (shown - self._ahead) / self.rate
 
     def jump(self, seconds: float) -> None:
-        """The machine slept, or its time was set."""
+        """Jumps ahead, as if the machine had been suspended."""
         self._ahead += seconds
 
     def calm(self, now: float) -> None:
-        """From now on it neither drifts nor jumps, and shows no less than before."""
-        self._ahead, self.rate = self.read(now) - now, 1.0
+        """Ends the drift, without changing the current reading."""
+        self._ahead = self.read(now) - now
+        self.rate = 1.0

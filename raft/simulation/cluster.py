@@ -1,4 +1,4 @@
-"""A cluster in simulated time: members take their turns as raft/worker.py gives them, messages travel between."""
+"""Runs a cluster in simulated time, scheduling the members' turns as raft/worker.py does."""
 
 from __future__ import annotations
 
@@ -33,13 +33,15 @@ UPGRADE_SHARE = 0.5
 
 
 class Cluster:
-    """All members of one run; the seed's other parts (faults, clients) act on it."""
+    """Holds the members of one run, on which the faults and clients act."""
 
     def __init__(self, plan: Plan, rules: Rules = ALL_RULES, show: bool = False) -> None:
-        self.plan, self.events, self.trace = plan, Events(), show
+        self.plan = plan
+        self.events = Events()
+        self.trace = show
         self.dice = random.Random(f"cluster {plan.seed}")
-        self.calm = False  # the storm is over
-        self.counts: Counter[str] = Counter()  # how often what happened
+        self.calm = False  # fault injection has ended
+        self.counts: Counter[str] = Counter()  # occurrences by event name
         self.network = Network(
             self.events,
             random.Random(f"network {plan.seed}"),
@@ -64,19 +66,19 @@ class Cluster:
         return SimulatedMember(name, settings, disk, Clock(plan.drift[name]), dice, rules)
 
     def note(self, text: str) -> None:
-        """A line of the story, for who wants to read it."""
+        """Prints a line if tracing is on."""
         if self.trace:
             print(f"{self.events.now:9.4f}  {text}")
 
     def close(self) -> None:
-        """Lets go of the disks."""
+        """Closes the disks."""
         for member in self.members.values():
             member.disk.close()
 
     # ---- up and down --------------------------------------------------------------------------
 
     def start(self, member: SimulatedMember) -> None:
-        """The daemon starts, if it is not running; the others find it and it finds them."""
+        """Starts a member unless it is running, and connects it with the others."""
         if member.driver is not None:
             return
         try:
@@ -108,14 +110,14 @@ class Cluster:
         self.network.disconnect(sender, receiver)
 
     def power_cut(self, member: SimulatedMember, seconds: float) -> None:
-        """The host goes dark for a while, with what was not on its disk."""
+        """Powers a host off for `seconds`, losing whatever was not durable."""
         self.note(f"{member.name} loses power for {seconds:.2f} s")
         self.counts["power cuts"] += 1
         member.disk.lose_power()
         self._down(member, seconds)
 
     def stop(self, member: SimulatedMember, seconds: float, why: str) -> None:
-        """The daemon ends in order, or by an error that it noticed itself."""
+        """Stops a member cleanly, as for a restart or an error that it detected itself."""
         self.note(f"{member.name} stops for {seconds:.2f} s: {why}")
         if member.driver is not None:
             for ticket, outcome in member.driver.close(write=False):
@@ -124,7 +126,7 @@ class Cluster:
         self._down(member, seconds)
 
     def _too_old(self, member: SimulatedMember, fault: LevelUnknown) -> None:
-        """Its daemon waits for the newer software, which a person installs; often it is started again before."""
+        """Stops a member whose build is too old. It may restart several times before it is upgraded."""
         if member.settings.feature_level >= NEWER_LEVEL:
             raise Violation(f"{member.name} stops: {fault}") from fault
         self.counts["stops of older builds"] += 1
@@ -133,13 +135,13 @@ class Cluster:
         self.stop(member, RESTART_SECONDS, str(fault))
 
     def upgrade(self, member: SimulatedMember) -> None:
-        """The next start is that of the newer software."""
+        """Makes the member run the newer build from its next start."""
         member.settings = replace(member.settings, feature_level=NEWER_LEVEL)
 
     def lose_disk(self, member: SimulatedMember, seconds: float) -> bool:
-        """The host comes back with its name and an empty disk; not where that would be one disk too many."""
-        for one in self.members.values():
-            membership = one.driver.journal.membership if one.driver is not None else one.membership_seen
+        """Restarts a host with an empty disk. Returns False if it is down, or if no majority of logs would remain."""
+        for other in self.members.values():
+            membership = other.driver.journal.membership if other.driver is not None else other.membership_seen
             lost = [peer for peer in membership if self.lost(peer) or peer.node_id == member.name]
             if membership and 2 * len(lost) >= len(membership):
                 return False
@@ -153,7 +155,7 @@ class Cluster:
         return True
 
     def lost(self, peer: Peer) -> bool:
-        """Whether the log that has this vote is gone."""
+        """Returns whether the log that has this vote is gone."""
         return self.members[peer.node_id].log_id != peer.log_id
 
     def _down(self, member: SimulatedMember, seconds: float) -> None:
@@ -167,7 +169,7 @@ class Cluster:
     # ---- turns --------------------------------------------------------------------------------
 
     def schedule(self, member: SimulatedMember) -> None:
-        """The next turn, as the driver wants it and as soon as the member has time."""
+        """Schedules the member's next turn for when it is due and the member is not busy."""
         if member.driver is None:
             return
         if member.inbox or member.requests or member.ways:
@@ -186,7 +188,8 @@ class Cluster:
             member.turn_at = NEVER
             self.schedule(member)
             return
-        driver, now = member.driver, self.events.now
+        driver = member.driver
+        now = self.events.now
         assert driver is not None
         writes = member.disk.writes
         try:
@@ -221,12 +224,15 @@ class Cluster:
         self.schedule(member)
 
     def _run_turn(self, member: SimulatedMember, driver: Driver, local: float) -> Turn | None:
-        """None where what arrived asks for nothing, as in raft/worker.py."""
+        """Runs a turn. Returns None if the delivered messages need none, as in raft/worker.py."""
         messages_only = not (member.ways or member.requests)
         for other, up in member.ways:
             driver.connected(other, up)
-        inbox, requests = member.inbox, member.requests
-        member.ways, member.inbox, member.requests = [], [], []
+        inbox = member.inbox
+        requests = member.requests
+        member.ways = []
+        member.inbox = []
+        member.requests = []
         for sender, message in inbox:
             if isinstance(message, VoteRequest):
                 self._deliver_vote_request(driver, sender, message, local)
@@ -239,7 +245,7 @@ class Cluster:
         return self._turn_and_send(member, driver, local)
 
     def _turn_and_send(self, member: SimulatedMember, driver: Driver, local: float) -> Turn:
-        """A turn whose early messages leave at once, while the disk is still to write what they speak of."""
+        """Runs a turn, sending a leader's entries before they are written to disk."""
         later: Outbox = []
         member.sent_early = 0
 
@@ -281,26 +287,26 @@ class Cluster:
         self.power_cut(member, seconds)
 
     def _deliver_vote_request(self, driver: Driver, sender: str, request: VoteRequest, local: float) -> None:
-        """A candidate that has the member's vote is told so again when it asks again."""
+        """Delivers a vote request, and checks that a repeated request gets the same vote again."""
         consensus = driver.consensus
-        has_it = (
+        already_granted = (
             not request.rehearsal
             and (request.term, sender) == (consensus.algorithm.term(), consensus.algorithm.voted_for())
             and (request.handed_over or not consensus.quorum(local))
             and consensus.algorithm.role() != "leader"
         )
         driver.deliver(sender, request, local)
-        if has_it and (sender, Vote(request.term)) not in consensus.outbox:
+        if already_granted and (sender, Vote(request.term)) not in consensus.outbox:
             raise Violation(f"{sender} asked again for a vote that it had in term {request.term} and got no answer")
 
     def _release(
         self, member: SimulatedMember, life: int, turn: Turn, answers: list[tuple[object, object, object]]
     ) -> None:
-        """The turn's messages and answers go out, unless the power goes first."""
+        """Sends the turn's messages and answers, unless a power cut comes first."""
         if member.life != life:
             return
-        # PySyncObj asks for votes in an order that differs from process to process; a seed must not.
-        for receiver, message in sorted(turn.outbox, key=lambda one: one[0]):
+        # PySyncObj's order of vote requests varies between processes, but a seed must be reproducible.
+        for receiver, message in sorted(turn.outbox, key=lambda outgoing: outgoing[0]):
             if member.cut_in_send == 0:
                 self.counts["power cuts between messages"] += 1
                 self.power_cut(member, member.dark_seconds)
@@ -338,7 +344,7 @@ class Cluster:
             self.schedule(member)
 
     def inject(self, receiver: str, message: Message) -> None:
-        """Somebody with a certificate of the cluster who is no member says something."""
+        """Delivers a message from a non-member that has a cluster certificate."""
         self._arrive(STRANGER, receiver, message)
 
     def ask(self, name: str, request: Asked) -> bool:
@@ -352,21 +358,23 @@ class Cluster:
         self.schedule(member)
         return True
 
-    # ---- looking ------------------------------------------------------------------------------
+    # ---- inspection ---------------------------------------------------------------------------
 
     def leader(self) -> SimulatedMember | None:
-        """The leader of the newest term, if any."""
-        found, newest = None, -1
+        """Returns the leader of the newest term, if any."""
+        found = None
+        newest = -1
         for member in self.members.values():
             if member.driver is not None and member.driver.consensus.leads:
                 term = member.driver.consensus.algorithm.term()
                 if term > newest:
-                    found, newest = member, term
+                    found = member
+                    newest = term
         return found
 
     def _tell(self, member: SimulatedMember, driver: Driver) -> None:
         consensus = driver.consensus
-        story = (consensus.role(), consensus.algorithm.term(), consensus.algorithm.leader_id())
-        if story != member.told:
-            member.told = story
-            self.note(f"{member.name} is {story[0]} in term {story[1]}, leader {story[2] or 'unknown'}")
+        state = (consensus.role(), consensus.algorithm.term(), consensus.algorithm.leader_id())
+        if state != member.told:
+            member.told = state
+            self.note(f"{member.name} is {state[0]} in term {state[1]}, leader {state[2] or 'unknown'}")

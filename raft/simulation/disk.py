@@ -1,8 +1,8 @@
-"""A member's disk: SQLite that keeps what was committed, with faults at any statement.
+"""Simulates a member's disk as a SQLite database that can fail at any statement.
 
-The state is a real SQLite database in memory: what a power cut leaves of it is what was committed, since
-SQLite's transactions are atomic (file_disk.py shows that for torn files). Where the cut or an error hits a
-commit itself, the transaction may be there afterwards or not; the schedule says which.
+The database is real and in memory. A power cut leaves exactly the committed data, because SQLite's transactions are
+atomic (file_disk.py tests that with torn files). If a cut or an error hits the commit itself, the plan decides whether
+the transaction survives.
 """
 
 from __future__ import annotations
@@ -31,22 +31,22 @@ SUMMED = {
 
 
 class PowerCut(Exception):
-    """The machine went dark in the middle of a write."""
+    """Signals a power cut in the middle of a write."""
 
 
 @dataclass
 class Disk:
-    """Faults are set by whoever simulates; `database` is given to a driver."""
+    """Wraps a SQLite connection, and injects the faults that its fields request."""
 
     content: bytes
     full: bool = False
     error_next: bool = False  # the next commit fails
-    cut_in_statements: int = 0  # the power goes at this statement from now; 0: not
+    cut_in_statements: int = 0  # statements until the power is cut; 0: never
     kept: bool = False  # whether the commit that was hit got to the disk
     broken: bool = False  # an error was reported: the member may stop
     writes: int = 0
     torn: int = 0  # cuts that left some sectors of a write old and some new
-    cut_at: str = ""  # the statement that the power went at
+    cut_at: str = ""  # the statement at which the power was cut
     _connection: sqlite3.Connection = field(init=False)
 
     def __post_init__(self) -> None:
@@ -54,18 +54,19 @@ class Disk:
 
     @property
     def database(self) -> sqlite3.Connection:
-        """What a driver opens."""
+        """Returns this disk in the role of a driver's connection."""
         return cast(sqlite3.Connection, self)
 
     def lose_power(self) -> None:
-        """What was not committed is gone."""
+        """Discards uncommitted changes."""
         if self._connection.in_transaction:
             self._connection.execute("rollback")
         self.broken = self.error_next = False
-        self.cut_in_statements, self.cut_at = 0, ""
+        self.cut_in_statements = 0
+        self.cut_at = ""
 
     def lose_all(self) -> None:
-        """An empty disk is in its place."""
+        """Replaces the disk with an empty one."""
         self._connection.close()
         self._connection = _in_memory(formed(0))
         self.lose_power()
@@ -74,11 +75,11 @@ class Disk:
         self._connection.close()
 
     def log(self) -> dict[int, int]:
-        """Terms by index of the entries that a restart would find."""
+        """Returns the terms by index of the entries that a restart would find."""
         return dict(self._connection.execute("select log_index, term from raft_log"))
 
     def rotten(self, dice: random.Random, cut_off: bool) -> sqlite3.Connection | None:
-        """A copy in which something that was durable is damaged or, with `cut_off`, missing; None for nothing."""
+        """Returns a copy with a corrupt row or, with `cut_off`, a truncated log. Returns None if it found no row."""
         copy = _in_memory(self._connection.serialize())
         state = copy.execute("select commit_index from raft_state").fetchone()
         applied = copy.execute("select applied_index from store_state").fetchone()
@@ -135,7 +136,8 @@ class Disk:
             self.broken = True
             raise _error("database or disk is full", sqlite3.SQLITE_FULL)
         if self.error_next and sql == "commit":
-            self.error_next, self.broken = False, True
+            self.error_next = False
+            self.broken = True
             self._connection.execute("commit" if self.kept else "rollback")
             raise _error("disk I/O error", sqlite3.SQLITE_IOERR_FSYNC)
 
@@ -159,7 +161,7 @@ def _in_memory(content: bytes) -> sqlite3.Connection:
 
 @functools.cache
 def formed(voters: int, name: str = "a") -> bytes:
-    """The disk of a member of a cluster that was formed by members "a", "b", ...: 0 for one that has no log yet."""
+    """Returns the database of a member whose cluster has the voters "a", "b", ... With 0 voters it has no log."""
     database = open_database(":memory:")
     if voters:
         form(database, voters, name)
@@ -178,7 +180,7 @@ def form(database: sqlite3.Connection, voters: int, name: str = "a") -> None:
 
 
 def peers(names: Iterable[str]) -> tuple[Peer, ...]:
-    """The members that form a cluster as its log names them; nobody dials these addresses."""
+    """Returns the membership of a new cluster. The addresses are never dialled."""
     return tuple(Peer(name, "", 1, ord(name)) for name in names)
 
 

@@ -1,4 +1,4 @@
-"""The simulation's time: what happens when, in one order that only the seed decides."""
+"""Schedules events in simulated time, in an order that depends only on the seed."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import heapq
 from collections.abc import Callable
 from typing import Any
 
-LOOK_SECONDS = 0.005  # how often a condition is looked at
+LOOK_SECONDS = 0.005  # interval between checks of a condition
 
 
 class Events:
-    """`now` in seconds since the start of the run."""
+    """Queues timed actions. `now` is in seconds since the start of the run."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -26,8 +26,9 @@ class Events:
         self.at(self.now + seconds, action, *arguments)
 
     def run_until(self, end: float, condition: Callable[[], bool] | None = None) -> bool:
-        """Goes on to `end`, or until `condition` holds (then True)."""
-        queue, look_at = self._queue, self.now
+        """Runs until `end` or until `condition` holds, and returns whether it holds."""
+        queue = self._queue
+        look_at = self.now
         while queue and queue[0][0] <= end:
             self.now, _, action, arguments = heapq.heappop(queue)
             action(*arguments)

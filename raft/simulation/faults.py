@@ -1,4 +1,4 @@
-"""Carries out the faults of a plan at their times, and ends them all."""
+"""Injects the faults of a plan at their scheduled times."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from raft.transaction import TransactionBuilder
 STRANGER_SECONDS = 0.15
 BURST_REQUESTS = 120
 ECHO_MESSAGES = 200
-PROBES = 25  # current reads asked of a leader that was cut off
+PROBES = 25  # linearizable reads sent to an isolated leader
 VOTERS_MIN = 3
 STATEMENTS_OF_WRITE = 8  # few writes of a leader have more
 FOLLOW_AFTER_SECONDS = 0.5
@@ -36,11 +36,13 @@ class Faults:
     """Schedules everything that goes wrong until `end`."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._events, self._plan = cluster, cluster.events, cluster.plan
+        self._cluster = cluster
+        self._events = cluster.events
+        self._plan = cluster.plan
         self._dice = random.Random(f"faults {self._plan.seed}")
         self._over = False
         self._bursts = 0
-        self.repairing: set[str] = set()  # lost their disks; the operator takes and gives votes for them
+        self.repairing: set[str] = set()  # members that lost their disks and await removal and re-adding
         for fault in self._plan.faults:
             self._events.at(fault.at, self._strike, fault)
         if self._plan.voters == 1:
@@ -52,7 +54,7 @@ class Faults:
             self._events.after(STRANGER_SECONDS, self._stranger)
 
     def end(self) -> None:
-        """Fine weather: ways open, disks work, clocks go right, hosts start."""
+        """Ends all faults: heals the network, disks and clocks, and starts every host."""
         self._over = self._cluster.calm = True
         cluster = self._cluster
         cluster.note("the faults are over")
@@ -69,7 +71,7 @@ class Faults:
         for member in cluster.members.values():
             for other in cluster.members.values():
                 if member is not other:
-                    # What was held or broken begins anew, as connections do that were silent for long.
+                    # Reopen every connection, as happens after a long silence.
                     cluster.disconnect(member.name, other.name)
                     cluster.connect_soon(member.name, other.name)
             cluster.schedule(member)
@@ -98,19 +100,21 @@ class Faults:
             case "restart" if member.driver is not None:
                 cluster.stop(member, fault.seconds, "it is restarted")
             case "blackout":
-                for one in cluster.members.values():
-                    if one.driver is not None:
-                        cluster.power_cut(one, fault.seconds * self._dice.uniform(0.5, 1.5))
+                for host in cluster.members.values():
+                    if host.driver is not None:
+                        cluster.power_cut(host, fault.seconds * self._dice.uniform(0.5, 1.5))
             case "cut-in-write":
                 self._cut_in_write(member, fault)
             case "cut-in-send":
-                member.dark_seconds, member.cut_in_send = fault.seconds, fault.number
+                member.dark_seconds = fault.seconds
+                member.cut_in_send = fault.number
             case "disk-full":
                 member.disk.full = True
                 self._events.after(fault.seconds, self._room, member)
             case "disk-error":
                 member.dark_seconds = fault.seconds
-                member.disk.error_next, member.disk.kept = True, fault.flag
+                member.disk.error_next = True
+                member.disk.kept = fault.flag
             case "disk-slow":
                 member.slow_until = self._events.now + fault.seconds
                 member.slow_seconds = fault.number / 1000
@@ -137,36 +141,43 @@ class Faults:
                 self._ask_leader(HandOver("operator: hand over", fault.member))
 
     def _partition(self, fault: Fault) -> None:
-        """The member and `number` - 1 others on one side, the rest on the other."""
+        """Partitions the member and `number` - 1 others from the rest."""
         names = list(self._cluster.plan.names)
         start = names.index(fault.member)
         inside = {names[(start + offset) % len(names)] for offset in range(min(fault.number, len(names) - 1))}
-        for one in inside:
+        for name in inside:
             for other in set(names) - inside:
-                self._cluster.network.block(one, other, fault.seconds, fault.flag)
-                self._cluster.network.block(other, one, fault.seconds, fault.flag)
+                self._cluster.network.block(name, other, fault.seconds, fault.flag)
+                self._cluster.network.block(other, name, fault.seconds, fault.flag)
 
     def _cut_in_write(self, member: SimulatedMember, fault: Fault) -> None:
-        """At a statement from now; one time in three at the leader's next write, whose messages are on their way."""
-        leader, number = self._cluster.leader(), fault.number
+        """Schedules a power cut at a later statement. One in three hits the leader while its entries are in flight."""
+        leader = self._cluster.leader()
+        number = fault.number
         if number > STATEMENTS_OF_WRITE and leader is not None:
-            member, number = leader, (number - 1) % STATEMENTS_OF_WRITE + 1
+            member = leader
+            number = (number - 1) % STATEMENTS_OF_WRITE + 1
         member.dark_seconds = fault.seconds
-        member.disk.cut_in_statements, member.disk.kept = number, fault.flag
+        member.disk.cut_in_statements = number
+        member.disk.kept = fault.flag
 
     def _comeback(self, fault: Fault) -> None:
-        """A leader is cut off, with one follower where there are five voters, and gets requests all the same; it is
-        deposed, and leads again while that follower is away and late answers of the first time arrive."""
-        cluster, leader = self._cluster, self._cluster.leader()
+        """Isolates the leader until it is deposed, then makes it lead again.
+
+        With five or more voters, one follower is isolated with it. The leader keeps receiving requests meanwhile. In
+        its second term that follower is unreachable, and delayed replies from the first term arrive.
+        """
+        cluster = self._cluster
+        leader = self._cluster.leader()
         if leader is None or leader.driver is None or leader.driver.consensus.voters == {leader.name}:
             return
         voters = sorted(leader.driver.consensus.voters - {leader.name})
         follower = self._dice.choice(voters)
         inside = {leader.name, follower} if len(voters) >= 4 else {leader.name}
-        for one in inside:
+        for name in inside:
             for other in set(cluster.plan.names) - inside:
-                cluster.network.block(one, other, fault.seconds, False)
-                cluster.network.block(other, one, fault.seconds, False)
+                cluster.network.block(name, other, fault.seconds, False)
+                cluster.network.block(other, name, fault.seconds, False)
         for number in range(PROBES):
             self._events.after(fault.seconds * number / PROBES, self._probe, leader.name)
         if len(inside) == 2:
@@ -190,8 +201,8 @@ class Faults:
     def _away_and_echo(self, leader: SimulatedMember, follower: str) -> None:
         if self._over:
             return
-        for one, other in ((leader.name, follower), (follower, leader.name)):
-            self._cluster.network.block(one, other, 1.0, False)
+        for name, other in ((leader.name, follower), (follower, leader.name)):
+            self._cluster.network.block(name, other, 1.0, False)
         for moment in range(1, 5):
             self._events.after(0.2 * moment, self._echo, leader.name, follower)
 
@@ -215,7 +226,7 @@ class Faults:
         member.disk.full = False
 
     def _rot(self, member: SimulatedMember, fault: Fault) -> None:
-        """What a damaged disk holds is refused; then it turns out to have been the cable."""
+        """Checks that a corrupt copy of the disk is refused, then restarts the member with the intact disk."""
         rotten = member.disk.rotten(self._dice, fault.flag)
         if rotten is None:
             return
@@ -237,7 +248,7 @@ class Faults:
             self._events.after(fault.seconds + self._dice.uniform(*REPAIR_SECONDS), self._repair, member)
 
     def _repair(self, member: SimulatedMember) -> None:
-        """The operator takes the vote of the lost log and gives one to the new log, when the storm is over too."""
+        """Removes and re-adds a voter that lost its log, as an operator would. Retries even after the faults end."""
         leader = self._cluster.leader()
         if leader is not None and leader.driver is not None and member.log_id:
             log_id = leader.driver.consensus.log_ids.get(member.name)
@@ -245,7 +256,8 @@ class Faults:
                 self.repairing.discard(member.name)
                 return
             peer = Peer(member.name, "", 1)
-            add, remove = AddVoter("operator: repaired", peer), RemoveVoter("operator: lost", member.name)
+            add = AddVoter("operator: repaired", peer)
+            remove = RemoveVoter("operator: lost", member.name)
             self._cluster.ask(leader.name, add if log_id is None else remove)
         self._events.after(REPAIR_AGAIN_SECONDS, self._repair, member)
 
@@ -270,7 +282,7 @@ class Faults:
             self._cluster.ask(leader.name, request)
 
     def _use_newer_level(self, times: int) -> None:
-        """The cluster's level is raised though some members do not know it, and asked for again until it is."""
+        """Raises the feature level although some members do not support it, retrying until that succeeds."""
         leader = self._cluster.leader()
         if self._over or (
             leader is not None and leader.driver is not None and feature_level_of(leader.driver.store) > 1
@@ -283,25 +295,26 @@ class Faults:
             self._cluster.ask(leader.name, Propose(request_id, command))
         self._events.after(LEVEL_AGAIN_SECONDS, self._use_newer_level, times + 1)
 
-    # ---- a stranger ---------------------------------------------------------------------------
+    # ---- messages from a non-member -----------------------------------------------------------
 
     def _stranger(self) -> None:
-        """Says what somebody says who was a member once and does not know that it is none."""
+        """Sends a message such as a removed member would send if it had not learned of its removal."""
         if self._over:
             return
         dice = self._dice
         self._events.after(dice.expovariate(1 / STRANGER_SECONDS), self._stranger)
         member = self._cluster.members[dice.choice(self._plan.names)]
         candidates = [
-            one
-            for one in self._cluster.members.values()
-            if one.driver is not None and one.driver.consensus.algorithm.role() == "candidate"
+            host
+            for host in self._cluster.members.values()
+            if host.driver is not None and host.driver.consensus.algorithm.role() == "candidate"
         ]
         if candidates:
             member = dice.choice(candidates)
         if member.driver is None:
             return
-        algorithm, last = member.driver.consensus.algorithm, member.driver.journal.last_index
+        algorithm = member.driver.consensus.algorithm
+        last = member.driver.journal.last_index
         message = dice.choice(
             (
                 Vote(algorithm.term()),

@@ -1,4 +1,4 @@
-"""A disk whose SQLite state is in real files, torn by power cuts as sectors that were not synced are.
+"""Simulates a disk with real SQLite files, whose unsynced sectors are torn by power cuts.
 
 With write-ahead logging and synchronous=FULL a commit appends to the WAL and syncs it; a checkpoint writes the
 synced WAL into the database and syncs that. So a cut within a commit leaves any mixture of the old and new
@@ -22,7 +22,7 @@ MEMORY_FOLDER = Path("/dev/shm")  # noqa: S108 - only a place where syncs are qu
 
 
 class FileDisk(Disk):
-    """Like Disk, in a folder of its own that `close` removes."""
+    """Keeps the database in a temporary folder, which `close` removes."""
 
     def __init__(self, content: bytes, dice: random.Random) -> None:
         self._dice = dice
@@ -38,7 +38,8 @@ class FileDisk(Disk):
         database, log = self._files()
         self._put(database, log)
         self.broken = self.error_next = False
-        self.cut_in_statements, self.cut_at = 0, ""
+        self.cut_in_statements = 0
+        self.cut_at = ""
 
     def lose_all(self) -> None:
         self._put(formed(0), b"")
@@ -80,7 +81,7 @@ class FileDisk(Disk):
 
 
 def _torn(before: bytes, after: bytes, dice: random.Random) -> bytes:
-    """Each sector is the old one or the new one, or where there was none: absent or zero."""
+    """Returns a random mix of old and new sectors. Those beyond the old end may be absent or zero."""
     length = dice.choice((len(before), len(after), dice.randint(min(len(before), len(after)), len(after))))
     share = dice.random()
     parts: list[bytes] = []

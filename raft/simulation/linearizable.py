@@ -1,9 +1,9 @@
-"""Whether what several clients saw of one register could have happened one operation after the other.
+"""Checks whether the history of one register is linearizable.
 
-The search of Wing and Gong (Testing and verifying concurrent objects, 1993) with the memory of Lowe (Testing for
-linearizability, 2017): operations are put in order one by one, only those that may come first are tried, and
-a set of operations done that led to the same value before is not tried again. Registers are independent, so
-each is judged alone (locality, Herlihy and Wing 1990).
+It uses the search of Wing and Gong (Testing and verifying concurrent objects, 1993) with Lowe's memoisation (Testing
+for linearizability, 2017). Operations are ordered one by one, trying only those that may come next, and no pair of
+completed operations and value is visited twice. Registers are independent, so each is checked alone (locality, Herlihy
+and Wing 1990).
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ Kind = Literal["read", "write", "compare-and-set"]
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One operation on a register; values are unique strings, None is its value before the first write.
+    """Records one operation on a register. Values are unique strings, and the initial value is None.
 
-    `value`: what was read or is to be written. `expected`: what a compare-and-set demands. `succeeded` is None
-    and `returned` FOREVER where the outcome is not known; a read of unknown outcome says nothing: leave it out.
+    `value` is the value read or written, and `expected` the one that a compare-and-set requires. If the outcome is
+    unknown, `succeeded` is None and `returned` is FOREVER. Omit reads whose outcome is unknown.
     """
 
     invoked: float
@@ -35,14 +35,15 @@ class Operation:
 
 
 class TooComplex(Exception):
-    """The search was given up; nothing is known."""
+    """Reports that the search reached its limit without a result."""
 
 
 def explain(operations: Sequence[Operation], steps_max: int = STEPS_MAX) -> list[Operation] | None:
-    """An order in which it could have happened, or None where there is none. TooComplex after `steps_max`."""
-    pending = sorted(operations, key=lambda one: one.invoked)
+    """Returns a valid linearization, or None if there is none. Raises TooComplex after `steps_max`."""
+    pending = sorted(operations, key=lambda operation: operation.invoked)
     total = len(pending)
-    done, value = 0, None
+    done = 0
+    value = None
     tried: set[tuple[int, str | None]] = set()
     order: list[tuple[int, str | None, list[int]]] = []  # (operation, value before it, what else to try)
     choices = _may_be_next(pending, done)
@@ -69,16 +70,16 @@ def explain(operations: Sequence[Operation], steps_max: int = STEPS_MAX) -> list
 
 
 def _may_be_next(pending: Sequence[Operation], done: int) -> list[int]:
-    """Operations not done that began before any other of them had ended; the one that ends first comes last."""
+    """Returns the remaining operations that began before any of them ended, with the earliest to end last."""
     first_end = FOREVER
     found: list[int] = []
     start = ((done + 1) & ~done).bit_length() - 1  # all before it are done
     for position in range(start, len(pending)):
-        one = pending[position]
-        if one.invoked > first_end:
+        operation = pending[position]
+        if operation.invoked > first_end:
             break
         if not done >> position & 1:
-            first_end = min(first_end, one.returned)
+            first_end = min(first_end, operation.returned)
             found.append(position)
     found = [position for position in found if pending[position].invoked <= first_end]
     found.sort(key=lambda position: pending[position].returned, reverse=True)
@@ -86,7 +87,7 @@ def _may_be_next(pending: Sequence[Operation], done: int) -> list[int]:
 
 
 def _step(one: Operation, value: str | None) -> tuple[bool, str | None]:
-    """Whether it may happen now, and the value after it."""
+    """Returns whether the operation is legal on this value, and the resulting value."""
     if one.kind == "read":
         return value == one.value, value
     if one.kind == "write":

@@ -1,4 +1,4 @@
-"""Many seeds in several processes; their results come back in the order of the seeds."""
+"""Runs seeds in several processes, and returns their results in order."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from raft.simulation.run import Result, run
 
 BATCH_SEEDS = 4  # handed to a process at once
 PR_SET_PDEATHSIG = 1  # prctl(2)
-GARBAGE_OBJECTS = 50_000  # looked for less often: a run leaves little and its memory is bounded
-BATCHES_AHEAD = 4  # for each process: a slow seed holds nobody up
+GARBAGE_OBJECTS = 50_000  # collect less often: a run leaves little garbage, and its memory is bounded
+BATCHES_AHEAD = 4  # per process, so that a slow seed does not idle the others
 
 T = TypeVar("T")
 
 
 def seed_range(text: str) -> range:
-    """For argparse: A..B, or one number."""
+    """Parses A..B or a single number, for argparse."""
     first, dots, last = text.partition("..")
     try:
         found = range(int(first), int(last if dots else first) + 1)
@@ -40,18 +40,18 @@ def seed_range(text: str) -> range:
 
 
 def quiet() -> None:
-    """Faults are what a simulation is made of: nobody wants to read them as errors."""
+    """Silences logging, because faults are expected in a simulation."""
     for name in ("raft", "pysyncobj"):
         logging.getLogger(name).setLevel(logging.CRITICAL + 1)
 
 
 def results(seeds: Iterator[int], rules: Rules, jobs: int) -> Generator[tuple[int, Result], None, None]:
-    """Of the simulator, as `in_processes`."""
+    """Runs the simulator on each seed through `in_processes`."""
     return in_processes(partial(_run_seed, rules), seeds, jobs)
 
 
 def in_processes(work: Callable[[int], T], seeds: Iterator[int], jobs: int) -> Generator[tuple[int, T], None, None]:
-    """Each seed with its result, in order. Close it to stop early; what runs by then is finished and dropped."""
+    """Yields each seed with its result, in order. If it is closed early, running batches finish and are discarded."""
     if jobs == 1:
         yield from ((seed, work(seed)) for seed in seeds)
         return
@@ -70,8 +70,8 @@ def in_processes(work: Callable[[int], T], seeds: Iterator[int], jobs: int) -> G
 
 
 def _prepare() -> None:
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)  # who is killed leaves no process behind
-    gc.freeze()  # what is loaded now stays
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)  # exit if the parent is killed
+    gc.freeze()  # exempts the loaded modules from collection
     gc.set_threshold(GARBAGE_OBJECTS, 20, 100)
 
 

@@ -1,8 +1,8 @@
-"""Connections between members, one for each direction, as raft/transport.py has them, in bad weather.
+"""Simulates unreliable connections between members, one per direction as in raft/transport.py.
 
-Within a connection messages keep their order unless the weather has disorder. When one breaks, what was on its
-way is lost or arrives late, behind what the next connection carries. A blocked way says nothing to its
-sender: messages vanish, or wait and arrive together afterwards.
+A connection keeps messages in order unless `Weather.disorder` is set. When it breaks, messages in flight are lost or
+arrive after those of the next connection. A sender does not notice a blocked connection: its messages are dropped, or
+held and delivered together later.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class _Way:
 
 
 class Network:
-    """`arrive(sender, receiver, message)` is called for what arrives, `changed(sender, receiver, up)` for ways."""
+    """Calls `arrive(sender, receiver, message)` for deliveries, and `changed(sender, receiver, up)` for connections."""
 
     def __init__(
         self,
@@ -44,7 +44,11 @@ class Network:
         changed: Callable[[str, str, bool], None],
     ) -> None:
         self.weather = weather
-        self._events, self._dice, self._codec, self._arrive, self._changed = events, dice, codec, arrive, changed
+        self._events = events
+        self._dice = dice
+        self._codec = codec
+        self._arrive = arrive
+        self._changed = changed
         self._counts = counts
         self._ways: dict[tuple[str, str], _Way] = {}
         self._past: deque[tuple[str, str, Message]] = deque(maxlen=PAST_MAX)
@@ -53,7 +57,7 @@ class Network:
         return self._way(sender, receiver).up
 
     def connect(self, sender: str, receiver: str) -> None:
-        """A new connection: its messages follow none of the old one."""
+        """Opens a new connection, whose messages do not queue behind those of the old one."""
         way = self._way(sender, receiver)
         if not way.up:
             way.up = True
@@ -61,7 +65,7 @@ class Network:
             self._changed(sender, receiver, True)
 
     def disconnect(self, sender: str, receiver: str) -> None:
-        """The connection breaks and its sender hears of it."""
+        """Breaks a connection and notifies its sender."""
         way = self._way(sender, receiver)
         if way.up:
             way.up = False
@@ -70,27 +74,29 @@ class Network:
             self._changed(sender, receiver, False)
 
     def block(self, sender: str, receiver: str, seconds: float, held: bool) -> None:
-        """Nothing gets through for a while, and nobody is told."""
+        """Silently blocks a connection for `seconds`."""
         way = self._way(sender, receiver)
         way.blocked_until = max(way.blocked_until, self._events.now + seconds)
         way.held = held
 
     def echo(self, receiver: str, count: int, of: str = "") -> None:
-        """Messages to a member, of one or of all, that were long thought lost or dealt with arrive again."""
-        past = [one for one in self._past if one[1] == receiver and of in ("", one[0])]
+        """Redelivers old messages to a member, from the sender `of` or from any."""
+        past = [sent for sent in self._past if sent[1] == receiver and of in ("", sent[0])]
         self._counts["messages of long ago again"] += min(count, len(past))
         for sender, _, message in self._dice.sample(past, min(count, len(past))):
             self._events.after(self._dice.random() * 0.05, self._arrive, sender, receiver, message)
 
     def heal(self) -> None:
-        """Fine weather from now on."""
+        """Ends all network faults."""
         self.weather = Weather()
         for way in self._ways.values():
             way.blocked_until = 0.0
 
     def send(self, sender: str, receiver: str, message: Message) -> None:
-        """Puts a message on its way, if there is one."""
-        way, weather, dice = self._way(sender, receiver), self.weather, self._dice
+        """Sends a message if the connection is up."""
+        way = self._way(sender, receiver)
+        weather = self.weather
+        dice = self._dice
         if not way.up:
             return
         now = self._events.now
@@ -126,7 +132,7 @@ class Network:
 
     def _deliver(self, way: _Way, number: int, sender: str, receiver: str, message: Message) -> None:
         if way.number != number:
-            # Of a connection that broke: half of it was in the receiver's buffers already.
+            # The connection broke, but half of its messages had already reached the receiver's buffers.
             if self._dice.random() < 0.5:
                 self._counts["messages behind the next connection's"] += 1
                 late = self._dice.random() * LATE_SECONDS_MAX

@@ -1,7 +1,7 @@
-"""From a seed to everything that a run is made of: members, weather, and the faults with their times.
+"""Derives a run's members, network conditions and fault schedule from a seed.
 
-Each seed has only some classes of faults: together they would hide each other. Taking a class or single
-faults away leaves the rest as it was, which is what shrinking builds on.
+Each seed enables only some classes of faults, because together they would mask each other. Removing a class or a single
+fault leaves the rest unchanged, which shrinking relies on.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ CODEC_EVERY = 8  # one seed in so many sends its messages as bytes
 
 @dataclass(frozen=True)
 class Fault:
-    """One event. What `seconds`, `number` and `flag` mean depends on the kind (faults.py)."""
+    """Describes one fault. The meaning of `seconds`, `number` and `flag` depends on the kind (faults.py)."""
 
     at: float
     kind: str
@@ -45,7 +45,7 @@ class Fault:
 
 @dataclass(frozen=True)
 class Weather:
-    """What happens to every message: seconds of delay, and shares (0 to 1) of mishaps."""
+    """Describes the network conditions: the range of delays, and the probability of each fault per message."""
 
     delay_seconds: tuple[float, float] = (0.0005, 0.004)
     loss: float = 0.0
@@ -56,14 +56,12 @@ class Weather:
 
 @dataclass(frozen=True)
 class Plan:
-    """A run before it begins."""
-
     seed: int
     names: str
     voters: int  # how many of `names` vote at the start
     settings: dict[str, int]
     weather: Weather
-    drift: dict[str, float]  # seconds of a member's clock in one of ours
+    drift: dict[str, float]  # clock rate by member
     large_share: float
     poison_share: float
     strangers: bool
@@ -78,11 +76,11 @@ class Plan:
 
 
 def plan_of(seed: int, without: Collection[str] = (), only: Collection[int] | None = None) -> Plan:
-    """The plan of a seed, without some classes, and with only the faults at these positions."""
+    """Returns a seed's plan, omitting the classes in `without` and keeping only the faults at the positions `only`."""
     dice = random.Random(f"plan {seed}")
     share = dice.choice((0.2, 0.4, 0.7))
     drawn = frozenset(name for name in CLASSES if name != "chain" and dice.random() < share)
-    if random.Random(f"chain {seed}").random() < 0.5:  # of its own: seeds without chains stay what they were
+    if random.Random(f"chain {seed}").random() < 0.5:  # a separate generator leaves the other draws unchanged
         drawn |= {"chain"}
     members = dice.choice((3, 3, 3, 4, 5, 5, 6, 7))
     names = "abcdefg"[:members]
@@ -150,7 +148,7 @@ def plan_of(seed: int, without: Collection[str] = (), only: Collection[int] | No
 
 
 def positions_of(plan: Plan) -> tuple[int, ...]:
-    """Where the plan's faults stand in the whole schedule of its seed, for `plan_of(only=...)`."""
+    """Returns the positions of the plan's faults in its seed's full schedule, for `plan_of(only=...)`."""
     whole = plan_of(plan.seed).faults
     return tuple(position for position, fault in enumerate(whole) if fault in plan.faults)
 

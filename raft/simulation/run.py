@@ -1,4 +1,4 @@
-"""One seed from its plan to the verdict: a storm, then fine weather in which the cluster must be well."""
+"""Runs one plan: a period of faults (the "storm"), then a fault-free period in which the cluster must recover."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ from raft.simulation.member import SimulatedMember
 from raft.simulation.plan import Plan
 
 RECOVERY_SECONDS_MAX = 20.0
-AWAY_EVERY = 4  # one run in so many tries how a member comes back
+AWAY_EVERY = 4  # one run in this many isolates a member and lets it return
 AWAY_SECONDS = 5.0
 KNOCK_SECONDS = 0.3
 
 
 @dataclass(frozen=True)
 class Result:
-    """What became of a run; `violation` is empty where all promises held."""
+    """Summarises a run. `violation` is empty if all invariants held."""
 
     violation: str = ""
     operations: int = 0
     committed: int = 0
     terms: int = 0
-    counts: Counter[str] = field(default_factory=Counter)  # what happened how often
+    counts: Counter[str] = field(default_factory=Counter)  # occurrences by event name
     undecided: int = 0  # registers whose history was too complex to judge
 
 
@@ -41,7 +41,8 @@ def run(plan: Plan, rules: Rules = ALL_RULES, show: bool = False) -> Result:
     """Runs a plan to its end or its first violation."""
     cluster = Cluster(plan, rules, show)
     story = _Story(cluster)
-    violation, undecided = "", 0
+    violation = ""
+    undecided = 0
     try:
         try:
             story.storm()
@@ -79,12 +80,14 @@ def run(plan: Plan, rules: Rules = ALL_RULES, show: bool = False) -> Result:
 
 
 class _Lost(Exception):
-    """A majority's disks are gone for good: nothing but `fairway raft recover` could help, which no seed tries."""
+    """Signals that no majority of logs is left. Only `fairway raft recover` could help, and it is not simulated."""
 
 
 class _Story:
     def __init__(self, cluster: Cluster) -> None:
-        self.cluster, self.events, self.plan = cluster, cluster.events, cluster.plan
+        self.cluster = cluster
+        self.events = cluster.events
+        self.plan = cluster.plan
         self.faults = Faults(cluster)
         self.clients: list[Client | ChainClient] = [self._client(number) for number in range(self.plan.clients)]
         if "chain" in self.plan.classes:
@@ -102,7 +105,7 @@ class _Story:
         self.events.run_until(self.plan.storm_seconds)
 
     def recover(self) -> None:
-        """Once the faults stop there is a leader, every request ends, and all members have everything."""
+        """Ends the faults, and checks that a leader emerges, every request ends and all members catch up."""
         self.faults.end()
         for client in self.clients:
             client.active = False
@@ -110,7 +113,7 @@ class _Story:
         if not self.events.run_until(end, self._well):
             self._excuse()
             raise Violation(f"not well {RECOVERY_SECONDS_MAX:.0f} s after the last fault: {self._what_is_wrong()}")
-        # One more operation of each client after the storm: the cluster does not only look well.
+        # Run one more operation per client, to prove that the cluster works.
         for client in self.clients:
             client.active = True
             client.begin()
@@ -120,11 +123,11 @@ class _Story:
             raise Violation(f"requests after the storm hang: {self._what_is_wrong()}")
 
     def stay_calm(self) -> None:
-        """Neither a stranger that wants to lead nor a member that was away costs the cluster its leader."""
+        """Checks that neither a campaigning non-member nor a returning member deposes the leader."""
         if not (self.plan.strangers or self.plan.seed % AWAY_EVERY == 0):
             return
-        # Who has yet to get its vote back may hear no leader: a stranger raises its term, and as soon as the leader
-        # sends it the log that deposes the leader, as Raft wants it.
+        # A member that awaits its vote may hear no leader, so a non-member can raise its term. That term would
+        # rightly depose the leader once replication to the member starts.
         if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._repaired):
             self._excuse()
             raise Violation(f"votes of lost disks are not given anew: {self._what_is_not_repaired()}")
@@ -159,10 +162,9 @@ class _Story:
         self.events.run_until(self.events.now + AWAY_SECONDS + 3.0)
 
     def _excuse(self) -> None:
-        """Where the newest change of the voters that a member knows left no majority of logs, nobody can lead.
+        """Raises _Lost if the newest known membership has no majority of intact logs, so that nobody can lead.
 
-        A member may lose its disk in the moment between its answer and the entry that gives it a vote, or takes
-        that of another.
+        A member may lose its disk between its reply and the entry that adds it as a voter or removes another.
         """
         drivers = [member.driver for member in self.cluster.members.values() if member.driver is not None]
         journals = [driver.journal for driver in drivers if driver.journal.membership]
@@ -190,7 +192,8 @@ class _Story:
         leader = self.cluster.leader()
         if leader is None or leader.driver is None:
             return "there is no leader"
-        consensus, last = leader.driver.consensus, leader.driver.journal.last_index
+        consensus = leader.driver.consensus
+        last = leader.driver.journal.last_index
         if consensus.algorithm.commit_index() != last:
             return f"{leader.name} has entries that are not committed"
         for name in sorted(consensus.voters | consensus.learners.keys()):
@@ -200,10 +203,10 @@ class _Story:
         return ""
 
     def operations(self) -> list[tuple[str, Operation]]:
-        return [one for client in self.clients for one in client.history()]
+        return [entry for client in self.clients for entry in client.history()]
 
     def judge(self) -> int:
-        """Linearizability of each register; how many could not be judged."""
+        """Checks that each register is linearizable, and returns how many were too complex to check."""
         by_register: dict[str, list[Operation]] = defaultdict(list)
         for register, operation in self.operations():
             by_register[register].append(operation)
@@ -218,15 +221,19 @@ class _Story:
 
 
 def _age_of_membership(journal: Journal) -> tuple[int, int]:
-    """Term and index of the entry that set it; of the log's base where the entry is not kept."""
+    """Returns the term and index of the membership's entry, or of the log's base if that entry was compacted."""
     index = max(journal.membership_index, journal.first_index)
     return journal.term_at(index) or 0, index
 
 
 def _told(history: list[Operation]) -> str:
     lines = []
-    for one in sorted(history, key=lambda operation: operation.invoked):
-        outcome = {True: "", False: " refused", None: " unknown"}[one.succeeded]
-        change = f"{one.expected} -> {one.value}" if one.kind == "compare-and-set" else f"{one.value}"
-        lines.append(f"\n    {one.invoked:8.3f} to {one.returned:8.3f}  {one.kind} {change}{outcome}")
+    for operation in sorted(history, key=lambda operation: operation.invoked):
+        outcome = {True: "", False: " refused", None: " unknown"}[operation.succeeded]
+        change = (
+            f"{operation.expected} -> {operation.value}"
+            if operation.kind == "compare-and-set"
+            else f"{operation.value}"
+        )
+        lines.append(f"\n    {operation.invoked:8.3f} to {operation.returned:8.3f}  {operation.kind} {change}{outcome}")
     return "".join(lines)

@@ -1,4 +1,4 @@
-"""Finds the few faults of a failing seed that matter: leaves out classes, then single faults, while it still fails."""
+"""Minimises a failing seed by removing classes of faults, then single faults, as long as it still fails."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ RUNS_MAX = 150
 
 @dataclass(frozen=True)
 class Shrunk:
-    """What is left out (`without`), which faults remain (`only`), and what then goes wrong."""
+    """Holds the omitted classes (`without`), the remaining faults (`only`) and the resulting violation."""
 
     without: tuple[str, ...]
     only: tuple[int, ...]
@@ -24,13 +24,18 @@ class Shrunk:
 
 
 def shrink(seed: int, violation_of: Callable[[Plan], str], runs_max: int = RUNS_MAX) -> Shrunk:
-    """`violation_of` runs a plan and returns its violation or "". ValueError where the seed does not fail."""
+    """Minimises a seed's faults. Raises ValueError if the seed does not fail.
+
+    `violation_of` runs a plan, and returns its violation or an empty string.
+    """
     return _Search(seed, violation_of, runs_max).result()
 
 
 class _Search:
     def __init__(self, seed: int, violation_of: Callable[[Plan], str], runs_max: int) -> None:
-        self._seed, self._violation_of, self._runs_max = seed, violation_of, runs_max
+        self._seed = seed
+        self._violation_of = violation_of
+        self._runs_max = runs_max
         self._runs = 0
         self._without: tuple[str, ...] = ()
         self._only = positions_of(plan_of(seed))
@@ -50,7 +55,9 @@ class _Search:
         self._runs += 1
         violation = self._violation_of(plan_of(self._seed, without, only))
         if violation:
-            self._without, self._only, self._violation = without, only, violation
+            self._without = without
+            self._only = only
+            self._violation = violation
         return bool(violation)
 
     def _leave_out_classes(self) -> None:
@@ -61,7 +68,7 @@ class _Search:
             self._fails(without, left)
 
     def _leave_out_faults(self) -> None:
-        """Half of them, then quarters, and so on down to single ones."""
+        """Tries to remove halves of the faults, then quarters, and so on down to single ones."""
         size = (len(self._only) + 1) // 2
         while size:
             start = 0

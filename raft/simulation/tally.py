@@ -1,6 +1,6 @@
-"""What the simulator did and how often: names of all that is counted, so that what never happens is seen.
+"""Lists the events that the simulator counts, to reveal those that never happen.
 
-Each name says what really happened, not what was planned: a disk that is full counts where a write failed for it.
+Counts reflect actual effects rather than the plan: a full disk counts only if it made a write fail.
 """
 
 from __future__ import annotations
@@ -74,12 +74,12 @@ NEVER_WANTED = frozenset({"histories too complex to judge", "runs that lost a ma
 
 
 def missing(counts: Mapping[str, int]) -> list[str]:
-    """What should have happened and never did."""
+    """Returns what should have happened and never did."""
     return sorted(name for name in NAMES - NEVER_WANTED if not counts.get(name))
 
 
 def table(counts: Mapping[str, int]) -> str:
-    """All counts, by group, in columns that a person can read."""
+    """Returns all counts, by group, in columns that a person can read."""
     lines: list[str] = []
     for group, names in GROUPS.items():
         lines.append(f"{group}:")

@@ -1,1 +1,1 @@
-"""Volumes of Container Storage Interface drivers."""
+"""Provides volumes through Container Storage Interface (CSI) drivers."""

@@ -1,4 +1,4 @@
-"""Calls to one gRPC service of a CSI driver. Secrets are added here, and taken out of its errors."""
+"""Calls one gRPC service of a CSI driver, adding secrets to requests and redacting them from errors."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from storage.errors import StorageFailure
 Reply = TypeVar("Reply", bound=Message)
 
 CALL_S_MAX = 120.0
-BUSY_WAITS_S = (0.1, 0.5, 1, 2, 4, 8, 16)  # while the driver is still at an earlier call for the volume
+BUSY_WAITS_S = (0.1, 0.5, 1, 2, 4, 8, 16)  # while the driver is busy with an earlier call for the volume
 MESSAGE_CHARACTERS_MAX = 400
 _UNDECIDED = (StatusCode.ABORTED, StatusCode.CANCELLED, StatusCode.DEADLINE_EXCEEDED, StatusCode.UNAVAILABLE)
 _OPTIONS = (
-    ("grpc.default_authority", "localhost"),  # else it is the socket's path, which is no valid one
+    ("grpc.default_authority", "localhost"),  # the default is the socket's path, which is not a valid authority
     ("grpc.use_local_subchannel_pool", 1),  # no backing off from a driver that has just come back
 )
 
 
 class Declined(StorageFailure):
-    """The driver has answered that it did not do it. After any other failure it may have."""
+    """Reports that the driver refused a call. After any other failure, the call may have taken effect."""
 
     def __init__(self, message: str, code: StatusCode) -> None:
         super().__init__(message)
@@ -38,7 +38,7 @@ class Declined(StorageFailure):
 
 @dataclass(frozen=True)
 class Service:
-    """Its methods raise StorageFailure."""
+    """Calls one service of a driver. Methods raise StorageFailure."""
 
     name: str  # Identity, Controller or Node
     socket: str
@@ -58,11 +58,12 @@ class Service:
             except (DecodeError, ConnectionAbortedError):
                 raise StorageFailure(f"the CSI driver at {self.socket} gave no valid answer to {method}") from None
             except aio.AioRpcError as error:
-                code, details = error.code(), error.details() or ""
+                code = error.code()
+                details = error.details() or ""
             if code != StatusCode.ABORTED or not waits_s:
                 break
             await trio.sleep(waits_s.pop(0))
-        # Outside the handler, so that no traceback has the driver's own words.
+        # Raise outside the handler, so that no traceback contains the unredacted error.
         secrets = [*getattr(request, "secrets", {}).values(), *(await read_secrets(self.secrets_file)).values()]
         message = f"the CSI driver at {self.socket} failed {method} ({code.name}): {_without(secrets, details)}"
         raise StorageFailure(message) if code in _UNDECIDED else Declined(message, code)
@@ -71,7 +72,7 @@ class Service:
         await self.ask(request, Empty)
 
     async def undo(self, request: Message) -> None:
-        """Fine where the driver no longer knows the volume, the snapshot or the host."""
+        """Makes a call, ignoring that the driver no longer knows the volume, snapshot or host."""
         try:
             await self.do(request)
         except Declined as error:
@@ -89,7 +90,7 @@ class Service:
 
 
 async def read_secrets(path: str) -> dict[str, str]:
-    """Raises StorageFailure, which quotes nothing of the file."""
+    """Reads secrets from a TOML file. Raises StorageFailure, which never quotes the content."""
     if not path:
         return {}
     try:

@@ -1,4 +1,4 @@
-"""The life of one CSI volume. The host keeps no record of it: every call of the interface may be repeated."""
+"""Manages the life cycle of a CSI volume. The host keeps no record of it, because CSI calls are idempotent."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ READY_WAITS_S = (0.1, 0.5, 1, 2, 4, 8, 16)  # for a snapshot
 
 
 class Csi(Driver):
-    """Published once on a host, however many tasks use it."""
+    """Publishes a volume once per host, however many tasks use it."""
 
     def __init__(
         self, volume: Volume, folder: Path, mount_point: Path, plugin: Callable[[], Awaitable[Plugin]]
@@ -71,11 +71,11 @@ class Csi(Driver):
         if plugin.description.topology:
             request.accessibility_requirements.requisite.add(segments=plugin.description.topology)
             request.accessibility_requirements.preferred.add(segments=plugin.description.topology)
-        made = (await plugin.controller.ask(request, csi.CreateVolumeResponse)).volume
-        if not made.volume_id:
+        created = (await plugin.controller.ask(request, csi.CreateVolumeResponse)).volume
+        if not created.volume_id:
             raise StorageFailure("its CSI driver gave it no id")
-        reachable = [Topology(segments=each.segments) for each in made.accessible_topology]
-        self._created = CsiVolume(handle=made.volume_id, context=made.volume_context, reachable_from=reachable)
+        reachable = [Topology(segments=topology.segments) for topology in created.accessible_topology]
+        self._created = CsiVolume(handle=created.volume_id, context=created.volume_context, reachable_from=reachable)
         return self._created
 
     async def mount(self) -> None:
@@ -143,7 +143,7 @@ class Csi(Driver):
             )
 
     async def snapshot(self, name: str) -> str:
-        """One that is cut but not yet ready counts in the end: an upload may take hours, and tasks wait meanwhile."""
+        """Takes a snapshot, and waits only briefly for it to be ready: an upload may take hours while tasks wait."""
         plugin = await self._plugin()
         if not plugin.description.snapshots:
             raise self._cannot("take snapshots")
@@ -176,9 +176,12 @@ class Csi(Driver):
         return taken
 
     async def _leased_plugin(self) -> Plugin:
-        """Calls are slow. A host whose lease ends between them must not take the disk from the next one."""
+        """Returns the plugin with a lease check before each call.
+
+        Calls are slow, and a host whose lease expires between them must not take the disk from the next host.
+        """
         plugin = await self._plugin()
-        controller, node = (replace(each, leased=self.leased) for each in (plugin.controller, plugin.node))
+        controller, node = (replace(service, leased=self.leased) for service in (plugin.controller, plugin.node))
         return replace(plugin, controller=controller, node=node)
 
     async def _is_mounted(self) -> bool:
@@ -197,8 +200,11 @@ class Csi(Driver):
         return (await plugin.controller.ask(request, csi.ControllerPublishVolumeResponse)).publish_context
 
     async def _detach(self, plugin: Plugin, node_ids: Iterable[str]) -> None:
-        """From all that it can; then raises the first refusal. NOT_FOUND is one: a driver that can be sure that the
-        disk is detached answers OK (CSI specification, ControllerUnpublishVolume)."""
+        """Detaches the disk from as many nodes as possible, then raises the first refusal.
+
+        NOT_FOUND normally counts as a refusal, because a driver that is sure that the disk is detached answers OK (CSI
+        specification, ControllerUnpublishVolume).
+        """
         refusals = []
         for node_id in sorted(filter(None, node_ids)) if plugin.attaches else ():
             request = csi.ControllerUnpublishVolumeRequest(volume_id=self._disk.handle, node_id=node_id)
@@ -240,7 +246,7 @@ class Csi(Driver):
         )
 
     async def _unpublish(self, plugin: Plugin) -> None:
-        """Also unmounts what the driver has forgotten: a disk must not be detached below its file system."""
+        """Unpublishes the volume, including mounts that the driver forgot: a mounted disk must not be detached."""
         handle = self._disk.handle
         await plugin.node.undo(csi.NodeUnpublishVolumeRequest(volume_id=handle, target_path=str(self.mount_point)))
         await unmount(self.mount_point)

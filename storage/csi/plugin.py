@@ -1,4 +1,4 @@
-"""What one CSI driver says of itself and of this host."""
+"""Queries a CSI driver for its capabilities and its view of this host."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Endpoint:
 
     @property
     def identities(self) -> list[Service]:
-        """The node's first, the controller's last."""
+        """Returns the Identity services, with the node's first and the controller's last."""
         sockets = filter(None, (str(self.socket), self.controller_socket))
         return [Service("Identity", socket, self.secrets_file) for socket in sockets]
 
@@ -40,7 +40,7 @@ class Plugin:
 
 
 async def probe(endpoint: Endpoint) -> None:
-    """Raises StorageFailure unless it is ready."""
+    """Raises StorageFailure unless the driver is ready."""
     await read_secrets(endpoint.secrets_file)
     for identity in endpoint.identities:
         reply = await identity.ask(csi.ProbeRequest(), csi.ProbeResponse)
@@ -49,41 +49,42 @@ async def probe(endpoint: Endpoint) -> None:
 
 
 async def discover(endpoint: Endpoint) -> Plugin:
-    """Raises StorageFailure where Fairway cannot use it."""
+    """Queries the driver's name and capabilities. Raises StorageFailure if Fairway cannot use it."""
     identities = endpoint.identities
     node = Service("Node", identities[0].socket, endpoint.secrets_file)
     controller = Service("Controller", identities[-1].socket, endpoint.secrets_file)
-    names = [(await each.ask(csi.GetPluginInfoRequest(), csi.GetPluginInfoResponse)).name for each in identities]
+    names = [(await service.ask(csi.GetPluginInfoRequest(), csi.GetPluginInfoResponse)).name for service in identities]
     if names[0] != names[-1]:
         raise StorageFailure(f"the CSI driver at {node.socket} is {names[0]}, but its controller is {names[-1]}")
     general = await identities[-1].ask(csi.GetPluginCapabilitiesRequest(), csi.GetPluginCapabilitiesResponse)
-    services = {each.service.type for each in general.capabilities}
-    expansion = {each.volume_expansion.type for each in general.capabilities}
-    controller_can = set()
+    services = {capability.service.type for capability in general.capabilities}
+    expansion = {capability.volume_expansion.type for capability in general.capabilities}
+    controller_rpcs = set()
     if _SERVICE.CONTROLLER_SERVICE in services:
         reply = await controller.ask(csi.ControllerGetCapabilitiesRequest(), csi.ControllerGetCapabilitiesResponse)
-        controller_can = {each.rpc.type for each in reply.capabilities}
-    if _CONTROLLER.CREATE_DELETE_VOLUME not in controller_can:
+        controller_rpcs = {capability.rpc.type for capability in reply.capabilities}
+    if _CONTROLLER.CREATE_DELETE_VOLUME not in controller_rpcs:
         raise StorageFailure(f"the CSI driver at {controller.socket} cannot create volumes; check controller_socket")
-    of_node = await node.ask(csi.NodeGetCapabilitiesRequest(), csi.NodeGetCapabilitiesResponse)
-    node_can = {each.rpc.type for each in of_node.capabilities}
+    node_reply = await node.ask(csi.NodeGetCapabilitiesRequest(), csi.NodeGetCapabilitiesResponse)
+    node_rpcs = {capability.rpc.type for capability in node_reply.capabilities}
     host = await node.ask(csi.NodeGetInfoRequest(), csi.NodeGetInfoResponse)
     if not names[0] or not host.node_id:
         raise StorageFailure(f"the CSI driver at {node.socket} does not tell its name, or that of this host")
-    controller_grows, node_grows = _CONTROLLER.EXPAND_VOLUME in controller_can, _NODE.EXPAND_VOLUME in node_can
+    controller_grows = _CONTROLLER.EXPAND_VOLUME in controller_rpcs
+    node_grows = _NODE.EXPAND_VOLUME in node_rpcs
     return Plugin(
         CsiPlugin(
             name=names[0],
             node_id=host.node_id,
             topology=host.accessible_topology.segments if _SERVICE.VOLUME_ACCESSIBILITY_CONSTRAINTS in services else {},
             grows=controller_grows or node_grows,
-            snapshots=_CONTROLLER.CREATE_DELETE_SNAPSHOT in controller_can,
+            snapshots=_CONTROLLER.CREATE_DELETE_SNAPSHOT in controller_rpcs,
             volumes_max=max(host.max_volumes_per_node, 0),
         ),
         controller,
         node,
-        attaches=_CONTROLLER.PUBLISH_UNPUBLISH_VOLUME in controller_can,
-        stages=_NODE.STAGE_UNSTAGE_VOLUME in node_can,
+        attaches=_CONTROLLER.PUBLISH_UNPUBLISH_VOLUME in controller_rpcs,
+        stages=_NODE.STAGE_UNSTAGE_VOLUME in node_rpcs,
         controller_grows=controller_grows,
         node_grows=node_grows,
         grows_offline=_EXPANSION.OFFLINE in expansion and _EXPANSION.ONLINE not in expansion,

@@ -1,4 +1,4 @@
-"""The CSI drivers of this host, by their names."""
+"""Tracks this host's CSI drivers by name."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Plugins:
         self._ready: dict[str, Plugin] = {}
 
     async def describe(self) -> tuple[list[CsiPlugin], list[str]]:
-        """Those that are ready, and what is wrong with the others. Takes at most ANSWER_S_MAX."""
+        """Returns the ready drivers and the problems of the others, within ANSWER_S_MAX."""
         found: dict[Endpoint, Plugin | str] = {}
 
         async def look(endpoint: Endpoint) -> None:
@@ -35,7 +35,8 @@ class Plugins:
         async with trio.open_nursery() as nursery:
             for endpoint in self._endpoints:
                 nursery.start_soon(look, endpoint)
-        self._ready, problems = {}, []
+        self._ready = {}
+        problems = []
         for endpoint in self._endpoints:
             plugin = found[endpoint]
             if isinstance(plugin, str):
@@ -57,10 +58,10 @@ class Plugins:
         return self._ready[name]
 
     async def _look(self, endpoint: Endpoint) -> Plugin | str:
-        """Or its problem. Only a driver that has started anew is asked more than a probe: it may ask its cloud."""
+        """Returns the plugin or its problem. Repeats discovery only after a driver restart, as it may call a cloud."""
         with trio.move_on_after(ANSWER_S_MAX):
             try:
-                made_ns = [(await trio.Path(each.socket).stat()).st_ctime_ns for each in endpoint.identities]
+                made_ns = [(await trio.Path(service.socket).stat()).st_ctime_ns for service in endpoint.identities]
                 await probe(endpoint)
                 if endpoint not in self._discovered or self._discovered[endpoint][0] != made_ns:
                     self._discovered[endpoint] = made_ns, await discover(endpoint)

@@ -1,1 +1,1 @@
-"""Drivers of named volumes; driver.py has their interface."""
+"""Contains the drivers of named volumes. Their interface is in driver.py."""

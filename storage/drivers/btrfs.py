@@ -1,6 +1,6 @@
-"""The driver image with btrfs. At the top of its file system are the subvolume `live` and one for each point.
+"""Implements the `image` driver for btrfs, with a top-level subvolume `live` and one for each point.
 
-A point counts once the file NAME.point is beside it: `btrfs receive` may take a stream that broke off for a whole one.
+A point is valid only once the file NAME.point exists beside it, because `btrfs receive` may accept a truncated stream.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Btrfs(Image):
         return checked_source(self.mount_point, point, "data").path
 
     def _subvolume(self, name: str) -> Path:
-        """The `btrfs` program follows links, and another host may have sent one."""
+        """Returns a subvolume's checked path. `btrfs` follows symlinks, and another host may have sent one."""
         return checked_source(self.mount_point, name).path
 
     @property
@@ -42,7 +42,10 @@ class Btrfs(Image):
 
     @property
     def _fresh(self) -> Path:
-        """Where a new image takes a full stream. The old one stays whole meanwhile, and has no room for both."""
+        """Returns the mount point of the new image that receives a full stream.
+
+        The old image must stay intact meanwhile, and has no room for both.
+        """
         return self.mount_point.with_suffix(".incoming")
 
     async def create(self) -> None:
@@ -102,12 +105,12 @@ class Btrfs(Image):
         if not self._image.exists():
             return ()
         await self._attach(self._image, self.mount_point)
-        return [each.stem for each in await trio.Path(self.mount_point).glob(f"*{POINT}")]
+        return [path.stem for path in await trio.Path(self.mount_point).glob(f"*{POINT}")]
 
     async def keep_points(self, names: Collection[str]) -> None:
         if self._image.exists():
             kept = {*await self.points()} & {*names} | {_LIVE}
-            await self._delete(*{each.stem for each in await trio.Path(self.mount_point).iterdir()} - kept)
+            await self._delete(*{path.stem for path in await trio.Path(self.mount_point).iterdir()} - kept)
 
     def sender(self, point: str, parent: str) -> Command:
         return ["btrfs", "-q", "send", *([f"-p{self._subvolume(parent)}"] if parent else []), self._subvolume(point)]
@@ -134,7 +137,7 @@ class Btrfs(Image):
             await self._settle(self._incoming, self._image)
 
     async def _refuse_inner(self, name: str, consequence: str) -> None:
-        """A btrfs snapshot has an empty folder in the place of each subvolume that a task has created."""
+        """Raises StorageFailure if a task has created subvolumes, which a snapshot would turn into empty folders."""
         if not (self.mount_point / name).exists():
             return
         listed = await run(["btrfs", "subvolume", "list", "-o", self._subvolume(name)])

@@ -1,4 +1,4 @@
-"""The interface of volume drivers. What each can do is declared in spec/volumes/storage.py."""
+"""Defines the interface of volume drivers. Their capabilities are declared in spec/volumes/storage.py."""
 
 from __future__ import annotations
 
@@ -20,16 +20,17 @@ from storage.mounting import Command, running, unmount
 
 
 class Driver:
-    """One volume on this host. Every method may be interrupted and repeated, and raises StorageFailure or OSError.
+    """Manages one volume on this host.
 
-    A *point* is a named, unchanging state of the volume. Points are what hosts send each other.
+    Every method may be interrupted and repeated, and raises StorageFailure or OSError. A *point* is a named, immutable
+    state of the volume, which hosts send each other.
     """
 
     # If it is set, the next host can build only on a point whose name ends with it, and `mark` unmounts for that point.
     final_suffix = ""
 
     def __init__(self, volume: Volume, folder: Path, mount_point: Path) -> None:
-        """`folder` is the volume's own, in its pool. `mount_point` is in memory, and need not exist."""
+        """Takes the volume's `folder` in its pool, and a `mount_point` that is in memory and need not exist."""
         self.volume = volume  # replaced as the cluster changes it
         self.folder = folder
         self.mount_point = mount_point
@@ -37,19 +38,19 @@ class Driver:
 
     @property
     def data(self) -> Path:
-        """What tasks mount. It is below the top of its file system, so that it can be replaced by a rename."""
+        """Returns the path that tasks mount. It is below the file system's root, so a rename can replace it."""
         return self.mount_point / "data"
 
     @property
     def mounts(self) -> Sequence[Path]:
-        """What the fence unmounts, in this order."""
+        """Returns the paths that the fence unmounts, in order."""
         return (self.mount_point,)
 
     async def create(self) -> CsiVolume | None:
-        """Returns what other hosts need to find it, if anything."""
+        """Creates the volume, and returns what other hosts need to find it, if anything."""
 
     async def mount(self) -> None:
-        """Afterwards `data` is a folder, and not a link. The fence may have unmounted it since the last call."""
+        """Makes `data` available as a folder, never a symlink. The fence may have unmounted it since the last call."""
 
     async def unmount(self) -> None:
         await unmount(self.mount_point)
@@ -58,22 +59,22 @@ class Driver:
         """Deletes what is outside `folder`, after `unmount`."""
 
     def space(self) -> os.statvfs_result | None:
-        """Of its own file system; None unless that is mounted. Blocking."""
+        """Returns the usage of the volume's own file system, or None if it is not mounted. Blocking."""
         return os.statvfs(self.mount_point) if self.mount_point.is_mount() else None
 
     def used_bytes(self) -> int | None:
-        """None where the file system does not tell."""
+        """Returns the used space, or None if it is unknown."""
         status = self.space()
         return None if status is None else (status.f_blocks - status.f_bfree) * status.f_frsize
 
     # The rest is called only where the driver has the capability.
 
     async def grow(self, in_use: bool) -> None:
-        """To `volume.storage.size_bytes`, while mounted."""
+        """Grows the volume to `volume.storage.size_bytes`, while mounted."""
         raise self._cannot("grow")
 
     async def snapshot(self, name: str) -> str:
-        """While mounted; returns its handle."""
+        """Takes a snapshot of the mounted volume, and returns its handle."""
         raise self._cannot("take snapshots")
 
     async def delete_snapshot(self, snapshot: VolumeSnapshot) -> None:
@@ -84,7 +85,7 @@ class Driver:
         raise self._cannot("be restored in place")
 
     async def roll_back(self, snapshot: str) -> None:
-        """Restores a snapshot's data, and keeps the entries of the trash that lie beside the present ones."""
+        """Restores a snapshot's data, but keeps the volume's current trash entries."""
         raise self._cannot("be restored in place")
 
     def data_at(self, point: str) -> Path:
@@ -94,7 +95,7 @@ class Driver:
         """Makes a point of the present state. A volume that is not incremental stays unmounted until it is sent."""
 
     async def points(self) -> Collection[str]:
-        """Those that a stream can build on."""
+        """Returns the points on which an incremental stream can build."""
         return ()
 
     async def is_whole(self) -> bool:
@@ -102,14 +103,14 @@ class Driver:
         return True
 
     async def keep_points(self, names: Collection[str]) -> None:
-        """Deletes the others."""
+        """Deletes all points except these."""
 
     def sender(self, point: str, parent: str) -> Command:
-        """A program that prints the changes from `parent` to `point`; without a parent, everything."""
+        """Returns a command that prints the changes from `parent` to `point`, or everything without a parent."""
         raise self._cannot("be sent")
 
     async def receiver(self, parent: str) -> Command:
-        """A program that reads what a sender printed."""
+        """Returns a command that reads a sender's output."""
         raise self._cannot("be sent")
 
     def sending(self, point: str, parent: str) -> contextlib.AbstractAsyncContextManager[trio.abc.ReceiveStream]:
@@ -123,11 +124,11 @@ class Driver:
             yield stream
 
     async def received(self, point: str) -> None:
-        """The receiver has read a whole stream: makes the point durable."""
+        """Makes the point durable, after the receiver has read a complete stream."""
         raise self._cannot("be sent")
 
     async def _make_data(self) -> None:
-        """Unless it exists. Never in the bare mount point, which the fence may leave at any moment."""
+        """Creates `data` if it is missing, but never in a bare mount point: the fence may unmount at any moment."""
 
         def blocking() -> None:
             top = os.open(self.data.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

@@ -1,4 +1,4 @@
-"""The driver image with ext4 or xfs: FOLDER/image on a loop device. Points are reflinks of that file."""
+"""Implements the `image` driver for ext4 and xfs: FOLDER/image on a loop device, with reflinks as points."""
 
 from __future__ import annotations
 
@@ -73,13 +73,13 @@ class Image(Driver):
         await self._make_data()
 
     async def unmount(self) -> None:
-        for each in self.mounts:
-            await trio.to_thread.run_sync(allow_discards, each, True)
+        for path in self.mounts:
+            await trio.to_thread.run_sync(allow_discards, path, True)
             self._guarded = False
             try:
-                await unmount(each)
+                await unmount(path)
             except StorageFailure:
-                await trio.to_thread.run_sync(allow_discards, each, False)
+                await trio.to_thread.run_sync(allow_discards, path, False)
                 raise
 
     async def grow(self, in_use: bool) -> None:
@@ -110,7 +110,7 @@ class Image(Driver):
             await self._wait_detached()
 
     async def points(self) -> Collection[str]:
-        return [each.stem for each in await trio.Path(self.folder).glob(f"*{POINT}")]
+        return [path.stem for path in await trio.Path(self.folder).glob(f"*{POINT}")]
 
     async def keep_points(self, names: Collection[str]) -> None:
         for name in {*await self.points()} - {*names}:
@@ -130,7 +130,7 @@ class Image(Driver):
         await self._settle(self._incoming, self._point(point))
 
     async def restore(self, point: str) -> None:
-        if not self._image.exists():  # else an earlier try has made it: `receiver` removes the one before
+        if not self._image.exists():  # otherwise an earlier attempt created it, since `receiver` removes the old one
             source = self._point(point)
             if is_incremental(self.volume.storage):
                 await run([*_EXTENTS, "clone", source, self._incoming])
@@ -199,14 +199,15 @@ async def make_file_system(file_system: str, image: Path) -> None:
 def xfs_options(version_text: str) -> list[str]:
     """Returns the options with which that version of mkfs.xfs makes a file system that Linux 5.15 mounts."""
     version = tuple(map(int, re.findall(r"\d+", version_text)[:2]))
-    return [word for since, words in _XFS_FEATURES_OFF.items() if version >= since for word in words]
+    return [option for since, options in _XFS_FEATURES_OFF.items() if version >= since for option in options]
 
 
 def _keep_reserved(image: Path, target: Path) -> None:
-    """Keeps `fstrim` from giving the image's space away, and takes back what it has given. Blocking."""
+    """Stops `fstrim` from freeing the image's reserved space, and reallocates what it has freed. Blocking."""
     allow_discards(target, False)
     with image.open("r+b", 0) as file:
-        info, disk = os.fstat(file.fileno()), os.fstatvfs(file.fileno())
+        info = os.fstat(file.fileno())
+        disk = os.fstatvfs(file.fileno())
         try:
             if (lacking := info.st_size - info.st_blocks * 512) > disk.f_bavail * disk.f_frsize:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -1,4 +1,4 @@
-"""The drivers local, memory and block."""
+"""Implements the `local`, `memory` and `block` drivers."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ CONTENT = ("data", following.RECORD, population.FILLED)
 
 
 class Local(Driver):
-    """FOLDER/data, as in storage/volumes.py."""
+    """Keeps the data in FOLDER/data, as storage/volumes.py does."""
 
     @property
     def data(self) -> Path:
@@ -82,7 +82,7 @@ class Memory(Driver):
         await self._make_data()
 
     async def unmount(self) -> None:
-        """Its content outlives its tasks."""
+        """Does nothing, because the content must outlive the tasks."""
 
     async def delete(self) -> None:
         await super().unmount()
@@ -108,7 +108,7 @@ class Block(Driver):
         return ()
 
     async def create(self) -> None:
-        """Fails where the host has mounted the device."""
+        """Checks that the host has not mounted the device."""
         os.close(await trio.to_thread.run_sync(os.open, self._device, os.O_RDONLY | os.O_EXCL))
 
     async def mount(self) -> None:

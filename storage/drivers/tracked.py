@@ -1,4 +1,4 @@
-"""The driver image with ext4 and copies. Tasks write in place, and storage/tracking/ finds and sends the changes."""
+"""Implements the `image` driver for ext4 with copies. Tasks write in place, and storage/tracking/ sends changes."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Tracked(Image):
                 await self._wait_detached()
 
     async def grow(self, in_use: bool) -> None:
-        """Online if possible: the other way checks the whole file system, and its writes are not tracked."""
+        """Grows online if possible, because an offline resize needs a full check and its writes are not tracked."""
         try:
             await super().grow(in_use=True)
         except StorageFailure:
@@ -133,7 +133,7 @@ class Tracked(Image):
         return await trio.to_thread.run_sync(blocking)
 
     async def _call_if_tracked(self, method: str) -> bool:
-        """Returns whether there was a tracker."""
+        """Calls the tracker if there is one, and returns whether there was."""
 
         def blocking() -> bool:
             found = False
@@ -145,7 +145,7 @@ class Tracked(Image):
         return await trio.to_thread.run_sync(blocking)
 
     async def _end_transfers(self) -> None:
-        """A transfer needs the image to stay mounted, or unmounted."""
+        """Cancels all transfers and waits for them, because none survives a mount or unmount."""
         while self._transfers:
             for transfer in self._transfers:
                 transfer.cancel()

@@ -1,4 +1,4 @@
-"""The parent of each restic process: `python guard.py LIFELINE INPUT FOLDER PROGRAM...`. Only the standard library.
+"""Supervises restic, using only the standard library: `python guard.py LIFELINE INPUT FOLDER PROGRAM...`.
 
 LIFELINE is a pipe from the daemon. When it closes, restic is interrupted, so that it removes its lock and never
 outlives the daemon. INPUT (or -1) is a second write end of restic's standard input, held until the daemon sends a byte.

@@ -11,7 +11,7 @@ FILE_BYTES_MIN = 1 << 20
 
 
 def dig_holes(top: Path) -> None:
-    """In a tree that nobody else writes to. A file that cannot have holes stays as it is."""
+    """Punches holes in the large files of a tree that nobody else writes to, skipping files that cannot have any."""
     for folder, _, names in os.walk(top):
         for path in (Path(folder, name) for name in names):
             info = path.lstat()

@@ -1,4 +1,4 @@
-"""One run of restic. Secrets reach it through its environment and through files in memory, never as arguments."""
+"""Runs restic once. Secrets reach it through the environment and in-memory files, never as arguments."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ from storage.errors import StorageFailure
 MISSING = "restic is not installed: apt-get install restic"
 INCOMPLETE, _LOCKED = 3, 11  # exit codes
 LINE_BYTES_MAX = 1 << 20
-ERRORS_MAX = 10_000  # of files, that are looked at
+ERRORS_MAX = 10_000  # per-file errors that are examined
 SAID_LINES_MAX, MESSAGE_CHARACTERS_MAX = 20, 300
 PIPE_BYTES = 1 << 20
 STOP_S_MAX = 15.0
 _GUARD = Path(__file__).with_name("guard.py")
-_OF_SSH = "subprocess "  # restic begins the lines of ssh with it
+_OF_SSH = "subprocess "  # restic's prefix for the output of ssh
 _ID = re.compile(rb"\b[0-9a-f]{64}\b")
 _FRAME = re.compile(rb"\t\S+\.(go|s):\d+|(main|runtime|[\w.]+\.(com|org)/[\w./-]+)\.[\w.(*)]+")  # of a Go stack trace
 _PROXIES = ("http_proxy", "https_proxy", "no_proxy")
@@ -42,7 +42,10 @@ Feed = Callable[[Write], Awaitable[None]]
 
 
 class ResticFailure(StorageFailure):
-    """`locked`: another process holds a lock of the repository, or has left one. `ids`: those that restic mentioned."""
+    """Reports a failed run of restic.
+
+    `locked` means that another process holds or has left a repository lock. `ids` are those that restic mentioned.
+    """
 
     def __init__(self, message: str, locked: bool = False, ids: Collection[str] = ()) -> None:
         super().__init__(message)
@@ -52,14 +55,14 @@ class ResticFailure(StorageFailure):
 
 @dataclass
 class Outcome:
-    """What restic has written to standard error, and how it ended."""
+    """Collects what restic has written to standard error, and how it ended."""
 
     code: int = 0
     errors: list[dict[str, Any]] = field(default_factory=list)  # its reports of files that it could not read or write
     errors_dropped: bool = False  # there were more than ERRORS_MAX
-    first: str = ""  # its first complaint
+    first: str = ""  # the first error message
     said: list[str] = field(default_factory=list)  # its last lines, without those reports
-    of_ssh: str = ""  # the last line of its log
+    of_ssh: str = ""  # the last line of ssh's log
     ids: set[str] = field(default_factory=set)  # that it has mentioned, up to about ERRORS_MAX
     complained: trio.Event = field(default_factory=trio.Event)
 
@@ -67,7 +70,7 @@ class Outcome:
         if _FRAME.fullmatch(line):
             return
         if len(self.ids) < ERRORS_MAX:
-            self.ids.update(each.decode() for each in _ID.findall(line))
+            self.ids.update(match.decode() for match in _ID.findall(line))
         report = parsed(line)
         if report.get("message_type") == "error":
             self.errors_dropped = len(self.errors) >= ERRORS_MAX
@@ -82,30 +85,30 @@ class Outcome:
             self.complained.set()
 
     def read_ssh_log(self, path: str) -> None:
-        """restic may end before it has passed on why ssh failed, so ssh writes that to a file."""
+        """Reads the last line of ssh's log file, because restic may exit before it relays why ssh failed."""
         with Path(path).open("rb") as log:
             log.seek(max(0, log.seek(0, os.SEEK_END) - MESSAGE_CHARACTERS_MAX))
             self.of_ssh = log.read().decode(errors="replace").strip().rpartition("\n")[2]
 
     def failure(self, access: BackupAccess, with_first: bool = False) -> ResticFailure:
-        """`with_first`: for commands that go on after an error, and end with only the number of errors."""
-        fatal = [each for each in self.said if each.startswith(("Fatal:", "unable to", "error:"))]
-        ssh = [self.of_ssh] if self.of_ssh else [each for each in self.said if each.startswith(_OF_SSH)]
+        """Builds a redacted error. `with_first` adds the first message, for commands that end with only a count."""
+        fatal = [line for line in self.said if line.startswith(("Fatal:", "unable to", "error:"))]
+        ssh = [self.of_ssh] if self.of_ssh else [line for line in self.said if line.startswith(_OF_SSH)]
         text = "; ".join([*ssh[-1:], *(fatal or self.said)[-1:]]) or f"it ended with exit code {self.code}"
         if with_first and self.first not in text:
             text += f"; the first: {self.first}"
         for secret in secrets_of(access):
             text = text.replace(secret, "***")
-        text = "".join(each for each in text.replace("Fatal: ", "") if each.isprintable())
+        text = "".join(char for char in text.replace("Fatal: ", "") if char.isprintable())
         if len(text) > MESSAGE_CHARACTERS_MAX:  # the cause comes last
             text = f"{text[: MESSAGE_CHARACTERS_MAX // 3]} ... {text[-MESSAGE_CHARACTERS_MAX // 2 :]}"
         # Before 0.17, restic has no exit code for a lock.
-        locked = self.code == _LOCKED or any("repository is already locked" in each for each in self.said)
+        locked = self.code == _LOCKED or any("repository is already locked" in line for line in self.said)
         return ResticFailure(f"restic: {text}", locked, self.ids)
 
 
 def parsed(line: bytes) -> dict[str, Any]:
-    """Empty unless the line is a JSON object."""
+    """Parses a line as a JSON object. Returns an empty dict for anything else."""
     with contextlib.suppress(ValueError):
         if isinstance(found := json.loads(line), dict):
             return found
@@ -113,11 +116,11 @@ def parsed(line: bytes) -> dict[str, Any]:
 
 
 async def ignore(_data: bytes) -> None:
-    """For output that nobody needs."""
+    """Discards output."""
 
 
 def by_lines(take: Write) -> Write:
-    """Lines that are too long are cut."""
+    """Returns a writer that passes each line to `take`, truncating overlong lines."""
     rest = b""
 
     async def write(data: bytes) -> None:
@@ -132,7 +135,7 @@ def by_lines(take: Write) -> Write:
 
 @contextlib.contextmanager
 def memory_file(content: str) -> Iterator[str]:
-    """Its path, for root."""
+    """Yields the path of an in-memory file with this content, readable by root."""
     descriptor = os.memfd_create("restic")
     try:
         os.fchmod(descriptor, 0o600)
@@ -144,27 +147,27 @@ def memory_file(content: str) -> Iterator[str]:
 
 def _ssh_command(access: BackupAccess, stack: contextlib.ExitStack, outcome: Outcome) -> str:
     stack.callback(outcome.read_ssh_log, log := stack.enter_context(memory_file("")))
-    words = ["ssh", "-E", log, "-oBatchMode=yes", "-oServerAliveInterval=30", "-oConnectTimeout=30"]
+    command = ["ssh", "-E", log, "-oBatchMode=yes", "-oServerAliveInterval=30", "-oConnectTimeout=30"]
     if access.ssh_key:
-        words += ["-oIdentitiesOnly=yes", "-i", stack.enter_context(memory_file(access.ssh_key))]
+        command += ["-oIdentitiesOnly=yes", "-i", stack.enter_context(memory_file(access.ssh_key))]
     if access.known_hosts:
         known = stack.enter_context(memory_file(access.known_hosts))
-        words += [f"-oUserKnownHostsFile={known}", "-oStrictHostKeyChecking=yes", "-oUpdateHostKeys=no"]
+        command += [f"-oUserKnownHostsFile={known}", "-oStrictHostKeyChecking=yes", "-oUpdateHostKeys=no"]
     if access.repository.startswith("sftp://"):
         host = f"ssh://{urlsplit(access.repository).netloc}"
     else:
         host = access.repository.split(":")[1]
-    return shlex.join([*words, "-s", "--", host, "sftp"])
+    return shlex.join([*command, "-s", "--", host, "sftp"])
 
 
 def _settings(
     access: BackupAccess, work: Path, stack: contextlib.ExitStack, outcome: Outcome
 ) -> tuple[list[str], dict[str, str]]:
-    """Options and environment."""
+    """Returns restic's options and environment."""
     options = list(access.options)
-    if access.repository.startswith("sftp:") and not any(each.startswith("sftp.") for each in options):
+    if access.repository.startswith("sftp:") and not any(option.startswith("sftp.") for option in options):
         options.append(f"sftp.command={_ssh_command(access, stack, outcome)}")
-    arguments = [f"--option={_quoted(each)}" for each in options]
+    arguments = [f"--option={_quoted(option)}" for option in options]
     if access.ca_pem:
         arguments.append(f"--cacert={stack.enter_context(memory_file(access.ca_pem))}")
     environment = {name: value for name, value in os.environ.items() if name == "PATH" or name.lower() in _PROXIES}
@@ -176,7 +179,7 @@ def _settings(
 
 
 def _quoted(option: str) -> str:
-    """restic reads the value of --option as a line of CSV."""
+    """Quotes the value of --option, which restic parses as CSV."""
     return '"' + option.replace('"', '""') + '"'
 
 
@@ -191,29 +194,32 @@ async def run(
     variables: Mapping[str, str] | None = None,
     outcome: Outcome | None = None,
 ) -> Outcome:
-    """`work`: a folder for its cache. `feed` writes its input, which is whole only if that returns. `folder`: what it
-    backs up, by its name in the working directory. `outcome` is filled while it runs, for a caller that may cancel.
-    Raises ResticFailure, OSError, and what `feed` or `output` raise."""
+    """Runs restic and returns its outcome.
+
+    `work` is a folder for its cache. `feed` writes its input, which counts as complete only if `feed` returns. `folder`
+    is the folder to back up; restic runs in its parent. `outcome` is filled during the run, for callers that may
+    cancel.
+
+    Raises ResticFailure, OSError, and whatever `feed` or `output` raise.
+    """
     if (program := shutil.which("restic")) is None:
         raise ResticFailure(MISSING)
     await trio.Path(work).mkdir(mode=0o700, parents=True, exist_ok=True)
     outcome = outcome or Outcome()
     with contextlib.ExitStack() as stack:
         options, environment = _settings(access, work, stack, outcome)
-        lifeline, alive = (
-            stack.enter_context(os.fdopen(*each, 0)) for each in zip(os.pipe(), ("rb", "wb"), strict=True)
-        )
-        taken, given = os.pipe()
-        fed = trio.lowlevel.FdStream(given)
-        stack.callback(fed.close)
-        held = [given] if feed is not None else []
-        guard = [sys.executable, "-ISs", str(_GUARD), str(lifeline.fileno()), str(given if held else -1)]
+        lifeline, alive = (stack.enter_context(os.fdopen(*end, 0)) for end in zip(os.pipe(), ("rb", "wb"), strict=True))
+        read_end, write_end = os.pipe()
+        input_stream = trio.lowlevel.FdStream(write_end)
+        stack.callback(input_stream.close)
+        held = [write_end] if feed is not None else []
+        guard = [sys.executable, "-ISs", str(_GUARD), str(lifeline.fileno()), str(write_end if held else -1)]
         try:
             with contextlib.suppress(OSError):
-                fcntl.fcntl(given, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+                fcntl.fcntl(write_end, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
             process = await trio.lowlevel.open_process(
                 [*guard, str(folder or ""), program, *options, *arguments],
-                stdin=taken if held else subprocess.DEVNULL,
+                stdin=read_end if held else subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
                 pass_fds=[lifeline.fileno(), *held],
@@ -222,13 +228,13 @@ async def run(
                 start_new_session=True,
             )
         finally:
-            os.close(taken)
+            os.close(read_end)
 
         async def write_input() -> None:
-            with contextlib.suppress(trio.BrokenResourceError):  # restic has ended, and says why
+            with contextlib.suppress(trio.BrokenResourceError):  # restic has exited, and the outcome says why
                 if feed is not None:
-                    await feed(fed.send_all)
-                    fed.close()
+                    await feed(input_stream.send_all)
+                    input_stream.close()
                     alive.write(b"+")
 
         try:
@@ -259,7 +265,7 @@ async def _attend(
 
 
 async def _end(process: trio.Process) -> None:
-    """Its output is still read: restic would die of a closed pipe before it has removed its lock."""
+    """Waits for restic to exit while draining its output: a closed pipe would kill it before it removes its lock."""
 
     async def drain(stream: Any) -> None:
         async with stream:

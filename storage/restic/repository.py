@@ -1,4 +1,4 @@
-"""What Fairway asks of a restic repository. Every method raises ResticFailure or OSError, and may be cancelled."""
+"""Operates on a restic repository. Every method raises ResticFailure or OSError, and may be cancelled."""
 
 from __future__ import annotations
 
@@ -39,25 +39,25 @@ IDS_AT_ONCE_MAX = 1000
 PACKS_REPAIRED_MAX = 100  # at a time
 _SPARSE_SINCE, _REPAIR_SINCE = (0, 15), (0, 17)
 
-Progress = Callable[[int, int], None]  # bytes that are done, and of how many; 0: not known
+Progress = Callable[[int, int], None]  # takes bytes done and total bytes (0 if unknown)
 
 
 class Repository:
-    """Only `initialise` creates one, so that nothing is ever written below the mount point of a missing disk."""
+    """Accesses a repository. Only `initialise` creates one, so nothing is written to a missing disk's mount point."""
 
     def __init__(self, access: BackupAccess, work: Path) -> None:
         self._access = access
         self._work = work
 
     async def check_folder(self, initialised: bool = True) -> None:
-        """That restic is installed, and that a repository which is a folder is there."""
+        """Checks that restic is installed and, if the repository is a folder, that it exists."""
         if shutil.which("restic") is None:
             raise ResticFailure(process.MISSING)
         if not is_folder(path := self._access.repository):
             return
-        look = Path(path, "config").is_file if initialised else Path(path).is_dir
+        exists = Path(path, "config").is_file if initialised else Path(path).is_dir
         with trio.move_on_after(FOLDER_S_MAX):
-            if await trio.to_thread.run_sync(look, abandon_on_cancel=True):
+            if await trio.to_thread.run_sync(exists, abandon_on_cancel=True):
                 return
             if not initialised:
                 raise ResticFailure(f"there is no folder {path}; is it mounted? For a new target, create it")
@@ -66,7 +66,7 @@ class Repository:
         raise ResticFailure(f"{path} does not answer")
 
     async def identify(self) -> str:
-        """Its id. This is also the probe of whether it can be reached, so it gives up soon."""
+        """Returns the repository's id. It also serves as the reachability probe, so it gives up quickly."""
         outcome = Outcome()
 
         async def give_up() -> None:
@@ -82,43 +82,43 @@ class Repository:
         raise outcome.failure(self._access)  # restic has ended, so the outcome has the log of ssh
 
     async def initialise(self) -> None:
-        """restic refuses where there is one."""
+        """Creates the repository. restic refuses if one exists."""
         await self._answer("init")
 
     async def key_id(self) -> str:
-        """Of the key that the password opens."""
-        return next(str(each["id"]) for each in await self._json("key", "list") if each["current"])
+        """Returns the id of the key that the password opens."""
+        return next(str(key["id"]) for key in await self._json("key", "list") if key["current"])
 
     async def key_ids(self) -> list[str]:
-        return [str(each["id"]) for each in await self._json("key", "list")]
+        return [str(key["id"]) for key in await self._json("key", "list")]
 
     async def add_key(self, password: str) -> None:
         with process.memory_file(password) as path:
             await self._answer("key", "add", f"--new-password-file={path}", "--user=fairway", "--host=hosts")
 
     async def remove_key(self, key_id: str) -> None:
-        """Not the one that the password opens."""
+        """Removes a key, which must not be the one in use."""
         await self._answer("key", "remove", key_id)
 
     async def snapshots(self) -> list[BackupSnapshot]:
-        """Those that Fairway has made, oldest first."""
+        """Returns the snapshots that Fairway has made, oldest first."""
         if not is_folder(self._access.repository):
             await self.identify()
         listed = await self._json("snapshots", f"--tag={tags.OURS}")
         return tags.joined(map(tags.snapshot_of, listed or ()))
 
     async def stored_bytes(self, cluster_id: str, tenant: str) -> int:
-        """The space that a tenant's snapshots take after compression. Data that several of them have count once."""
+        """Returns the compressed size of a tenant's snapshots, counting shared data once."""
         await self.identify()
         chosen = ",".join(tags.tags_of(BackupSnapshot(cluster_id=cluster_id, tenant=tenant)))
         found = await self._json("stats", "--mode=raw-data", f"--tag={chosen}", seconds_max=STALL_S_MAX)
         return int(found["total_size"])
 
     async def unreadable_snapshots(self) -> list[str]:
-        """The ids of those whose own file is damaged. restic leaves them out of its lists, or has them in its cache."""
+        """Returns the ids of snapshots whose own file is damaged, which restic omits or serves from its cache."""
         before = await self._list("snapshots")
         read = await self._json("snapshots", "--no-cache", seconds_max=STALL_S_MAX)
-        missed = before - {each["id"] for each in read or ()}
+        missed = before - {snapshot["id"] for snapshot in read or ()}
         return sorted(missed and missed & await self._list("snapshots"))  # others were removed meanwhile
 
     async def back_up_folder(
@@ -130,21 +130,23 @@ class Repository:
         exclude: Sequence[str] = (),
         reread: bool = False,
     ) -> BackupResult:
-        """The snapshot has the folder under its own name. One that lacks files comes with an error. `exclude`: patterns
-        of paths in the folder. `reread`: also the files that seem unchanged."""
+        """Backs up a folder under its own name. If files are missing from the snapshot, the result has an error.
+
+        `exclude` has patterns of paths in the folder. `reread` also reads the files that seem unchanged.
+        """
         top = literal_pattern(str(await trio.Path(folder).resolve()))
-        options = [*(f"--exclude={top}/{each}" for each in exclude), *["--force"] * reread]
+        options = [*(f"--exclude={top}/{pattern}" for pattern in exclude), *["--force"] * reread]
         stall = trio.move_on_after(STALL_S_MAX)
         return await self._back_up([*options, folder.name], labels, zone, tell, stall, folder=folder)
 
     async def back_up_stream(
         self, name: str, feed: Feed, labels: BackupSnapshot, zone: str, tell: Progress
     ) -> BackupResult:
-        """There is a snapshot only if `feed` returns."""
+        """Backs up what `feed` writes. A snapshot is created only if `feed` returns."""
         stall = trio.CancelScope()
 
         async def timed_feed(write: Write) -> None:
-            """While restic waits for its input, it has not stalled."""
+            """Feeds restic, pausing the stall timer while it waits for input."""
 
             async def timed(data: bytes) -> None:
                 stall.deadline = trio.current_time() + STALL_S_MAX
@@ -165,24 +167,27 @@ class Repository:
         stall: trio.CancelScope,
         **more: Any,
     ) -> BackupResult:
-        """`stall`: its deadline, if it has one, is put off while there is progress."""
+        """Runs a backup, extending the deadline of `stall` whenever there is progress."""
         await self.check_folder()
-        result, done = BackupResult(), (0, 0, 0)
+        result = BackupResult()
+        done = (0, 0, 0)
 
         async def hear(line: bytes) -> None:
             nonlocal done
             said = parsed(line)
             if said.get("message_type") == "summary" and said.get("snapshot_id"):
                 result.snapshot.CopyFrom(labels)
-                result.snapshot.id, result.added_bytes = said["snapshot_id"], said["data_added"]
+                result.snapshot.id = said["snapshot_id"]
+                result.added_bytes = said["data_added"]
                 result.files = result.snapshot.files = said["total_files_processed"]
                 result.bytes = result.snapshot.bytes = said["total_bytes_processed"]
             elif (now := (said.get("bytes_done", 0), said.get("total_bytes", 0), said.get("files_done", 0))) != done:
                 done, stall.deadline = now, max(stall.deadline, trio.current_time() + STALL_S_MAX)
                 tell(*now[:2])
 
-        named = [f"--host={labels.cluster_name}", *(f"--tag={each}" for each in tags.tags_of(labels))]
-        arguments, variables = ["backup", "--json", "--cleanup-cache", *named, *source], {"TZ": zone or "UTC"}
+        named = [f"--host={labels.cluster_name}", *(f"--tag={tag}" for tag in tags.tags_of(labels))]
+        arguments = ["backup", "--json", "--cleanup-cache", *named, *source]
+        variables = {"TZ": zone or "UTC"}
         started_ms = clock.unix_ms()
         with stall:
             outcome = await self._transfer(arguments, by_lines(hear), lambda: done, variables=variables, **more)
@@ -197,15 +202,18 @@ class Repository:
     async def restore(
         self, snapshot_id: str, into: Path, tell: Progress, exclude: Sequence[str] = (), only: str = ""
     ) -> None:
-        """Into a folder that nobody else writes to. It does not wait for the disk. Also raises NoSpace. Either
-        `exclude`, patterns of paths in the snapshot, or `only`, one such path."""
-        sparse, done_bytes = await self._version() >= _SPARSE_SINCE, 0
-        chosen = [f"--include={literal_pattern(only)}"] if only else [f"--exclude={each}" for each in exclude]
+        """Restores a snapshot into a folder that nobody else writes to, without syncing. May also raise NoSpace.
+
+        Pass either `exclude` (patterns of paths in the snapshot) or `only` (one such path).
+        """
+        sparse = await self._version() >= _SPARSE_SINCE
+        done_bytes = 0
+        chosen = [f"--include={literal_pattern(only)}"] if only else [f"--exclude={pattern}" for pattern in exclude]
 
         async def hear(line: bytes) -> None:
             nonlocal done_bytes
-            if said := parsed(line):
-                tell(done_bytes := said.get("bytes_restored", 0), said.get("total_bytes", 0))
+            if report := parsed(line):
+                tell(done_bytes := report.get("bytes_restored", 0), report.get("total_bytes", 0))
 
         await self.check_folder()
         arguments = ["restore", "--no-lock", "--json", *["--sparse"] * sparse, *chosen, f"--target={into}", snapshot_id]
@@ -218,7 +226,7 @@ class Repository:
             await trio.to_thread.run_sync(dig_holes, into)
 
     async def dump(self, snapshot_id: str, path: str, write: Write) -> None:
-        """One file, or a folder as a tar archive. What was written is whole only if this returns."""
+        """Writes one file, or a folder as a tar archive. The output is complete only if this returns."""
         done_bytes = 0
 
         async def counting(data: bytes) -> None:
@@ -232,11 +240,11 @@ class Repository:
             raise outcome.failure(self._access)
 
     async def files(self, snapshot_id: str, take: Callable[[str, int], None]) -> None:
-        """`take` gets path and size of each regular file."""
+        """Calls `take` with the path and size of each regular file."""
 
         async def hear(line: bytes) -> None:
-            if (said := parsed(line)).get("type") == "file":
-                take(said["path"], said.get("size", 0))
+            if (report := parsed(line)).get("type") == "file":
+                take(report["path"], report.get("size", 0))
 
         await self._run(["ls", "--no-lock", "--json", snapshot_id], by_lines(hear))
 
@@ -252,21 +260,27 @@ class Repository:
             await self._answer("forget", *snapshot_ids[start : start + IDS_AT_ONCE_MAX])
 
     async def prune(self) -> None:
-        """What is wholly unused goes first, since repacking the rest needs free space."""
+        """Deletes unused data, starting with wholly unused packs because repacking needs free space."""
         await self._maintain("prune", "--max-repack-size=0")
         await self._maintain("prune")
 
     async def check(self, share: str = "") -> None:
-        """Its structure, and a share of the data: "5%", or "3/100" for the third of a hundred parts. Backups may
-        run meanwhile; a prune makes it fail."""
-        arguments, outcome = ["check", "--no-lock", *[f"--read-data-subset={share}"] * bool(share)], Outcome()
+        """Checks the structure and a share of the data, such as "5%" or "3/100" (the third of a hundred parts).
+
+        Backups may run meanwhile, but a prune makes the check fail.
+        """
+        arguments = ["check", "--no-lock", *[f"--read-data-subset={share}"] * bool(share)]
+        outcome = Outcome()
 
         async def stop_at_lost_packs() -> None:
-            """Before 0.17, restic retries for about a minute for each folder in a missing or truncated pack. Those
-            versions list such packs first, and only as text, so the repository has to confirm the damage."""
+            """Fails the check early if a pack is missing or truncated.
+
+            Before 0.17, restic retries for about a minute per folder in such a pack. Those versions list these packs
+            first, but only as text, so the damage is confirmed against the repository.
+            """
             await outcome.complained.wait()
             await trio.sleep(CHECK_GRACE_S)
-            pack_id = next((each for each in outcome.ids if outcome.first.startswith(f"pack {each}:")), "")
+            pack_id = next((pack for pack in outcome.ids if outcome.first.startswith(f"pack {pack}:")), "")
             if not pack_id or await self._version() >= _REPAIR_SINCE:
                 return
             if pack_id not in await self.packs() or await self._is_corrupt(pack_id):
@@ -275,7 +289,7 @@ class Repository:
         await _watched(stop_at_lost_packs, lambda: self._maintain(*arguments, outcome=outcome))
 
     async def packs(self) -> set[str]:
-        """The ids of the files that hold its data."""
+        """Returns the ids of the files that hold its data."""
         return await self._list("packs")
 
     async def _list(self, kind: str) -> set[str]:
@@ -292,18 +306,18 @@ class Repository:
         except ResticFailure:
             await self._maintain(*command, "--read-all-packs")  # the index itself may be damaged
         packs = sorted(present.intersection(suspects))
-        corrupt = [each for each in packs[:PACKS_REPAIRED_MAX] if await self._is_corrupt(each)]
+        corrupt = [pack for pack in packs[:PACKS_REPAIRED_MAX] if await self._is_corrupt(pack)]
         if not (corrupt and repairs):
             return corrupt
         try:
             await self._maintain("repair", "packs", *corrupt)  # saves what can still be read of them
         finally:
-            for each in corrupt:
-                (self._work / f"pack-{each}").unlink(missing_ok=True)
+            for pack in corrupt:
+                (self._work / f"pack-{pack}").unlink(missing_ok=True)
         return packs[PACKS_REPAIRED_MAX:]
 
     async def _is_corrupt(self, pack_id: str) -> bool:
-        """A pack is named by its hash. restic's cache may have an intact copy of a damaged one."""
+        """Returns whether a pack's hash differs from its id. Bypasses the cache, which may have an intact copy."""
         digest = hashlib.sha256()
 
         async def add(data: bytes) -> None:
@@ -315,7 +329,7 @@ class Repository:
         return digest.hexdigest() != pack_id
 
     async def are_whole(self, snapshot_ids: Sequence[str]) -> bool:
-        """Whether the index has all data of these snapshots, of which there are at most IDS_AT_ONCE_MAX."""
+        """Returns whether the index has all data of these snapshots, of which there are at most IDS_AT_ONCE_MAX."""
         try:
             await self._maintain("stats", "--no-lock", "--mode=raw-data", *snapshot_ids)
         except ResticFailure:
@@ -353,7 +367,7 @@ class Repository:
         return await _watched(probe, lambda: process.run(self._access, self._work, arguments, output, **more))
 
     async def _json(self, *arguments: str, **more: Any) -> Any:
-        """Takes no lock, so that it works after a power cut and on a full disk."""
+        """Runs a command and parses its JSON. It takes no lock, so it works after a power cut and on a full disk."""
         await self.check_folder()
         answer = await self._answer(*arguments, "--no-lock", "--json", **more)
         try:
@@ -364,7 +378,8 @@ class Repository:
     async def _answer(
         self, *arguments: str, seconds_max: float = ANSWER_S_MAX, outcome: Outcome | None = None
     ) -> bytes:
-        answer, outcome = bytearray(), outcome or Outcome()
+        answer = bytearray()
+        outcome = outcome or Outcome()
 
         async def keep(data: bytes) -> None:
             answer.extend(data)
@@ -384,7 +399,7 @@ class Repository:
 
 
 async def _watched(watch: Callable[[], Awaitable[None]], work: Callable[[], Awaitable[T]]) -> T:
-    """Returns what `work` does, unless `watch` raises first."""
+    """Returns the result of `work`, unless `watch` raises first."""
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch)
@@ -396,7 +411,10 @@ async def _watched(watch: Callable[[], Awaitable[None]], work: Callable[[], Awai
 
 
 def _judge_errors(outcome: Outcome, folder: Path, started_ms: int, result: BackupResult) -> None:
-    """A file that a task has deleted meanwhile is not missing from the backup, even if a new file has its name."""
+    """Marks the backup incomplete if files could not be read.
+
+    A file that a task deleted meanwhile does not count, even if a new file has its name.
+    """
 
     def vanished(report: dict[str, Any]) -> bool:
         cause = report.get("error")
@@ -409,7 +427,8 @@ def _judge_errors(outcome: Outcome, folder: Path, started_ms: int, result: Backu
             return error.errno in (errno.ENOENT, errno.ENOTDIR)
         return code is None and born_ns is not None and born_ns // 10**6 > started_ms
 
-    unread = [str(each.get("item", "")) for each in outcome.errors if not vanished(each)]
+    unread = [str(report.get("item", "")) for report in outcome.errors if not vanished(report)]
     if unread or outcome.errors_dropped or not outcome.errors:
         first = f", such as {unread[0].removeprefix(str(folder)).removeprefix(folder.name)[:200]!r}" if unread else ""
-        result.error, result.snapshot.incomplete = f"some files could not be read{first}", True
+        result.error = f"some files could not be read{first}"
+        result.snapshot.incomplete = True

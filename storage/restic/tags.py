@@ -1,4 +1,4 @@
-"""The tags by which a snapshot says whose it is. Pure."""
+"""Converts between snapshot metadata and restic tags."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _FIELDS = {"cluster": "cluster_id"} | {each: each for each in ("kind", "tenant",
 
 
 def tags_of(snapshot: BackupSnapshot) -> list[str]:
-    """The files that come with a dump have no tag `volume`, so that the latest snapshot with that tag is the dump."""
+    """Returns a snapshot's tags.
+
+    A dump's accompanying files get no `volume` tag, so the latest snapshot with that tag is the dump.
+    """
     values = {key: value for key, name in (_FIELDS | _NUMBERS).items() if (value := getattr(snapshot, name))}
     if snapshot.kind == FILES:
         values["files-of"] = values.pop("volume", "")
@@ -26,14 +29,16 @@ def tags_of(snapshot: BackupSnapshot) -> list[str]:
 
 
 def snapshot_of(listed: Mapping[str, Any]) -> BackupSnapshot:
-    """From an entry of `restic snapshots --json`."""
+    """Parses an entry of `restic snapshots --json`."""
     tags = listed.get("tags") or ()
     unix_ms = int(datetime.fromisoformat(listed["time"]).timestamp() * 1000)
     snapshot = BackupSnapshot(id=listed["id"], unix_ms=unix_ms, cluster_name=listed.get("hostname", ""))
-    snapshot.incomplete, snapshot.manual, snapshot.behind = INCOMPLETE in tags, MANUAL in tags, BEHIND in tags
+    snapshot.incomplete = INCOMPLETE in tags
+    snapshot.manual = MANUAL in tags
+    snapshot.behind = BEHIND in tags
     summary = listed.get("summary") or {}  # since restic 0.17
     snapshot.bytes, snapshot.files = summary.get("total_bytes_processed", 0), summary.get("total_files_processed", 0)
-    for key, _, value in (each.partition("=") for each in tags):
+    for key, _, value in (tag.partition("=") for tag in tags):
         if key == "image":
             snapshot.images.append(value)
         elif key in _FIELDS:
@@ -44,19 +49,22 @@ def snapshot_of(listed: Mapping[str, Any]) -> BackupSnapshot:
 
 
 def joined(snapshots: Iterable[BackupSnapshot]) -> list[BackupSnapshot]:
-    """Oldest first, with a dump and its files as one backup. A dump whose files are missing is incomplete."""
-    found = sorted(snapshots, key=lambda each: each.unix_ms)
-    files = {each.link: each for each in found if each.kind == FILES}
-    backups = [each for each in found if each.kind != FILES]
-    for each in backups:
-        if each.link in files:
-            join(each, files[each.link])
-        elif each.link:
-            each.incomplete = True
+    """Returns the backups, oldest first, merging each dump with its files. A dump that lacks them is incomplete."""
+    found = sorted(snapshots, key=lambda snapshot: snapshot.unix_ms)
+    files = {snapshot.link: snapshot for snapshot in found if snapshot.kind == FILES}
+    backups = [snapshot for snapshot in found if snapshot.kind != FILES]
+    for snapshot in backups:
+        if snapshot.link in files:
+            join(snapshot, files[snapshot.link])
+        elif snapshot.link:
+            snapshot.incomplete = True
     return backups
 
 
 def join(dump: BackupSnapshot, files: BackupSnapshot) -> None:
-    """Changes `dump` in place."""
-    dump.files_id, dump.dump_bytes, dump.incomplete = files.id, dump.bytes, dump.incomplete or files.incomplete
-    dump.bytes, dump.files = dump.bytes + files.bytes, dump.files + files.files
+    """Merges the snapshot of a dump's files into `dump`, in place."""
+    dump.files_id = files.id
+    dump.dump_bytes = dump.bytes
+    dump.incomplete = dump.incomplete or files.incomplete
+    dump.bytes = dump.bytes + files.bytes
+    dump.files = dump.files + files.files

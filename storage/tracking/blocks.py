@@ -1,4 +1,4 @@
-"""A sparse bitmap of the blocks of an image. Pure."""
+"""Implements a sparse bitmap of an image's blocks."""
 
 from __future__ import annotations
 
@@ -27,7 +27,8 @@ class Blocks:
 
     def add(self, offset: int, length: int) -> None:
         """Adds every block that these bytes touch."""
-        block, end = offset // BLOCK_BYTES, -(-(offset + length) // BLOCK_BYTES)
+        block = offset // BLOCK_BYTES
+        end = -(-(offset + length) // BLOCK_BYTES)
         while block < end:
             region, first = divmod(block, REGION_BLOCKS)
             count = min(end - block, REGION_BLOCKS - first)

@@ -25,8 +25,12 @@ Call = Callable[..., Any]  # takes the name of a method of tracker.Session, and 
 
 @contextlib.contextmanager
 def socket_path(image: Path, mount_point: Path) -> Iterator[Path]:
-    """The name is that of the file itself, since another image may take its place. The path is short enough to bind."""
-    status, folder = image.stat(), os.open(mount_point.parent, os.O_PATH)
+    """Yields a path for the tracker's socket that is short enough to bind.
+
+    It is named after the image's device and inode, because another image may take over the same file name.
+    """
+    status = image.stat()
+    folder = os.open(mount_point.parent, os.O_PATH)
     try:
         yield Path(f"/proc/self/fd/{folder}/.tracker-{status.st_dev}-{status.st_ino}")
     finally:
@@ -37,7 +41,8 @@ def socket_path(image: Path, mount_point: Path) -> Iterator[Path]:
 def starting(image: Path, mount_point: Path, device: str) -> Iterator[None]:
     """Starts a tracker. After the block, it ends as soon as the device is not mounted."""
     program = python_command("fairway-tracker", "storage.tracking.tracker", str(image), str(mount_point), device)
-    command, pipe = ["setsid", "--fork", *program], subprocess.PIPE
+    command = ["setsid", "--fork", *program]
+    pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, text=True, cwd="/") as process:
         assert process.stdout is not None
         if (answer := process.stdout.readline().strip()) != READY:

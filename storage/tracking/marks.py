@@ -1,4 +1,4 @@
-"""The points of a tracked image. A point holds no data: it is the set of blocks that have changed since.
+"""Stores the points of a tracked image. A point holds no data, only the set of blocks changed since it was made.
 
 While the image is mounted, its tracker has the points. Otherwise they are in a file beside the image. Losing them
 costs a full transfer, so they are dropped whenever there is a doubt.
@@ -40,7 +40,7 @@ class Marks(dict[str, Blocks]):
 
 
 def load(folder: Path, image: int) -> Marks:
-    """Returns no points if anything else has written to the image, such as e2fsck."""
+    """Loads the saved points. Returns none if anything else, such as e2fsck, has written to the image."""
     with contextlib.suppress(FileNotFoundError, ValueError, LookupError, TypeError):
         saved = json.loads((folder / _FILE).read_bytes())
         if saved["image"] == _version(image):
@@ -55,7 +55,7 @@ def save(folder: Path, image: int, marks: Marks) -> None:
 
 
 def forget(folder: Path) -> None:
-    """Must precede a mount: after a power cut, the image may have new data and its old modification time."""
+    """Deletes the saved points. Call it before mounting: a power cut may leave new data with the old mtime."""
     (folder / _FILE).unlink(missing_ok=True)
     durable.sync(folder)
 

@@ -1,4 +1,4 @@
-"""A program that updates the copy of a tracked image. At every moment, the old or the new state is whole on the disk.
+"""Updates the copy of a tracked image, as a separate program. The disk always holds a complete old or new state.
 
 The first stream fills a new image. Each later one goes to a journal, which is applied when it is complete. Meanwhile
 the image is called PATCHING, so that nothing mounts it, and after an interruption the journal is applied again.
@@ -46,7 +46,7 @@ def receive(folder: Path, size_bytes: str, parent: str) -> None:
 
 
 def _write_journal(image: int, journal: stream.Spool, is_full: bool) -> None:
-    """Of a full stream it keeps only what differs from the image, so the pool needs no room for a second one."""
+    """Journals the stream. For a full one it keeps only the differences, so the pool needs no room for two images."""
     journal.write(stream.MAGIC)
     reached = 0  # below it, the journal may already differ from the image
     for offset, length, data in stream.ranges(sys.stdin.buffer, os.fstat(image).st_size):
@@ -99,8 +99,8 @@ def recover(folder: Path) -> None:
 
 
 def _clear(folder: Path) -> None:
-    for left in (folder / INCOMING, folder / PATCHING, *folder.glob(f"*{JOURNAL}")):
-        left.unlink(missing_ok=True)
+    for leftover in (folder / INCOMING, folder / PATCHING, *folder.glob(f"*{JOURNAL}")):
+        leftover.unlink(missing_ok=True)
 
 
 def _patch(folder: Path) -> None:

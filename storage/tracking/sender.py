@@ -1,4 +1,4 @@
-"""A program that prints a consistent state of a tracked image, or its changes since a point.
+"""Prints a consistent state of a tracked image or its changes since a point, as a separate program.
 
 As in the live migration of a virtual machine, each round copies what changed during the one before. The last round
 pauses writes. It goes to a local file, so that tasks never wait for the network.
@@ -35,7 +35,7 @@ Write = Callable[[bytes], object]
 
 
 class Reader:
-    """Reads past the page cache, which a loop device with direct I/O does not keep up to date."""
+    """Bypasses the page cache, which a loop device with direct I/O does not keep up to date."""
 
     def __init__(self, image: Path) -> None:
         try:
@@ -51,16 +51,18 @@ class Reader:
         return os.fstat(self._file).st_size
 
     def copy_all(self, write: Write) -> None:
-        done, size_bytes = 0, self.size_bytes
+        done = 0
+        size_bytes = self.size_bytes
         for start, end, _ in itertools.chain(data_ranges(self._file), [(size_bytes, size_bytes, True)]):
             if start > done:
                 write(RANGE.pack(done, start - done, False))
-            blocks, done = Blocks(), end
+            blocks = Blocks()
+            done = end
             blocks.add(start, end - start)
             self.copy(blocks, write)
 
     def copy(self, blocks: Blocks, write: Write, until_s: float = math.inf) -> None:
-        """Removes from `blocks` what it has copied, which is all unless the time runs out."""
+        """Copies blocks and removes them from `blocks`, until none is left or the time runs out."""
 
         def spans() -> Iterator[Span]:
             for region in blocks.pop_regions():
@@ -74,13 +76,14 @@ class Reader:
             reading.append(self._threads.submit(self._read, batch, until_s, late))
             if len(reading) > READERS:
                 write(reading.popleft().result())
-        for each in reading:
-            write(each.result())
+        for future in reading:
+            write(future.result())
         for span in late:
             blocks.add(*span)
 
     def _read(self, batch: list[Span], until_s: float, late: list[Span]) -> bytes:
-        aligned, parts = memoryview(mmap.mmap(-1, CHUNK_BYTES, mmap.MAP_PRIVATE)), []
+        aligned = memoryview(mmap.mmap(-1, CHUNK_BYTES, mmap.MAP_PRIVATE))
+        parts = []
         for offset, length in batch:
             if time.monotonic() > until_s:
                 late.append((offset, length))
@@ -94,27 +97,32 @@ class Reader:
 
 def _batches(spans: Iterable[Span]) -> Iterator[list[Span]]:
     """Cuts and joins spans into lists of CHUNK_BYTES each."""
-    batch, room = [], CHUNK_BYTES
+    batch = []
+    room = CHUNK_BYTES
     for offset, length in spans:
         end = offset + length
         while count := min(end - offset, room):
             batch.append((offset, count))
-            offset, room = offset + count, room - count
+            offset = offset + count
+            room = room - count
             if not room:
                 yield batch
-                batch, room = [], CHUNK_BYTES
+                batch = []
+                room = CHUNK_BYTES
     if batch:
         yield batch
 
 
 class LiveCopy:
-    """Its methods return whether all that was copied so far makes up one state of the image."""
+    """Copies an image in use. Methods return whether the data copied so far form a consistent state."""
 
     def __init__(self, reader: Reader, tracker: client.Call) -> None:
-        self._reader, self._tracker, self._unsent = reader, tracker, Blocks()
+        self._reader = reader
+        self._tracker = tracker
+        self._unsent = Blocks()
 
     def catch_up(self, write: Write) -> bool:
-        """Copies for as long as that gains on the writers."""
+        """Copies in rounds, as long as the backlog keeps shrinking."""
         before_bytes = math.inf
         while True:
             self._tracker("sync")
@@ -127,7 +135,7 @@ class LiveCopy:
             self._reader.copy(self._unsent, write)
 
     def finish(self, write: Write) -> bool:
-        """Copies the rest while the writers wait. If it is much, they get a turn after each second."""
+        """Copies the rest with the file system frozen, thawing it briefly after each second."""
         for _ in range(PAUSES_MAX):
             if self._unsent.size_bytes > LAST_ROUND_BYTES_MAX:
                 break
@@ -156,7 +164,8 @@ def _send_mounted(reader: Reader, image: Path, mount_point: Path, point: str, pa
                 tracker("sync")
                 tracker("changes")  # the full copy includes them
                 reader.copy_all(out.write)
-            live, spool = LiveCopy(reader, tracker), stream.Spool(rest, image.parent)
+            live = LiveCopy(reader, tracker)
+            spool = stream.Spool(rest, image.parent)
             if not (live.catch_up(out.write) or live.catch_up(spool.write) or live.finish(spool.write)):
                 raise StorageFailure("it changes faster than its disk can copy it")
         rest.seek(0)

@@ -1,4 +1,4 @@
-"""The format in which a tracked image is sent, and in which its receiver keeps it until it is complete.
+"""Defines the format in which a tracked image is sent, and in which the receiver journals it.
 
 MAGIC is followed by ranges: an offset, a length, and whether data follow or the range is zero. A later range overwrites
 an earlier one. The last has the length 0, and the size of the image as its offset.
@@ -40,7 +40,9 @@ class Spool:
     """Writes to a temporary file in a pool, without filling the disk for others."""
 
     def __init__(self, file: IO[bytes], folder: Path) -> None:
-        self._file, self._folder, self._unchecked_bytes = file, folder, 0
+        self._file = file
+        self._folder = folder
+        self._unchecked_bytes = 0
 
     def write(self, data: bytes) -> None:
         self._unchecked_bytes += len(data)

@@ -26,11 +26,12 @@ _MINOR_BITS = 20  # within the kernel
 
 
 class Trace:
-    """Raises OSError."""
+    """Traces the writes to one device. Methods raise OSError."""
 
     def __init__(self, stack: contextlib.ExitStack, device_number: int) -> None:
         """Traces until `stack` closes. A write that is under way at the start may count as a gap."""
-        major, minor = os.major(device_number), os.minor(device_number)
+        major = os.major(device_number)
+        minor = os.minor(device_number)
         self._device = Path(f"/sys/dev/block/{major}:{minor}")
         folder, self._pipe = _new_instance(stack)
         self._size_file = folder / "buffer_size_kb"
@@ -84,8 +85,8 @@ def _new_instance(stack: contextlib.ExitStack) -> tuple[Path, int]:
     with contextlib.ExitStack() as locked:
         locked.callback(os.close, lock := os.open(instances, os.O_RDONLY))
         fcntl.flock(lock, fcntl.LOCK_EX)
-        for left in instances.glob(f"{PREFIX}*"):  # by trackers that were killed
-            _remove_if_unused(left)
+        for leftover in instances.glob(f"{PREFIX}*"):  # left by trackers that were killed
+            _remove_if_unused(leftover)
         folder = instances / f"{PREFIX}{os.urandom(8).hex()}"
         folder.mkdir()
         stack.callback(_remove_if_unused, folder)

@@ -1,4 +1,4 @@
-"""The tracker: a program that records which blocks of a mounted image change, also while fairwayd restarts.
+"""Implements the tracker: a program that records a mounted image's changed blocks, even while fairwayd restarts.
 
 It keeps the loop device, and with it the image's lock, until it has saved the points after the unmount.
 """
@@ -33,10 +33,11 @@ NICENESS = -10
 
 
 class Mount:
-    """Is the file system on one device. It never acts on the host's own, which shows when this one is unmounted."""
+    """Controls the file system on one device, never the host's own that appears at the path after an unmount."""
 
     def __init__(self, path: Path, device_number: int) -> None:
-        self._path, self._device_number = path, device_number
+        self._path = path
+        self._device_number = device_number
         self._freezing = threading.Lock()
 
     def sync(self) -> None:
@@ -70,7 +71,9 @@ class Mount:
 
 class Tracker:
     def __init__(self, trace: Trace, mount: Mount, points: marks.Marks) -> None:
-        self.trace, self.mount, self.points = trace, mount, points
+        self.trace = trace
+        self.mount = mount
+        self.points = points
         self.unsent: dict[Session, Blocks] = {}  # for each transfer
         self.lock = threading.Condition()
 
@@ -99,11 +102,13 @@ class Session:
     """Serves one connection. If that ends, the file system is thawed."""
 
     def __init__(self, tracker: Tracker, connection: socket.socket) -> None:
-        self._tracker, self._connection = tracker, connection
+        self._tracker = tracker
+        self._connection = connection
         self._frozen = contextlib.ExitStack()
 
     def serve(self) -> None:
-        connection, tracker = self._connection, self._tracker
+        connection = self._connection
+        tracker = self._tracker
         with contextlib.suppress(OSError, ValueError), connection, connection.makefile("rb") as lines, self._frozen:
             for method, arguments in map(json.loads, lines):
                 try:
@@ -121,13 +126,14 @@ class Session:
             return self._tracker.points.edit(add, keep)
 
     def wait_for_transfers(self) -> None:
-        """Waits until those of killed senders have ended, since they may have the mount open."""
+        """Waits for the transfers of killed senders to end, since they may have the mount open."""
         with self._tracker.lock:
             self._tracker.lock.wait_for(lambda: not self._tracker.unsent, FROZEN_S_MAX)
 
     def begin(self, point: str, parent: str) -> None:
         """Begins a transfer. Its first changes are those since `parent`, or else those from now on."""
-        tracker, unsent = self._tracker, Blocks()
+        tracker = self._tracker
+        unsent = Blocks()
         with tracker.lock:
             tracker.poll()
             tracker.points.since(point)  # the next transfer will need it
@@ -135,7 +141,7 @@ class Session:
             tracker.unsent[self] = unsent
 
     def changes(self) -> dict[str, str] | None:
-        """Returns the blocks that changed since the last call. None says that certainly none has changed."""
+        """Returns the blocks changed since the last call, or None if it is certain that there are none."""
         tracker = self._tracker
         with tracker.lock:
             tracker.poll()
@@ -158,7 +164,7 @@ class Session:
 
 
 def _is_mounted(device: str) -> bool:
-    """Also sees a mount that only open files or another namespace still have."""
+    """Returns whether the device is mounted, even if only open files or another namespace keep the mount."""
     try:
         os.close(os.open(device, os.O_RDONLY | os.O_EXCL))
     except OSError as error:
@@ -195,7 +201,7 @@ def _track(image: Path, mount_point: Path, device: str) -> None:
         while not select.select([sys.stdin], [], [], 0)[0] or _is_mounted(device):
             if select.select([listener], [], [], BUSY_POLL_S if tracker.poll() else IDLE_POLL_S)[0]:
                 threading.Thread(target=Session(tracker, listener.accept()[0]).serve, daemon=True).start()
-        tracker.lock.acquire()  # for good: the next writes to the device are those of another image
+        tracker.lock.acquire()  # never released: later writes to the device belong to another image
         tracker.verify()
         marks.save(folder, file, tracker.points)
 
