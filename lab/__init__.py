@@ -1,1 +1,1 @@
-"""A whole cluster on one machine, each host in namespaces of its own."""
+"""Runs a whole cluster on one machine, with each host in its own namespaces."""

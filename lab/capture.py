@@ -24,17 +24,17 @@ _PROTOCOLS = {1: "icmp", 6: "tcp", 17: "udp"}
 
 @dataclass(frozen=True)
 class Packet:
-    site: str  # that it left
+    site: str  # the originating site
     source: str  # after NAT
     destination: str
     protocol: str  # "tcp", "udp", "icmp", "fragment" (all but the first of a packet), or a number
     source_port: int
     destination_port: int
-    payload: bytes  # what follows the TCP or UDP header; else the IP header
+    payload: bytes  # what follows the TCP or UDP header, or the IP header for other protocols
 
 
 def parse(site: str, data: bytes) -> Packet:
-    """Of an IPv4 packet."""
+    """Parses an IPv4 packet."""
     body = data[(data[0] & 0xF) * 4 :]
     later_fragment = int.from_bytes(data[6:8]) & 0x1FFF
     protocol = "fragment" if later_fragment else _PROTOCOLS.get(data[9], str(data[9]))
@@ -47,7 +47,7 @@ def parse(site: str, data: bytes) -> Packet:
 
 @contextlib.contextmanager
 def capture(core: ProcessMark, links: Mapping[str, str]) -> Iterator[list[Packet]]:
-    """The list fills while the block runs. `links`: device -> site. LabError at the end if any packet was missed."""
+    """Yields a list that fills with packets. `links` maps devices to sites. Raises LabError if it missed any."""
     packets: list[Packet] = []
     ending = threading.Event()
 
@@ -88,5 +88,5 @@ def _open_tap(core: ProcessMark) -> socket.socket:
 
 
 def _stop_taking(tap: socket.socket) -> None:
-    """A filter that lets nothing more in, so that the reader gets to the end of the queue."""
+    """Filters out all further packets, so that the reader can drain the queue."""
     accept_only(tap, (), size_bytes=0)

@@ -1,4 +1,4 @@
-"""The cgroups of a lab and of each of its hosts, in every hierarchy of the machine (v1 and v2)."""
+"""Manages the cgroups of a lab and its hosts in every hierarchy (v1 and v2)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _REMOVE_POLL_SECONDS = 0.02
 
 
 def hierarchies() -> list[Path]:
-    """Roots of all mounted cgroup hierarchies: one on a v2 host, one a controller on a v1 host."""
+    """Returns the roots of the cgroup hierarchies: one with v2, and one per controller with v1."""
     if (_ROOT / "cgroup.controllers").exists():
         return [_ROOT]
     if not _ROOT.is_dir():
@@ -30,7 +30,7 @@ def lab_group(lab: str) -> str:
 
 
 def cgroup_parent(lab: str, host: str) -> str:
-    """Where the containers of a host go: fairwayd's [containerd] cgroup_parent."""
+    """Returns the parent cgroup of a host's containers, fairwayd's [containerd] cgroup_parent."""
     return f"{lab_group(lab)}/{host}"
 
 
@@ -46,7 +46,7 @@ def join(parent: str, pid: int) -> None:
 
 
 def weigh(lab: str, processes: int) -> None:
-    """Gives a lab as much of a busy machine's CPU as so many processes get. By default the whole lab counts as one."""
+    """Gives a lab the CPU weight of `processes` processes. By default the whole lab counts as one."""
     for root in hierarchies():
         if root == _ROOT or root.name == "cpu":
             name, default = ("cpu.weight", 100) if root == _ROOT else ("cpu.shares", 1024)
@@ -65,7 +65,7 @@ def cpu_seconds(group: str) -> float:
 
 
 def remove(parent: str, timeout_seconds: float = 10.0) -> list[str]:
-    """Ends whatever still runs below `parent` and removes it; the folders that would not go are returned."""
+    """Kills all processes under `parent` and removes it. Returns the folders that could not be removed."""
     deadline = time.monotonic() + timeout_seconds
     while True:
         left = [folder for root in hierarchies() for folder in _folders(root / parent.lstrip("/"))]
@@ -80,7 +80,7 @@ def remove(parent: str, timeout_seconds: float = 10.0) -> list[str]:
 
 
 def _folders(top: Path) -> list[Path]:
-    """`top` and all below it, deepest first; empty where there is none."""
+    """Returns `top` and its descendants, deepest first, or [] if it does not exist."""
     if not top.is_dir():
         return []
     return [Path(folder) for folder, _, _ in os.walk(top, topdown=False)]

@@ -1,11 +1,11 @@
-"""A lab as an object: what tests, benchmarks and the demo use, and `fairway lab` on behalf of a person.
+"""Provides the Lab class, which tests, benchmarks, the demo and `fairway lab` use.
 
     with Lab.make("shop", hosts=3) as lab:
         lab.run_in("host-1", ["fairway", "status"])
         lab.kill("host-2")
 
-Every method blocks, raises LabError with a sentence for people, and may be called from any process: what
-is known of a lab is in its record on disk, and one process at a time changes it.
+Methods block, and raise LabError with a message for users. Any process may call them, because the lab's state is in a
+file that one process at a time may change.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def _silent(_: str) -> None:
 
 
 def _build(folder: Path | None) -> str:
-    """As the record has it. LabError where it is no source tree."""
+    """Returns the source tree's absolute path, or "" for None. Raises LabError if it is not a source tree."""
     if folder is None:
         return ""
     hosts_on.check_build(folder.absolute())
@@ -55,12 +55,11 @@ def _build(folder: Path | None) -> str:
 
 
 class Lab(LabNetwork):
-    """A lab that exists. `Lab.make` makes one, `Lab.open` finds one by name; leaving the `with` block of
-    either takes it down."""
+    """Controls a lab from `Lab.make` or `Lab.open`. Leaving its `with` block takes the lab down."""
 
     def __init__(self, record: LabRecord, paths: LabPaths) -> None:
         super().__init__(record, paths)
-        self.formed: formation.FormedCluster | None = None  # known only to who formed the cluster
+        self.formed: formation.FormedCluster | None = None  # set only in the object that formed the cluster
         self.regions: dict[str, formation.FormedCluster] = {}  # likewise; `formed` is the first
 
     @classmethod
@@ -88,18 +87,19 @@ class Lab(LabNetwork):
         on_failure: Callable[[Lab], None] | None = None,
         progress: Progress = _silent,
     ) -> Lab:
-        """Starts `hosts` hosts, named host-1 and so on, and makes one cluster of them.
+        """Starts `hosts` hosts, named host-1 and so on, and forms a cluster unless `form` is False.
 
-        When it fails, `on_failure` may look at what there is (its logs, say), and then all is removed,
-        unless `keep_on_failure`. `daemon_command` (tests of the lab itself) runs in place of fairwayd, and no cluster
-        is formed. `build`: another source tree that the hosts' fairwayd runs from. `ipv6_underlay`: the hosts, which
-        have addresses of both families, reach each other by IPv6. `debian`: the release that hosts run (a key of
-        trees.RELEASES), the machine's own system by default. `beside`: other programs that each host runs (keys of
-        neighbours.NEIGHBOURS). `bare`: hosts without Fairway, to install it there; no cluster is formed.
-        `systemd`: such hosts, booted by systemd. `settings`: by host, further tables for its fairwayd.toml.
-        `disk_bytes`: each host has /var/lib/fairway on a disk of this size, which loses unsynced writes in a power cut.
-        `sites`: they have the hosts, whatever `hosts` says, and each region is a cluster; `delay_ms` is the round trip
-        between two. `form`: False leaves the hosts in no cluster.
+        On failure, `on_failure` can inspect the lab, which is then removed unless `keep_on_failure` is set.
+
+        `build` is another source tree for fairwayd, and `settings` has extra fairwayd.toml tables by host. `debian` is
+        a key of trees.RELEASES; by default hosts run the machine's system. `beside` lists other programs to run, from
+        neighbours.NEIGHBOURS. `disk_bytes` puts /var/lib/fairway on a disk that loses unsynced writes in a power cut.
+
+        No cluster is formed with `daemon_command`, which replaces fairwayd in the lab's own tests, with `bare`, which
+        leaves Fairway uninstalled, or with `systemd`, which boots bare hosts under systemd.
+
+        `ipv6_underlay` makes the dual-stack hosts talk over IPv6. `sites` overrides `hosts` and forms one cluster per
+        region, with a round trip of `delay_ms` between sites.
         """
         checked_name(name, "lab name")
         check_sites(sites)
@@ -142,7 +142,7 @@ class Lab(LabNetwork):
                 raise LabError(
                     f"there is a lab {name!r} already: use another --name, or: fairway lab down --name {name}"
                 )
-            shutil.rmtree(paths.state, ignore_errors=True)  # of a lab whose record a restart has removed
+            shutil.rmtree(paths.state, ignore_errors=True)  # may be left from before the machine rebooted
             paths.run.mkdir(mode=0o755, parents=True)
             records.save(record, paths)
         lab = cls(record, paths)
@@ -163,7 +163,7 @@ class Lab(LabNetwork):
 
     @classmethod
     def open(cls, name: str = DEFAULT_NAME) -> Lab:
-        """Raises LabError where there is no lab of this name."""
+        """Opens an existing lab. Raises LabError if there is none of this name."""
         return cls(*records.load(checked_name(name, "lab name")))
 
     def __enter__(self) -> Lab:
@@ -177,7 +177,7 @@ class Lab(LabNetwork):
     ) -> None:
         self.down()
 
-    # ---- what is there ---------------------------------------------------------------------------
+    # ---- queries ---------------------------------------------------------------------------------
 
     def is_on(self, host: str) -> bool:
         self._reload()
@@ -185,23 +185,23 @@ class Lab(LabNetwork):
         return init is not None and alive(init)
 
     def socket(self, host: str) -> Path:
-        """The host's fairwayd.sock, as the machine reaches it."""
+        """Returns the machine's path to the host's fairwayd.sock."""
         return self._paths.socket(host)
 
     def build(self, host: str) -> Path | None:
-        """The source tree that the host's fairwayd runs from; None: this one."""
+        """Returns the source tree that the host's fairwayd runs from, or None for this one."""
         self._reload()
         return Path(found) if (found := self._host(host).build) else None
 
     def process_ids(self, host: str) -> dict[str, int]:
-        """ "containerd" and "fairwayd" -> process id on the machine, of those that run."""
+        """Maps the host's running daemons, such as "fairwayd", to their PIDs on the machine."""
         self._reload()
         return hosts_on.process_ids(self._paths, host, self._host(host))
 
     # ---- running programs ------------------------------------------------------------------------
 
     def client_namespace(self, name: str) -> Path:
-        """The file of a client's network namespace, for a thread to enter."""
+        """Returns the file of a client's network namespace, for a thread to enter."""
         self._reload()
         return Path(f"/proc/{self._record.clients[name].holder.pid}/ns/net")
 
@@ -213,7 +213,7 @@ class Lab(LabNetwork):
         return Path(f"/proc/{init.pid}/ns/net")
 
     def command_in(self, name: str, argv: Sequence[str], environment: dict[str, str] | None = None) -> list[str]:
-        """The command line that runs `argv` on a host (all its namespaces) or a client (its network)."""
+        """Returns a command that runs `argv` in a host's namespaces or a client's network."""
         self._reload()
         client = self._record.clients.get(name)
         if client is None:
@@ -233,7 +233,7 @@ class Lab(LabNetwork):
         check: bool = True,
         **options: Any,
     ) -> subprocess.CompletedProcess[str]:
-        """Runs a program to its end and captures its output; `options` as subprocess.run."""
+        """Runs a program and captures its output. `options` are passed to subprocess.run."""
         settings: dict[str, Any] = {
             "capture_output": True,
             "text": True,
@@ -249,13 +249,13 @@ class Lab(LabNetwork):
         return done
 
     def popen(self, name: str, argv: Sequence[str], **options: Any) -> subprocess.Popen[Any]:
-        """Starts a program; `options` as subprocess.Popen. Who starts it ends it and waits for it."""
+        """Starts a program, which the caller must stop and reap. `options` are passed to subprocess.Popen."""
         return subprocess.Popen(self.command_in(name, argv), **options)
 
-    # ---- changing it -----------------------------------------------------------------------------
+    # ---- changes ---------------------------------------------------------------------------------
 
     def add_host(self, build: Path | None = None, site: str = "") -> str:
-        """Starts one more host, which is in no cluster; its name is returned. `build`: see `make`."""
+        """Starts another host, outside any cluster, and returns its name. See `make` for `build`."""
         with self._changing() as record:
             number = max((entry.number for entry in record.hosts.values()), default=0) + 1
             if number > HOST_COUNT_MAX:
@@ -282,14 +282,14 @@ class Lab(LabNetwork):
             del record.hosts[host]
 
     def kill(self, host: str) -> None:
-        """A power cut: daemon, containerd, shims and containers end at once, and /run is lost."""
+        """Cuts the host's power: all its processes die at once, and /run is lost."""
         with self._changing():
             entry = self._host(host)
             hosts_on.power_off(self._record, self._paths, host)
             entry.init = None
 
     def start(self, host: str) -> None:
-        """Power for a host that is off."""
+        """Powers on a host that is off."""
         with self._changing():
             entry = self._host(host)
             if entry.init is not None and alive(entry.init):
@@ -298,7 +298,7 @@ class Lab(LabNetwork):
             entry.init = hosts_on.power_on(self._record, self._paths, host)
 
     def reboot(self, host: str) -> None:
-        """Power off and on again; a host that is off stays off."""
+        """Power-cycles a host. One that is off stays off."""
         with self._changing():
             entry = self._host(host)
             if entry.init is not None:
@@ -306,10 +306,7 @@ class Lab(LabNetwork):
                 entry.init = hosts_on.power_on(self._record, self._paths, host)
 
     def restart_daemon(self, host: str, program: str = "fairwayd", number: signal.Signals = signal.SIGKILL) -> int:
-        """`kill -9` of the host's fairwayd (or containerd) alone; its first process starts it again.
-
-        Returns the id that the process had on the machine.
-        """
+        """Signals one of the host's daemons, which its init then restarts. Returns the old PID on the machine."""
         ids = self.process_ids(host)
         if program not in ids:
             raise LabError(f"{program} does not run on {host}; its log: fairway lab logs {host}")
@@ -317,8 +314,10 @@ class Lab(LabNetwork):
         return ids[program]
 
     def change_build(self, host: str, build: Path | None) -> int:
-        """Lets the host's fairwayd run from another source tree (None: this one) and restarts it as a package's
-        upgrade does: SIGTERM, so that it hands over what it leads. Returns the id that the process had."""
+        """Restarts fairwayd from another source tree, or this one for None, and returns the old PID.
+
+        Like a package upgrade, it uses SIGTERM so that a leader can hand over.
+        """
         with self._changing() as record:
             self._host(host).build = _build(build)
             hosts_on.write_setup(record, self._paths, host)
@@ -378,7 +377,7 @@ class Lab(LabNetwork):
             rest = [*left, *([str(self._paths.state)] if self._paths.state.exists() else [])]
             raise LabError(f"lab {record.name!r} is down, but this could not be removed: {', '.join(rest)}")
 
-    # ---- inside ----------------------------------------------------------------------------------
+    # ---- internals -------------------------------------------------------------------------------
 
     def _form_cluster(self, progress: Progress) -> None:
         hosts = self.hosts()

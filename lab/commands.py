@@ -1,4 +1,4 @@
-"""What each verb of `fairway lab` does and prints."""
+"""Implements the subcommands of `fairway lab`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _FOLLOW_POLL_SECONDS = 0.1
 
 
 def up(arguments: argparse.Namespace) -> int:
-    """Makes the lab, saying what is done as it is done."""
+    """Creates a lab and prints the progress."""
     began = time.monotonic()
 
     def progress(text: str) -> None:
@@ -78,7 +78,7 @@ def _option(name: str) -> str:
 
 
 def ls(_: argparse.Namespace) -> int:
-    """One line a lab."""
+    """Prints one line per lab."""
     names = records.names()
     if not names:
         print("There is no lab on this machine; make one: fairway lab up")
@@ -97,7 +97,7 @@ def ls(_: argparse.Namespace) -> int:
 
 
 def status(arguments: argparse.Namespace) -> int:
-    """Hosts and clients, what runs on them, and which of them can talk to which."""
+    """Prints the hosts and clients, with their daemons and network partitions."""
     lab = Lab.open(arguments.name)
     sides = {port: bridge for bridge, ports in lab.partitions().items() for port in ports}
     print(f"{'HOST':12} {'ADDRESS':14} {'POWER':6} {'FAIRWAYD':>9} {'CONTAINERD':>11}  NETWORK")
@@ -118,7 +118,7 @@ def status(arguments: argparse.Namespace) -> int:
 
 
 def execute(arguments: argparse.Namespace) -> int:
-    """Becomes the command, on the host or client."""
+    """Replaces this process with the command, run on a host or client."""
     words: list[str] = arguments.command
     argv = words[1:] if words[:1] == ["--"] else words
     lab = Lab.open(arguments.name)
@@ -128,7 +128,7 @@ def execute(arguments: argparse.Namespace) -> int:
 
 
 def env(arguments: argparse.Namespace) -> int:
-    """Shell lines for `eval`: `fairway` then talks to the first host that is on."""
+    """Prints shell commands that point `fairway` at the first running host."""
     lab = Lab.open(arguments.name)
     for host in lab.hosts():
         if lab.is_on(host):
@@ -139,7 +139,7 @@ def env(arguments: argparse.Namespace) -> int:
 
 
 def logs(arguments: argparse.Namespace) -> int:
-    """Ends of the host's logs; with --follow until interrupted."""
+    """Prints the tails of a host's logs, and with --follow continues until interrupted."""
     lab = Lab.open(arguments.name)
     lab.address(arguments.host)  # refuses a host that is not there
     programs = ("containerd", "fairwayd") if arguments.program == "all" else (arguments.program,)
@@ -159,11 +159,11 @@ def logs(arguments: argparse.Namespace) -> int:
 
 
 def _print_new(program: str, path: Path, offset: int) -> int:
-    """Prints whole lines that came after `offset`; the new offset is returned."""
+    """Prints the complete lines after `offset` and returns the new offset."""
     try:
         with path.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
-            file.seek(0 if size < offset else offset)  # smaller: it was cut
+            file.seek(0 if size < offset else offset)  # start over if the file was truncated
             start = file.tell()
             data = file.read(1 << 20)
     except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""Programs that Debian does not have: the user's own, or conda-forge's. Nothing on the machine is installed."""
+"""Finds programs that Debian lacks on PATH or conda-forge, without installing them on the machine."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ _DOWNLOAD_TIMEOUT_SECONDS = 300
 
 
 def program(name: str, package: str = "") -> Path:
-    """From PATH, or else from its package, by default `name`, which is kept in CACHE. Raises LabError."""
+    """Returns the program from PATH, or else from its conda-forge package. Raises LabError."""
     return Path(own) if (own := shutil.which(name)) else packaged(name, package)
 
 
 def packaged(name: str, package: str = "") -> Path:
-    """conda-forge's, whatever is on PATH. Raises LabError."""
+    """Returns the program from `package` (by default `name`), downloaded to CACHE. Raises LabError."""
     package = package or name
     folder = CACHE / "conda" / package
     complete = folder / ".complete"

@@ -1,4 +1,4 @@
-"""Takes programs out of Debian packages without installing them: download, unpack, find what they need."""
+"""Extracts programs and their libraries from Debian packages without installing them."""
 
 from __future__ import annotations
 
@@ -19,10 +19,9 @@ _LIST_TIMEOUT_SECONDS = 60
 
 
 def unpacked(name: str, packages: Sequence[str], with_libraries: bool = True, suite: str = "") -> Path:
-    """A folder with the files of `packages` and (by their dependencies) of the libraries they need.
+    """Returns a folder with the files of `packages` and, optionally, the libraries they depend on.
 
-    Kept in CACHE; nothing on the machine is installed or changed. Two callers at once are fine. `suite` names
-    another release of Debian than the machine's.
+    The folder is kept in CACHE, and concurrent calls are safe. `suite` selects another Debian release.
     """
     key = hashlib.sha256(f"{sorted(packages)} {with_libraries}{suite}".encode()).hexdigest()[:12]
     folder = CACHE / "packages" / f"{name}-{key}"
@@ -61,7 +60,7 @@ def _run(argv: list[str], folder: Path) -> str:
 
 
 def _make_lists_current(packages: Sequence[str]) -> None:
-    """apt-get update, only where apt does not know a package at all."""
+    """Runs `apt-get update` if apt does not know the packages."""
     known = subprocess.run(
         ["apt-cache", "show", "--no-all-versions", *packages],
         capture_output=True,
@@ -85,13 +84,13 @@ def _fetch_lists(suite: str, folder: Path) -> list[str]:
         *(f"Dir::Etc::sourcelist={folder}/sources.list", "Dir::Etc::sourceparts=/dev/null", f"Dir::Cache={folder}"),
         *(f"Dir::State::lists={folder}/lists", "Dir::State::status=/dev/null", "APT::Sandbox::User=root"),
     )
-    options = [word for each in settings for word in ("-o", each)]
+    options = [word for setting in settings for word in ("-o", setting)]
     _run(["apt-get", "-q", *options, "update"], folder)
     return options
 
 
 def _dependencies(packages: Sequence[str], options: Sequence[str]) -> list[str]:
-    """Names of the library packages that `packages` need, directly or not."""
+    """Returns the library packages that `packages` depend on, directly or indirectly."""
     excluded = ["recommends", "suggests", "conflicts", "breaks", "replaces", "enhances"]
     listing = _run(
         ["apt-cache", *options, "depends", "--recurse", *[f"--no-{kind}" for kind in excluded], *packages], CACHE
@@ -117,7 +116,7 @@ def add_program(root: RootFilesystem, program: Path, target: str, tree: Path = P
 
 
 def _resolve(tree: Path, path: Path) -> Path:
-    """Follows links inside `tree`, where absolute ones are meant to be relative to it."""
+    """Follows symlinks, treating `tree` as the root."""
     for _ in range(10):
         if not path.is_symlink():
             return path
@@ -127,7 +126,7 @@ def _resolve(tree: Path, path: Path) -> Path:
 
 
 def library_folders(tree: Path) -> list[Path]:
-    """Where packages of Debian put libraries, of those folders that `tree` has."""
+    """Returns the Debian library folders that exist in `tree`."""
     places = [
         *tree.glob("usr/lib/*-linux-gnu*"),
         *tree.glob("lib/*-linux-gnu*"),
@@ -139,7 +138,7 @@ def library_folders(tree: Path) -> list[Path]:
 
 
 def shared_libraries(program: Path, tree: Path) -> list[Path]:
-    """Files that the dynamic linker loads for `program`, itself included; empty for a static one."""
+    """Returns the dynamic linker and the libraries it loads for `program`, or [] for a static program."""
     with program.open("rb") as file:
         names_linker = b"/ld-linux" in file.read(4096)  # the PT_INTERP segment of a dynamic program (elf(5))
     if not names_linker and ".so" not in program.name:

@@ -1,4 +1,4 @@
-"""Delays packets where the kernel has no netem: what is routed into a tun device comes out of it again, later.
+"""Delays packets through a tun device, for kernels without netem.
 
 `python -m lab.delay_line DEVICE SECONDS` makes the device in its network namespace, prints a line, and runs until it
 is killed. Only the standard library is used.

@@ -1,7 +1,7 @@
-"""What systemd does for a daemon that gives it descriptors to hold (sd_notify(3), FDSTORE): a lab host has no systemd.
+"""Emulates systemd's file descriptor store (sd_notify(3), FDSTORE) on lab hosts.
 
-As `python descriptor_store.py COUNT COMMAND...` it is the step between: it numbers what it was passed from 3 on and
-becomes the daemon (sd_listen_fds(3)). Only the standard library is used.
+Run as `python descriptor_store.py FD,... COMMAND...`, it renumbers the descriptors from 3 and executes the daemon
+(sd_listen_fds(3)). It uses only the standard library.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _MESSAGE_BYTES_MAX = 4096
 
 
 class DescriptorStore:
-    """Also the wait of its process: for a message, for the end of a child, or for a time."""
+    """Holds a daemon's descriptors, and lets init wait for messages and child exits."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -34,7 +34,7 @@ class DescriptorStore:
         signal.signal(signal.SIGCHLD, _nothing)
 
     def wait(self, seconds: float) -> None:
-        """At most so long."""
+        """Waits up to `seconds` for a message or a child's exit."""
         messages = self._socket.fileno()
         ready, _, _ = select.select([messages, self._ended], [], [], seconds)
         if self._ended in ready:
@@ -43,7 +43,7 @@ class DescriptorStore:
             self.read()
 
     def read(self) -> None:
-        """Messages that wait."""
+        """Handles all pending messages."""
         while True:
             try:
                 data, rights, _, _ = self._socket.recvmsg(_MESSAGE_BYTES_MAX, socket.CMSG_SPACE(4))
@@ -55,7 +55,7 @@ class DescriptorStore:
             self._take(dict(line.partition("=")[::2] for line in data.decode().splitlines()), list(files))
 
     def handed_over(self, command: list[str]) -> tuple[list[str], list[int], dict[str, str]]:
-        """Command, descriptors to pass and environment of a daemon that gets what is held."""
+        """Returns the command, descriptors and environment that start a daemon with the stored descriptors."""
         environment = {**os.environ, "NOTIFY_SOCKET": self._path}
         if not self._files:
             return command, [], environment
@@ -74,15 +74,15 @@ class DescriptorStore:
 
 
 def _nothing(_number: int, _frame: FrameType | None) -> None:
-    """A handler, so that the signal wakes."""
+    """Does nothing. A signal reaches the wakeup descriptor only if it has a handler."""
 
 
 def _become(files: list[int], command: list[str]) -> None:
-    beyond = _FIRST + len(files)
-    raised = [fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, beyond) for file in files]
+    first_free = _FIRST + len(files)
+    duplicates = [fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, first_free) for file in files]
     for file in files:
         os.close(file)
-    for number, file in enumerate(raised, _FIRST):
+    for number, file in enumerate(duplicates, _FIRST):
         os.dup2(file, number)
     os.environ |= {"LISTEN_FDS": str(len(files)), "LISTEN_PID": str(os.getpid())}
     os.execvp(command[0], command)  # noqa: S606 no shell is the point

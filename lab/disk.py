@@ -1,4 +1,4 @@
-"""A host's own disk, which loses unsynced writes in a power cut: a file system in the file FOLDER.img, at FOLDER."""
+"""Simulates a disk that loses unsynced writes in a power cut, by mounting FOLDER.img on FOLDER."""
 
 from __future__ import annotations
 
@@ -27,14 +27,17 @@ def make(folder: Path, size_bytes: int) -> None:
 
 
 def stop(folder: Path, commit_journal: bool) -> None:
-    """From now on nothing reaches the disk. With `commit_journal`, new names and renames survive without the content
-    of their files, as some seconds after a write; else they are lost too. Does nothing where there is no such disk."""
+    """Stops all writes to the disk, if there is one.
+
+    With `commit_journal`, new names and renames survive without their files' content, as in a crash a few seconds after
+    a write. Otherwise they are lost too.
+    """
     if _image(folder).exists() and os.path.ismount(folder):
         shut_down(folder, commit_journal)
 
 
 def shut_down(mount_point: Path, commit_journal: bool) -> None:
-    """As `stop`, for any xfs or ext4."""
+    """Stops all writes to any xfs or ext4 file system; see `stop`."""
     descriptor = os.open(mount_point, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.ioctl(descriptor, _SHUTDOWN, struct.pack("I", _COMMIT_JOURNAL if commit_journal else _DROP_JOURNAL))
@@ -43,7 +46,7 @@ def shut_down(mount_point: Path, commit_journal: bool) -> None:
 
 
 def restart(folder: Path) -> None:
-    """After `stop`: mounts what the disk has kept."""
+    """Remounts the disk after `stop`."""
     if _image(folder).exists():
         unmount(folder)
         deadline = time.monotonic() + RELEASE_SECONDS_MAX
@@ -54,7 +57,7 @@ def restart(folder: Path) -> None:
 
 
 def flush(folder: Path) -> None:
-    """Keeps what was changed from outside while the host was off."""
+    """Syncs changes that were made from outside while the host was off."""
     if _image(folder).exists():
         _run("sync", "--file-system", folder)
 

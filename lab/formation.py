@@ -23,7 +23,7 @@ _POLL_SECONDS = 0.1
 
 @dataclass(frozen=True)
 class FormedCluster:
-    """What the first host answered; the key is the only copy of the first operator's."""
+    """Holds the result of `fairway init`, including the only copy of the first operator's key."""
 
     cluster_id: str
     api_address: str
@@ -34,7 +34,7 @@ class FormedCluster:
 
 @dataclass(frozen=True)
 class Place:
-    """A host that is to be a node: its fairwayd's socket and its address on the underlay."""
+    """Describes a host that is to join the cluster."""
 
     host: str
     socket: Path
@@ -45,16 +45,16 @@ class Place:
 
     @property
     def inbound(self) -> str:
-        """At which other sites reach it; empty: they do not."""
+        """Returns the address at which other sites reach the host, or "" if they cannot."""
         return "" if self.kind == HOME else self.public_address
 
 
 def form(
     cluster: str, places: Sequence[Place], check: Callable[[], None], progress: Callable[[str], None]
 ) -> FormedCluster:
-    """Makes the cluster on the first and has the others join; returns when all are ready.
+    """Initialises the cluster on one host, joins the others and waits until all are ready.
 
-    `check` raises LabError where a host has ended; `progress` takes a sentence after each step.
+    `check` raises LabError if a host has died. `progress` receives a message after each step.
     """
     first, *others = sorted(places, key=lambda place: place.kind == HOME)
     one_site = all(place.zone == first.zone for place in others)
@@ -83,9 +83,9 @@ def form(
 
 
 def wait_for_daemon(socket: Path, host: str, check: Callable[[], None]) -> control_pb2.LocalStatusReply:
-    """Waits until the host's fairwayd answers on its socket; `check` raises where there is no point."""
+    """Waits until the host's fairwayd responds. `check` may raise to give up early."""
     deadline = time.monotonic() + DAEMON_TIMEOUT_SECONDS
-    words = "its socket does not exist"
+    last_error = "its socket does not exist"
     while time.monotonic() < deadline:
         check()
         if socket.exists():
@@ -93,9 +93,9 @@ def wait_for_daemon(socket: Path, host: str, check: Callable[[], None]) -> contr
                 with grpc.insecure_channel(f"unix:{socket}") as channel:
                     return control_pb2_grpc.LocalStub(channel).Status(control_pb2.LocalStatusRequest(), timeout=2.0)
             except grpc.RpcError as error:
-                words = _words(error)
+                last_error = _words(error)
         time.sleep(_POLL_SECONDS)
-    raise LabError(f"fairwayd on {host} did not answer within {DAEMON_TIMEOUT_SECONDS:.0f} s: {words}")
+    raise LabError(f"fairwayd on {host} did not answer within {DAEMON_TIMEOUT_SECONDS:.0f} s: {last_error}")
 
 
 def initialise(
@@ -107,8 +107,10 @@ def initialise(
     zone: str = "",
     public_address: str = "",
 ) -> tuple[FormedCluster, str, str]:
-    """`fairway init` on the first host; also the tokens for voters and for workers. Without `network`, the underlay
-    is trusted."""
+    """Initialises a cluster, and returns it with the voter and worker tokens.
+
+    Without `network`, the underlay is trusted.
+    """
     request = control_pb2.InitialiseRequest(
         cluster_name=cluster,
         node_name=host,
@@ -135,7 +137,7 @@ def initialise(
 def join(
     socket: Path, host: str, address: str, first_address: str, token: str, zone: str = "", public_address: str = ""
 ) -> None:
-    """`fairway join` on another host. One that is refused for want of a majority is tried again."""
+    """Joins a host to the cluster, retrying while it is unavailable, as without a quorum."""
     request = control_pb2.JoinClusterRequest(
         address=first_address,
         token=token,
@@ -157,25 +159,25 @@ def join(
 
 
 def wait_until_ready(socket: Path, host_count: int, timeout_seconds: float = READY_TIMEOUT_SECONDS) -> None:
-    """Waits until the cluster calls `host_count` nodes ready; LabError says what it said last."""
+    """Waits until `host_count` nodes are ready. Raises LabError with their last states on timeout."""
     deadline = time.monotonic() + timeout_seconds
-    words = "nothing was heard"
+    last_status = "nothing was heard"
     with grpc.insecure_channel(f"unix:{socket}") as channel:
         while time.monotonic() < deadline:
             try:
                 reply = control_pb2_grpc.ControlStub(channel).ListNodes(control_pb2.ListNodesRequest(), timeout=2.0)
             except grpc.RpcError as error:
-                words = _words(error)
+                last_status = _words(error)
             else:
                 nodes = [view.node for view in reply.nodes]
                 if sum(node.state == objects_pb2.NODE_STATE_READY for node in nodes) >= host_count:
                     return
-                words = ", ".join(
+                last_status = ", ".join(
                     f"{node.meta.name}: {objects_pb2.NodeState.Name(node.state)} {node.state_message}".strip()
                     for node in nodes
                 )
             time.sleep(_POLL_SECONDS)
-    raise LabError(f"{host_count} hosts were not ready within {timeout_seconds:.0f} s; the cluster says: {words}")
+    raise LabError(f"{host_count} hosts were not ready within {timeout_seconds:.0f} s; the cluster says: {last_status}")
 
 
 def _labels(zone: str) -> dict[str, str]:
@@ -183,7 +185,7 @@ def _labels(zone: str) -> dict[str, str]:
 
 
 def _words(error: grpc.RpcError) -> str:
-    # What a call raises is also a grpc.Call, which the stubs cannot say.
+    # The error is also a grpc.Call, which the type stubs do not express.
     details = getattr(error, "details", None)
     return (details() if callable(details) else "") or str(error)
 

@@ -1,4 +1,4 @@
-"""One host of a lab: its folders and configuration, its start, its power cut."""
+"""Configures a lab host and powers it on and off."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ FAIRWAYD_CONFIG = "/etc/fairway/fairwayd.toml"
 FAIRWAYD_SOCKET = "/run/fairway/fairwayd.sock"
 CONTAINERD_CONFIG = "/etc/fairway/containerd.toml"
 _LAUNCH_TIMEOUT_SECONDS = 30
-STOPPED = "/run/fairwayd.stopped"  # while this is on a host without Fairway, the one installed there is not started
+STOPPED = "/run/fairwayd.stopped"  # while this file exists, a bare host does not start its installed fairwayd
 
 _DISABLED_PLUGINS = (
     "io.containerd.grpc.v1.cri",
@@ -37,7 +37,7 @@ _DISABLED_PLUGINS = (
 
 
 def program_folder() -> Path:
-    """Where `fairway` and `fairwayd` of this installation are."""
+    """Returns the folder with this installation's `fairway` and `fairwayd`."""
     return Path(sys.executable).parent
 
 
@@ -104,16 +104,16 @@ def power_on(record: LabRecord, paths: LabPaths, host: str) -> ProcessMark:
 
 
 def write_setup(record: LabRecord, paths: LabPaths, host: str) -> Path:
-    """The file that the host's first process reads at its start, and its daemons' commands again at each of theirs."""
+    """Writes the setup file, which the host's init reads at boot and before starting each daemon."""
     setup_file = paths.host_state(host) / SETUP_FILE
-    fresh = setup_file.with_suffix(".new")
-    fresh.write_text(_setup(record, paths, host).to_json())
-    fresh.replace(setup_file)
+    temporary = setup_file.with_suffix(".new")
+    temporary.write_text(_setup(record, paths, host).to_json())
+    temporary.replace(setup_file)
     return setup_file
 
 
 def check_build(folder: Path) -> None:
-    """LabError where `folder` is no source tree of Fairway."""
+    """Raises LabError if `folder` is not a Fairway source tree."""
     if not (folder / "daemon/main.py").is_file():
         raise LabError(f"{folder} is no source tree of Fairway (it has no daemon/main.py): give the folder of one")
 
@@ -161,22 +161,22 @@ def _setup(record: LabRecord, paths: LabPaths, host: str) -> HostSetup:
 def _daemon_command(record: LabRecord, host: str) -> list[str]:
     if record.daemon_command:
         return record.daemon_command
-    if record.bare:  # as the unit of install.sh has it, once it is there
+    if record.bare:  # mimics the unit that install.sh creates
         installed = f"sh /opt/fairway/start.sh --config {FAIRWAYD_CONFIG}"
         return ["sh", "-c", f"test ! -e {STOPPED} && exec {installed}"]
-    if build := record.hosts[host].build:  # before what is installed; -P: before the working folder, too
+    if build := record.hosts[host].build:  # PYTHONPATH overrides the installation, and -P skips the working folder
         python = f"{PROGRAMS}/python" if record.tree else sys.executable
         return ["env", f"PYTHONPATH={build}", python, "-P", "-m", "daemon.main", "--config", FAIRWAYD_CONFIG]
     return ["sh", str(SOURCE / "packaging/start.sh"), "--config", FAIRWAYD_CONFIG]
 
 
 def _programs(record: LabRecord) -> str:
-    """Where a host has the programs of this source tree."""
+    """Returns the folder in which a host finds this source tree's programs."""
     return PROGRAMS if record.tree else str(program_folder())
 
 
 def _environment(record: LabRecord) -> dict[str, str]:
-    """A service's environment, not that of the person who typed the command."""
+    """Returns a clean service environment that inherits only the locale."""
     kept = {name: os.environ[name] for name in ("LANG", "LC_ALL") if name in os.environ}
     path = f"{LAB_PROGRAMS}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     if not record.bare:
@@ -185,7 +185,7 @@ def _environment(record: LabRecord) -> dict[str, str]:
 
 
 def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
-    """A power cut: everything on the host ends at once; what was in memory, /run included, is lost."""
+    """Cuts the power: all the host's processes die at once, and its memory, including /run, is lost."""
     entry = record.hosts[host]
     if entry.init is not None:
         entry.power_cuts += 1
@@ -201,23 +201,25 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
 
 
 def end_processes(init: ProcessMark, then: Callable[[], None] = lambda: None) -> None:
-    """The kernel outlives a host's power cut, and with it the freeze of a volume that was being copied. `then` runs
-    before the host's volumes are unmounted, which would sync them."""
-    found = []
+    """Kills the host's processes and thaws its volumes, since a freeze would survive in the shared kernel.
+
+    `then` runs before the volumes are unmounted, which would sync them.
+    """
+    volumes = []
     with contextlib.suppress(OSError):
         for path in Path(f"/proc/{init.pid}/root/run/fairway-volumes").iterdir() if alive(init) else ():
             with contextlib.suppress(OSError):
-                found.append(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
+                volumes.append(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
     try:
-        kill_and_wait(init, thaw=found)
+        kill_and_wait(init, thaw=volumes)
         then()
     finally:
-        for each in found:
-            os.close(each)
+        for descriptor in volumes:
+            os.close(descriptor)
 
 
 def process_ids(paths: LabPaths, host: str, entry: HostRecord) -> dict[str, int]:
-    """Daemon name -> its process id on the machine, of those that run now."""
+    """Maps the host's running daemons to their PIDs on the machine."""
     if entry.init is None or not alive(entry.init):
         return {}
     try:
@@ -229,7 +231,7 @@ def process_ids(paths: LabPaths, host: str, entry: HostRecord) -> dict[str, int]
 
 
 def enter(record: LabRecord, host: str, argv: list[str], environment: dict[str, str] | None = None) -> list[str]:
-    """The command line that runs `argv` on the host, in all its namespaces, from its root folder."""
+    """Returns a command that runs `argv` in the host's namespaces, from its root folder."""
     entry = record.hosts[host]
     if entry.init is None or not alive(entry.init):
         raise LabError(f"host {host} is powered off; start it: fairway lab start {host}")
@@ -245,7 +247,7 @@ def enter(record: LabRecord, host: str, argv: list[str], environment: dict[str, 
 
 
 def tail(path: Path, lines: int) -> str:
-    """The last lines of a file of any size; empty where there is none."""
+    """Returns the last lines of a file of any size, or "" if it cannot be read."""
     with contextlib.suppress(OSError), path.open("rb") as file:
         file.seek(0, os.SEEK_END)
         file.seek(max(0, file.tell() - lines * 500))

@@ -1,11 +1,12 @@
-"""The first process of a lab host: sets its namespaces up, starts its daemons, and starts them again.
+"""Acts as a lab host's init: sets up its namespaces and keeps its daemons running.
 
-`python -m lab.host_init SETUP.json` leaves a process that is PID 1 of new PID, mount, UTS, IPC and network
-namespaces, prints its id on the machine once the host's folders and name stand, and ends. The new process
-waits for a line on its standard input (the network is wired meanwhile), then starts the daemons one after
-another and, as systemd would with Restart=always, each again when it ends. To the host SIGKILL of this process
-is a power cut: the kernel ends every process of the namespace at once. Only the standard library is used: this
-process stays small.
+`python -m lab.host_init SETUP.json` forks PID 1 of new PID, mount, UTS, IPC and network namespaces. Once the mounts and
+host name are set up, it prints that process's PID on the machine and exits. The new init waits for a line on standard
+input, which signals that the network is connected. It then starts the daemons in order and restarts them like systemd's
+Restart=always.
+
+Killing it simulates a power cut, since the kernel kills the whole namespace. It uses only the standard library, to stay
+small.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from lab import cgroups, system_calls, systemd_boot
 from lab.descriptor_store import DescriptorStore
 from lab.layout import SWITCH_ADDRESS
 
-# Of control groups v2 beside v1: nobody in a lab uses them, and crun runs nothing where it sees any.
+# The v2 controllers of a hybrid cgroup setup. Labs do not use them, and crun refuses to run if it sees any.
 _LEFT_CONTROLLERS = Path("/sys/fs/cgroup/unified/cgroup.controllers")
 RESTART_SECONDS_MIN = 0.1
 RESTART_SECONDS_MAX = 5.0
@@ -47,19 +48,19 @@ _EMPTIED = ("/boot", "/var/lib/apt/lists")  # the machine's own updates are not 
 
 @dataclass(frozen=True)
 class DaemonSetup:
-    """One program that the host keeps running."""
+    """Describes a program that the host keeps running."""
 
     name: str
     command: list[str]
     log: str  # on the host
     ready_path: str = ""  # the next daemon starts when this exists; empty: at once
-    stores: bool = False  # its descriptors are held while it is away
-    oom_score_adj: int = 0  # as its unit has it; where the machine's kernel lets the lab say so
+    stores: bool = False  # whether init holds its descriptors across restarts
+    oom_score_adj: int = 0  # as in its systemd unit; applied if the kernel permits
 
 
 @dataclass(frozen=True)
 class HostSetup:
-    """What the new process needs to know; kept as JSON."""
+    """Holds the configuration of a host's init, stored as JSON."""
 
     hostname: str
     cgroup_parent: str
@@ -69,7 +70,7 @@ class HostSetup:
     tree: str = ""  # folder on the machine with the host's system; empty: the machine's own
     commands: list[list[str]] = field(default_factory=list)  # run at each start of the host, before its daemons
     on_reboot: list[str] = field(default_factory=list)  # run on the machine when the host asks for a reboot
-    systemd: bool = False  # of the tree takes over, and starts its units in place of `daemons`
+    systemd: bool = False  # boot the tree's systemd instead of running `daemons`
 
     def to_json(self) -> str:
         return json.dumps(dataclasses.asdict(self), indent=2)
@@ -99,14 +100,14 @@ def main() -> None:
     reboot = _await_reboot(setup.on_reboot)
     cgroups.join(setup.cgroup_parent, os.getpid())
     system_calls.unshare(_NEW)
-    standing, stands = os.pipe()
+    ready_reader, ready_writer = os.pipe()
     child = os.fork()
     if child:
-        os.close(stands)
-        if os.read(standing, 1):  # nothing where it has failed: its log says why
+        os.close(ready_writer)
+        if os.read(ready_reader, 1):  # EOF means that the child failed; its log says why
             print(child, flush=True)
         os._exit(0)
-    os.close(standing)
+    os.close(ready_reader)
     os.setsid()
     with contextlib.suppress(BrokenPipeError):
         # From here on errors are read in the host's own log.
@@ -115,18 +116,20 @@ def main() -> None:
     if not setup.systemd:
         _offer_reboot(reboot)
     socket.sethostname(setup.hostname)
-    os.write(stands, b".")
-    os.close(stands)
+    os.write(ready_writer, b".")
+    os.close(ready_writer)
     if not sys.stdin.readline():
-        return  # whoever started us has gone: so do we, and with us the namespaces
+        return  # the launcher is gone; exiting removes the namespaces
     if setup.systemd:
         systemd_boot.boot(setup.cgroup_parent)
     _serve(setup)
 
 
 def _await_reboot(command: list[str]) -> int:
-    """Leaves a shell outside the host, which runs `command` when a line is written to the descriptor that is returned.
-    Else it ends with the host."""
+    """Starts a shell outside the host that runs `command` when a line is written to the returned descriptor.
+
+    The shell otherwise exits with the host.
+    """
     reading, writing = os.pipe()
     streams = [(os.POSIX_SPAWN_DUP2, reading, 0), (os.POSIX_SPAWN_DUP2, 2, 1)]
     argv = ["sh", "-c", 'read -r _ && exec "$@"', "sh", *command]
@@ -136,7 +139,7 @@ def _await_reboot(command: list[str]) -> int:
 
 
 def _offer_reboot(descriptor: int) -> None:
-    """`reboot` on the host restarts the host alone."""
+    """Installs a `reboot` command that restarts only this host."""
     program = Path(LAB_PROGRAMS, "reboot")
     program.parent.mkdir()
     program.write_text("#!/bin/sh\nkill -USR1 1\n")
@@ -152,9 +155,9 @@ def _log_to(path: Path) -> None:
 
 
 def _mount_all(setup: HostSetup) -> None:
-    """A private view: own /proc, empty /run, the host's folders, and layers over what daemons write."""
+    """Mounts a private /proc, an empty /run, the host's folders and overlays for the daemons' writes."""
     system_calls.mount("none", "/", flags=system_calls.MOUNT_RECURSIVE | system_calls.MOUNT_PRIVATE)
-    # Opened before anything is laid over them.
+    # Open these before other mounts hide them.
     sources = {path: os.open(folder, os.O_PATH | os.O_DIRECTORY) for path, folder in setup.binds.items()}
     process_folder = os.open(Path(setup.process_file).parent, os.O_PATH | os.O_DIRECTORY)
     root = _mount_tree(setup) if setup.tree else ""
@@ -185,7 +188,7 @@ def _mount_all(setup: HostSetup) -> None:
 
 
 def _mount_layers() -> None:
-    """Over the machine's own folders: what is written there ends with the host."""
+    """Overlays the machine's folders, so that writes to them vanish with the host."""
     for number, lower in enumerate(_OVERLAID):
         layers = Path(f"/run/.layers/{number}")
         for folder in ("upper", "work"):
@@ -197,7 +200,7 @@ def _mount_layers() -> None:
 
 
 def _mount_tree(setup: HostSetup) -> str:
-    """The host's own system, over which it writes to its disk; where it is mounted."""
+    """Mounts the host's Debian tree with a writable overlay on disk, and returns the mount point."""
     disk = Path(setup.process_file).with_name("disk")
     for folder in ("root", "upper", "work"):
         (disk / folder).mkdir(parents=True, exist_ok=True)
@@ -241,7 +244,7 @@ def _serve(setup: HostSetup) -> None:
 
 
 def _take_command(daemon: _Daemon, setup_file: Path) -> None:
-    """The command as the file has it now: the lab may want the daemon to run from another source tree."""
+    """Reloads the daemon's setup, since the lab may have switched it to another source tree."""
     with contextlib.suppress(OSError, ValueError, KeyError):
         for setup in HostSetup.from_json(setup_file.read_text()).daemons:
             if setup.name == daemon.setup.name:
@@ -249,7 +252,7 @@ def _take_command(daemon: _Daemon, setup_file: Path) -> None:
 
 
 def _start(daemon: _Daemon, store: DescriptorStore) -> None:
-    store.read()  # what the last one left
+    store.read()  # messages from the previous run
     command = daemon.setup.command
     files: list[int] = []
     environment: dict[str, str] | None = None
@@ -277,7 +280,7 @@ def _start(daemon: _Daemon, store: DescriptorStore) -> None:
 
 
 def _ended(daemon: _Daemon) -> None:
-    """Plans the next start: quick after a steady run, later and later after quick ends."""
+    """Schedules a restart, backing off after repeated early exits."""
     daemon.process = None
     now = time.monotonic()
     if now - daemon.started > STEADY_SECONDS:
@@ -287,7 +290,7 @@ def _ended(daemon: _Daemon) -> None:
 
 
 def _reap(daemons: list[_Daemon]) -> None:
-    """Collects every child that has ended: daemons, and orphans of theirs (shims are such)."""
+    """Reaps all exited children, including orphans such as shims."""
     while True:
         try:
             pid, status = os.waitpid(-1, os.WNOHANG)
@@ -312,15 +315,15 @@ def _wait_ready(daemon: _Daemon, all_daemons: list[_Daemon], store: DescriptorSt
 
 
 def _note(process_file: Path, daemons: list[_Daemon]) -> None:
-    """Writes which daemon is which process (ids inside the namespace)."""
+    """Records the daemons' PIDs within the namespace."""
     ids = {daemon.setup.name: daemon.process.pid for daemon in daemons if daemon.process is not None}
-    fresh = process_file.with_suffix(".new")
-    fresh.write_text(json.dumps(ids))
-    fresh.replace(process_file)
+    temporary = process_file.with_suffix(".new")
+    temporary.write_text(json.dumps(ids))
+    temporary.replace(process_file)
 
 
 def _bound_log(path: Path) -> None:
-    """Keeps the log and one older copy, each of at most LOG_BYTES_MAX and what 10 s add."""
+    """Rotates a log that exceeds LOG_BYTES_MAX, keeping one older copy."""
     with contextlib.suppress(OSError):
         if path.stat().st_size > LOG_BYTES_MAX:
             shutil.copyfile(path, path.with_suffix(".log.1"))

@@ -1,4 +1,4 @@
-"""The images that demo, tests and benchmarks use, built from Debian packages: nothing is pulled.
+"""Builds the images for the demo, tests and benchmarks from Debian packages, without a registry.
 
 `python -m lab.images [NAME...]` builds them and prints the archives' paths. They are kept in CACHE/images
 under a name that changes with what they are made of.
@@ -48,14 +48,14 @@ _SHOP_MODULES = [
 
 @dataclass(frozen=True)
 class ImageRecipe:
-    """How an image is made; `root` is called only when it is not in the cache."""
+    """Describes how to build an image. `root` is called only on a cache miss."""
 
     settings: ImageSettings
     root: Callable[[], RootFilesystem]
 
 
 def base_root() -> RootFilesystem:
-    """Busybox, and the files that programs expect to exist."""
+    """Returns a root file system with BusyBox and the files that programs expect."""
     busybox = Path(shutil.which("busybox") or "/bin/busybox")
     if not busybox.exists():
         raise LabError("busybox is missing: apt-get install busybox-static")
@@ -111,7 +111,7 @@ def _shop_root() -> RootFilesystem:
 
 
 def _add_python(root: RootFilesystem, modules: list[str]) -> None:
-    """Debian's Python, with those parts of its library that `modules` load, compiled."""
+    """Adds Debian's Python and, precompiled, the parts of its library that `modules` load."""
     if not _PYTHON.exists():
         raise LabError(f"{_PYTHON} is missing: apt-get install python3")
     debian_packages.add_program(root, _PYTHON, f"usr/bin/{_PYTHON.name}")
@@ -136,7 +136,7 @@ def _add_python(root: RootFilesystem, modules: list[str]) -> None:
 
 
 def _loaded_files(modules: list[str]) -> list[Path]:
-    """Files of Python's library that a fresh interpreter holds after importing `modules`, and encodings."""
+    """Returns the standard library files needed to import `modules`, plus all encodings."""
     program = (
         "import sys, json, importlib\n"
         f"for name in {modules!r}: importlib.import_module(name)\n"
@@ -184,7 +184,7 @@ RECIPES = {
 
 
 def build(name: str) -> Path:
-    """Path of the image's archive, made now where it is not in the cache. Two callers at once are fine."""
+    """Returns the path of the image's archive, building it unless cached. Concurrent calls are safe."""
     if name not in RECIPES:
         raise LabError(f"there is no recipe for image {name!r}; there are: {', '.join(RECIPES)}")
     recipe = RECIPES[name]
@@ -199,14 +199,14 @@ def build(name: str) -> Path:
             content = archive(recipe.settings, recipe.root())
             for old in folder.glob(f"{name}-????????????.tar"):
                 old.unlink()
-            fresh = path.with_suffix(".new")
-            fresh.write_bytes(content)
-            fresh.replace(path)
+            temporary = path.with_suffix(".new")
+            temporary.write_bytes(content)
+            temporary.replace(path)
     return path
 
 
 def _key(recipe: ImageRecipe) -> str:
-    """Changes when the recipe, the programs of this file or the machine's Debian release change."""
+    """Returns a cache key that covers the recipe, the code that builds it and the Debian release."""
     hashed = hashlib.sha256(repr(recipe.settings).encode())
     for source in (Path(__file__), _WEB_SERVER, Path(debian_packages.__file__), Path("/etc/debian_version")):
         hashed.update(source.read_bytes() if source.exists() else b"")

@@ -1,4 +1,4 @@
-"""The network between the sites of a lab: a router for each site, wired to the switch, which is their internet.
+"""Connects a lab's sites through one router each, with the switch acting as the internet.
 
 A router is a network namespace with the site's LAN as a bridge, so hosts are plugged into it as into the switch. A
 packet is delayed once, by half the round trip, when it leaves its site.
@@ -19,18 +19,19 @@ _UPLINK = "wan"  # in a router
 _TRANSIT_FIRST = 100  # uplinks have the blocks from this one on
 _DELAY_DEVICE, _DELAY_TABLE = "delay", 100
 _DELAY_QUEUE_PACKETS = 10000
-# A packet comes back from the delay line by another device than its sender is behind.
+# rp_filter is off because delayed packets arrive on the tun device instead of their sender's link.
 _ROUTING = "cd /proc/sys/net/ipv4; echo 1 > ip_forward; echo 0 | tee conf/*/rp_filter conf/*/send_redirects"
 
 
 def link_name(site: SiteRecord) -> str:
-    """The internet's end of the site's uplink."""
+    """Returns the name of the site's uplink on the switch."""
     return f"site.{site.number}"  # no host or client can have this name
 
 
 def wire(core: ProcessMark, site: SiteRecord) -> None:
     """Makes a router of the site's empty namespace, and plugs it into `core`."""
-    link, block = link_name(site), f"{public_prefix(site.number)}.0/24"
+    link = link_name(site)
+    block = f"{public_prefix(site.number)}.0/24"
     transit = public_prefix(site.number) if site.kind == HOME else public_prefix(_TRANSIT_FIRST + site.number)
     switch.configure(
         core,
@@ -87,7 +88,7 @@ def _translation(site: SiteRecord) -> str:
 
 
 def delay(core: ProcessMark, sites: list[SiteRecord], round_trip_ms: int) -> ProcessMark | None:
-    """Delays what leaves these sites. Returns the process that does so, where the kernel has no netem."""
+    """Delays packets that leave these sites. Returns the delay process if the kernel lacks netem."""
     netem = f"tc qdisc add dev {_UPLINK} root netem delay {round_trip_ms * 500}us limit {_DELAY_QUEUE_PACKETS}".split()
     try:
         switch.output(sites[0].router, netem)
@@ -114,7 +115,7 @@ def _start_delay_line(core: ProcessMark, sites: list[SiteRecord], seconds: float
 
 
 def set_cut(core: ProcessMark, site: SiteRecord, cut: bool) -> None:
-    """While a site is cut off, its uplink stays up and drops everything."""
+    """Cuts or restores a site's uplink. A cut link stays up but drops all packets."""
     link = link_name(site)
     rules = f"""
         chain leaving {{ type filter hook prerouting priority raw; iifname "{link}" drop; }}
@@ -124,8 +125,8 @@ def set_cut(core: ProcessMark, site: SiteRecord, cut: bool) -> None:
 
 
 def set_mtu(core: ProcessMark, site: SiteRecord, mtu_bytes: int, silent: bool) -> None:
-    """`silent`: neither end of the uplink tells senders that a packet was too large."""
-    # Such a message quotes the packet. Byte 26 is the third of its destination: on the internet, a site's number.
+    """Sets the uplink's MTU. With `silent`, neither end tells senders that a packet was too large."""
+    # The ICMP error quotes the packet. Byte 26 is its destination's third octet, which is the site's number.
     for holder, device, about in ((core, link_name(site), f"@th,208,8 {site.number}"), (site.router, _UPLINK, "")):
         rules = f"""chain sent {{
             type filter hook output priority raw

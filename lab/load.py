@@ -1,11 +1,10 @@
-"""A steady load: so many HTTP requests a second, sent on time whether or not earlier ones were answered.
+"""Sends HTTP requests at a fixed rate, whether or not earlier ones were answered.
 
-What this process sleeps through, since it gets no processor, is no wait for answers: they may lie there unread. Nor are
-the requests of that time sent afterwards in one go: a server's queue would have no room for them.
+Time during which this process is starved of CPU does not count towards timeouts, since responses may be waiting unread.
+Requests missed in that time are not sent in a burst, which would overflow the server's queue.
 
-`python -m lab.load URL --rate 100 --seconds 30 --json` prints one JSON object when it ends, which it does by
-itself, or at SIGINT or SIGTERM with what it has until then. Run it in a lab's client:
-`fairway lab exec client -- .venv/bin/python -m lab.load ...`.
+`python -m lab.load URL --rate 100 --seconds 30 --json` prints one JSON object when it finishes or receives SIGINT or
+SIGTERM. Run it in a lab's client: `fairway lab exec client -- .venv/bin/python -m lab.load ...`.
 """
 
 from __future__ import annotations
@@ -27,7 +26,8 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 T = TypeVar("T")
-# Yields a socket and what it waits for. An event loop takes several times the CPU, from the hosts that are measured.
+# Yields a socket and the event to wait for. A full event loop would take several times as much CPU away from the hosts
+# under test.
 Steps = Generator[tuple[socket.socket, int], None, T]
 
 IN_FLIGHT_MAX = 2000
@@ -36,13 +36,13 @@ ANSWERS_KEPT_MAX = 200
 RESPONSE_BYTES_MAX = 1 << 20
 _RECEIVE_BYTES = 65536
 _TICK_SECONDS = 0.02
-_LATE_SECONDS_MAX = 0.05  # by what is longer this process has slept
-_OVERTIME_SECONDS_MAX = 1.0  # for requests that were not sent on time by that
+_LATE_SECONDS_MAX = 0.05  # any delay beyond this counts as CPU starvation
+_OVERTIME_SECONDS_MAX = 1.0  # extra time for sending requests that starvation delayed
 
 
 @dataclass(frozen=True)
 class LoadPlan:
-    """What to send; a request that has no full answer within timeout_seconds, while this ran, has failed."""
+    """Describes the load. A request fails after `timeout_seconds`, not counting CPU starvation."""
 
     host: str
     port: int
@@ -50,7 +50,7 @@ class LoadPlan:
     rate_per_second: float
     seconds: float
     timeout_seconds: float = 2.0
-    keep_alive: bool = False  # connections are used again; else each request has its own
+    keep_alive: bool = False  # reuse connections instead of opening one per request
 
 
 @dataclass(frozen=True)
@@ -61,7 +61,7 @@ class Failure:
 
 @dataclass
 class LoadResult:
-    """What came of it. An outage lasts from the first failed request to the next that was answered."""
+    """Holds a run's results. An outage lasts from a failed request to the next successful one."""
 
     sent: int = 0
     ok: int = 0
@@ -70,18 +70,18 @@ class LoadResult:
     failures: list[Failure] = field(default_factory=list)  # the first FAILURES_KEPT_MAX
     answers: dict[str, int] = field(default_factory=dict)  # body's first 200 characters -> count
     longest_outage_seconds: float = 0.0
-    longest_silence_seconds: float = 0.0  # without an answer, from the start to the end
+    longest_silence_seconds: float = 0.0  # the longest gap without a successful response
     failing_span_seconds: float = 0.0  # from the first failed request to the last, whatever was in between
     latency_ms_p50: float = 0.0
     latency_ms_p99: float = 0.0
     latency_ms_max: float = 0.0
     started_unix_seconds: float = 0.0
     seconds: float = 0.0
-    slept_seconds: float = 0.0  # of them without a processor
+    slept_seconds: float = 0.0  # time that the generator was starved of CPU
 
 
 class RequestFailed(Exception):
-    """The reason is the message, in few words, for it is counted by."""
+    """Raised for a failed request. The message is short because failures are grouped by it."""
 
 
 class _Tally:
@@ -128,20 +128,25 @@ class _Tally:
 
 
 def longest_outage(outcomes: list[tuple[float, bool]]) -> float:
-    """Longest time from a failed request to the next good one sent, of (time sent, good); to the last
-    failed one where none follows."""
-    longest, began, last = 0.0, math.nan, 0.0
+    """Returns the longest time from a failed request to the next successful one.
+
+    `outcomes` has (time sent, success) pairs. An outage without recovery ends at the last request.
+    """
+    longest = 0.0
+    began = math.nan
+    last = 0.0
     for sent_at, good in sorted(outcomes):
         last = sent_at
         if not good and math.isnan(began):
             began = sent_at
         elif good and not math.isnan(began):
-            longest, began = max(longest, sent_at - began), math.nan
+            longest = max(longest, sent_at - began)
+            began = math.nan
     return longest if math.isnan(began) else max(longest, last - began)
 
 
 def percentile(ordered: list[float], share: float) -> float:
-    """The value that `share` of a sorted, non-empty list does not exceed (nearest rank)."""
+    """Returns the nearest-rank percentile of a sorted, non-empty list. `share` is between 0 and 1."""
     return ordered[max(0, math.ceil(share * len(ordered)) - 1)]
 
 
@@ -149,10 +154,10 @@ class _Client:
     """Sends requests of a plan, over new connections or over idle ones that it keeps."""
 
     def __init__(self, plan: LoadPlan) -> None:
-        """Raises OSError where the plan's host has no address."""
+        """Resolves the plan's host. Raises OSError if that fails."""
         self._plan = plan
         found = socket.getaddrinfo(plan.host, plan.port, type=socket.SOCK_STREAM)
-        family, _, _, _, address = min(found, key=lambda each: each[0] != socket.AF_INET)
+        family, _, _, _, address = min(found, key=lambda info: info[0] != socket.AF_INET)
         self._family, self._address = family, address
         self._idle: list[socket.socket] = []
         connection = "keep-alive" if plan.keep_alive else "close"
@@ -162,9 +167,10 @@ class _Client:
         ).encode()
 
     def fetch(self) -> Steps[bytes]:
-        """The body of one answer with status 200; raises RequestFailed."""
+        """Sends a request and returns the body. Raises RequestFailed unless the status is 200."""
         link = self._idle.pop(0) if self._idle else None
-        doing, reusable = "connect: ", False
+        error_prefix = "connect: "
+        reusable = False
         try:
             if link is None:
                 link = socket.socket(self._family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -176,10 +182,10 @@ class _Client:
                     unsent = unsent[link.send(unsent) :]  # also tells why a connection was not made
                 except BlockingIOError:
                     yield link, selectors.EVENT_WRITE
-            doing = ""
+            error_prefix = ""
             status, body, reusable = yield from _read_answer(link)
         except OSError as error:
-            raise RequestFailed(doing + (error.strerror or str(error)).lower()) from error
+            raise RequestFailed(error_prefix + (error.strerror or str(error)).lower()) from error
         finally:
             if link is not None and reusable and self._plan.keep_alive:
                 self._idle.append(link)
@@ -195,30 +201,30 @@ class _Client:
 
 
 def _read_answer(link: socket.socket) -> Steps[tuple[int, bytes, bool]]:
-    """Status, body, and whether the connection can serve another request (RFC 9112)."""
+    """Returns the status, the body and whether the connection can be reused (RFC 9112)."""
     data = b""
     while b"\r\n\r\n" not in data:
         data += yield from _receive(link, len(data), "connection closed before an answer")
     head, _, body = data.partition(b"\r\n\r\n")
     lines = head.decode("latin-1").split("\r\n")
-    words = lines[0].split()
-    if len(words) < 2 or not words[0].startswith("HTTP/1.") or not words[1].isdecimal():
+    status_line = lines[0].split()
+    if len(status_line) < 2 or not status_line[0].startswith("HTTP/1.") or not status_line[1].isdecimal():
         raise RequestFailed("not an HTTP answer")
     headers = {key.strip().lower(): value.strip() for key, _, value in (line.partition(":") for line in lines[1:])}
     if "content-length" not in headers:
         while chunk := (yield from _receive(link, len(body))):
             body += chunk
-        return int(words[1]), body, False
+        return int(status_line[1]), body, False
     if not headers["content-length"].isdecimal():
         raise RequestFailed("not an HTTP answer")
     while len(body) < int(headers["content-length"]):
         body += yield from _receive(link, len(body), "connection closed within an answer")
-    keeps = words[0] == "HTTP/1.1" and headers.get("connection", "").lower() != "close"
-    return int(words[1]), body, keeps
+    reusable = status_line[0] == "HTTP/1.1" and headers.get("connection", "").lower() != "close"
+    return int(status_line[1]), body, reusable
 
 
 def _receive(link: socket.socket, so_far_bytes: int, closed: str = "") -> Steps[bytes]:
-    """`closed`: the reason of the failure, where the end of the connection is one."""
+    """Reads more data. If `closed` is given, EOF raises RequestFailed with that message."""
     if so_far_bytes > RESPONSE_BYTES_MAX:
         raise RequestFailed("answer too long")
     yield link, selectors.EVENT_READ
@@ -237,7 +243,7 @@ class _Request:
 
 
 class _InFlight:
-    """Takes requests from step to step. Ends those that have waited for too long, in time in which this process ran."""
+    """Advances pending requests and times them out, not counting CPU starvation."""
 
     def __init__(self, tally: _Tally, timeout_seconds: float) -> None:
         self._tally = tally
@@ -254,7 +260,7 @@ class _InFlight:
         self._step(_Request(steps, time.time(), time.monotonic(), self._ran_seconds + self._timeout_seconds))
 
     def wait(self, seconds_max: float) -> None:
-        """Until a request has got on, and no longer than a tick."""
+        """Waits at most one tick for socket events, then advances or expires requests."""
         for key, _ in self._selector.select(min(seconds_max, _TICK_SECONDS)):
             self._selector.unregister(key.fd)
             self._step(key.data)
@@ -263,7 +269,9 @@ class _InFlight:
         slept = max(passed - _TICK_SECONDS - _LATE_SECONDS_MAX, 0.0)
         self._tally.result.slept_seconds += slept
         self._ran_seconds += passed - slept
-        for request in list(itertools.takewhile(lambda each: each.due_ran_seconds <= self._ran_seconds, self._links)):
+        for request in list(
+            itertools.takewhile(lambda pending: pending.due_ran_seconds <= self._ran_seconds, self._links)
+        ):
             self._selector.unregister(self._links[request])
             request.steps.close()
             self._end(request, f"no answer in {self._timeout_seconds:g} s")
@@ -287,11 +295,12 @@ class _InFlight:
 
 
 def run_load(plan: LoadPlan, stopped: Callable[[], bool] = lambda: False) -> LoadResult:
-    """Sends the plan's requests, or until `stopped`, and waits for all answers or their time limits.
+    """Sends requests until the plan ends or `stopped` returns True, then waits for the pending ones.
 
     Raises OSError where the plan's host has no address.
     """
-    client, tally = _Client(plan), _Tally()
+    client = _Client(plan)
+    tally = _Tally()
     with contextlib.closing(client), contextlib.closing(_InFlight(tally, plan.timeout_seconds)) as in_flight:
         due = time.monotonic()
         end = due + plan.seconds + _OVERTIME_SECONDS_MAX
@@ -313,7 +322,7 @@ def run_load(plan: LoadPlan, stopped: Callable[[], bool] = lambda: False) -> Loa
 
 
 def parse_plan(arguments: argparse.Namespace) -> LoadPlan:
-    """Raises ValueError where the URL is not http://HOST[:PORT][/PATH]."""
+    """Builds a plan from the arguments. Raises ValueError if they are invalid."""
     parts = urllib.parse.urlsplit(arguments.url)
     if parts.scheme != "http" or not parts.hostname:
         raise ValueError(f"{arguments.url!r} is not a URL of the form http://HOST[:PORT][/PATH]")

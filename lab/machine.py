@@ -1,4 +1,4 @@
-"""What a lab needs of the machine, checked before anything is made."""
+"""Checks that the machine can run a lab before anything is created."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _ROOT_FOLDERS = ("/usr/local/sbin", "/usr/sbin", "/sbin")  # `su` leaves them ou
 
 
 def check_machine(programs: Mapping[str, str] = LAB_PROGRAMS) -> None:
-    """Names all that is missing at once, each with the command that helps."""
+    """Raises LabError that lists every missing requirement and the command that fixes it."""
     known = os.environ.get("PATH", os.defpath).split(os.pathsep)
     os.environ["PATH"] = os.pathsep.join(dict.fromkeys([*known, *_ROOT_FOLDERS]))
     problems = []
@@ -44,7 +44,7 @@ def check_machine(programs: Mapping[str, str] = LAB_PROGRAMS) -> None:
 
 
 def check_state_folder(folder: Path) -> None:
-    """containerd's overlayfs cannot lie on overlayfs."""
+    """Rejects a folder on overlayfs, on which containerd cannot stack its own overlays."""
     existing = nearest_existing(folder)
     best = ("", "")
     for line in Path("/proc/self/mounts").read_text().splitlines():

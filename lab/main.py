@@ -1,4 +1,4 @@
-"""`fairway lab`: a whole cluster on one machine, to try things on and to break."""
+"""Parses the command line of `fairway lab`, which runs a test cluster on one machine."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ def _name_option(parser: argparse.ArgumentParser) -> None:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """All verbs and their options."""
+    """Builds the parser for all subcommands."""
     parser = argparse.ArgumentParser(
         prog="fairway lab", description="A cluster on this machine, each host a set of namespaces."
     )
     verbs = parser.add_subparsers(dest="verb", required=True, metavar="VERB")
 
     def verb(name: str, text: str, action: Callable[[argparse.Namespace], int]) -> argparse.ArgumentParser:
-        made = verbs.add_parser(name, help=text, description=text)
+        subparser = verbs.add_parser(name, help=text, description=text)
         if name != "ls":
-            _name_option(made)
-        made.set_defaults(action=action)
-        return made
+            _name_option(subparser)
+        subparser.set_defaults(action=action)
+        return subparser
 
     up = verb("up", "make a lab and a cluster on it", commands.up)
     size = up.add_mutually_exclusive_group()
@@ -122,13 +122,13 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def default_name(verb: str) -> str:
-    """The only lab there is; what makes or removes one means the default name."""
-    there = records.names()
-    return there[0] if len(there) == 1 and verb not in ("up", "down") else DEFAULT_NAME
+    """Returns the name of the only lab, or else DEFAULT_NAME, which `up` and `down` always use."""
+    names = records.names()
+    return names[0] if len(names) == 1 and verb not in ("up", "down") else DEFAULT_NAME
 
 
 def main(argv: list[str]) -> int:
-    """Runs `fairway lab ARGV`; the result is the exit status."""
+    """Runs `fairway lab ARGV` and returns the exit status."""
     arguments = build_parser().parse_args(argv)
     if "name" in arguments and not arguments.name:
         arguments.name = default_name(arguments.verb)

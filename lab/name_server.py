@@ -1,4 +1,4 @@
-"""The name server of a lab's hosts: `python name_server.py ADDRESS`. It uses only the standard library.
+"""Serves DNS to a lab's hosts, as `python name_server.py ADDRESS`. It uses only the standard library.
 
 A lab has no way out, so the server answers that a name does not exist, and asks no other server. Its process holds the
 network namespace of the lab's switch.
@@ -52,7 +52,7 @@ def _serve_udp(server: socket.socket) -> None:
 
 
 def _serve_tcp(server: socket.socket) -> None:
-    """One connection at a time is enough, since no answer is too long for UDP."""
+    """Serves one connection at a time, which suffices because every answer fits in UDP."""
     while True:
         with contextlib.suppress(OSError), server.accept()[0] as connection, connection.makefile("rb") as stream:
             connection.settimeout(CONNECTION_IDLE_S_MAX)

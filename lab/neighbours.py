@@ -1,4 +1,4 @@
-"""Other programs that people's servers run, as their Debian packages start them: `fairway lab up --beside`."""
+"""Defines the common server programs that `fairway lab up --beside` runs, as Debian would start them."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from lab.layout import UNDERLAY_CIDR, UNDERLAY_IPV6_CIDR, LabError
 
 @dataclass(frozen=True)
 class Neighbour:
-    """What stands in the units of its package, and the settings that matter to Fairway."""
+    """Describes how to start a program, following its systemd units, with the settings that affect Fairway."""
 
-    text: str  # for people
+    text: str  # a description for users
     script: str = ""  # run at each start of the host, before its daemons
     command: tuple[str, ...] = ()
     ready_path: str = ""
@@ -27,7 +27,7 @@ NEIGHBOURS = {
     ),
     "firewalld": Neighbour(
         "firewalld with its default zone, open to the lab's hosts that join",
-        # The first as docs/reference/networking.md asks.
+        # The first line follows docs/reference/networking.md.
         script=f"""
             sed -i s/^NftablesTableOwner=.*/NftablesTableOwner=no/ /etc/firewalld/firewalld.conf
             mkdir -p /run/dbus && dbus-daemon --system --fork
@@ -73,7 +73,7 @@ echo 'nameserver 127.0.0.1' >/etc/resolv.conf""",
 
 
 def checked(names: Sequence[str]) -> list[str]:
-    """In the order in which a host starts them; LabError where one is unknown."""
+    """Returns the names in start order. Raises LabError if one is unknown or two conflict."""
     unknown = sorted({*names} - {*NEIGHBOURS})
     if unknown:
         raise LabError(f"{', '.join(unknown)} cannot run beside Fairway in a lab; choose from {', '.join(NEIGHBOURS)}")
@@ -87,7 +87,7 @@ def commands(names: Sequence[str]) -> list[list[str]]:
 
 
 def daemons(names: Sequence[str], cgroup_parent: str, log_folder: str) -> list[DaemonSetup]:
-    """`cgroup_parent`: of the host's containers."""
+    """Returns the daemons to run. `cgroup_parent` is the parent cgroup of the host's containers."""
     found = []
     for name in names:
         neighbour = NEIGHBOURS[name]

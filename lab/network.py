@@ -1,4 +1,4 @@
-"""The network of a lab: who is where, and the faults that can be put between them."""
+"""Manages a lab's network topology and injects network faults."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ _ROUTER_ADDRESS_COUNT = 250
 
 
 class LabNetwork:
-    """The part of `Lab` that holds its record, and knows its switch, sites and clients."""
+    """Holds a lab's record and manages its switch, sites and clients. `Lab` extends it."""
 
     def __init__(self, record: LabRecord, paths: LabPaths) -> None:
         self._record = record
         self._paths = paths
         self._lock = threading.RLock()  # another thread's reload would drop a change that is not saved yet
 
-    # ---- what is there ---------------------------------------------------------------------------
+    # ---- queries ---------------------------------------------------------------------------------
 
     @property
     def name(self) -> str:
@@ -43,7 +43,7 @@ class LabNetwork:
         return self._paths
 
     def hosts(self, *, site: str = "", region: str = "") -> list[str]:
-        """Names of all hosts, or of those of a site or region, in the order in which they were made."""
+        """Returns the host names in creation order, optionally for one site or region."""
         self._reload()
         return [
             name
@@ -56,7 +56,7 @@ class LabNetwork:
         return list(self._record.clients)
 
     def address(self, name: str) -> str:
-        """Underlay address of a host or client."""
+        """Returns the underlay address of a host or client."""
         self._reload()
         if name in self._record.clients:
             return self._record.clients[name].address
@@ -70,12 +70,12 @@ class LabNetwork:
         ]
 
     def site_of(self, name: str) -> Site | None:
-        """Of a host or client."""
+        """Returns the site of a host or client, if any."""
         sites = {site.name: site for site in self.sites()}
         return sites.get((self._record.clients.get(name) or self._host(name)).site)
 
     def public_address(self, name: str) -> str:
-        """The address that other sites see of a host, a client, or the router of a home site."""
+        """Returns the address that other sites see for a host, a client or a home site's router."""
         self._reload()
         found = self._record.hosts.get(name) or self._record.clients.get(name)
         if found is not None and not found.site:
@@ -92,7 +92,7 @@ class LabNetwork:
         return self._site(site).cut
 
     def partitions(self) -> dict[str, list[str]]:
-        """Bridge -> hosts and clients on it; one bridge, "main", where the network is whole."""
+        """Maps bridges to their hosts and clients. Without a partition, the only bridge is "main"."""
         self._reload()
         found: dict[str, list[str]] = {}
         if self._record.switch is not None and alive(self._record.switch):
@@ -106,10 +106,10 @@ class LabNetwork:
         links = {internet.link_name(site): name for name, site in self._record.sites.items()}
         return capture.capture(self._switch(), links)
 
-    # ---- changing it -----------------------------------------------------------------------------
+    # ---- changes ---------------------------------------------------------------------------------
 
     def partition(self, names: Sequence[str]) -> None:
-        """Cuts these hosts (or clients) from all others; among each other they still talk."""
+        """Isolates these hosts or clients from the rest. They can still reach each other."""
         with self._changing() as record:
             if record.sites:
                 raise LabError("this lab has sites; cut one off: fairway lab cut SITE")
@@ -120,13 +120,13 @@ class LabNetwork:
             switch.move_ports(self._switch(), list(names), f"cut{record.partition_count}")
 
     def cut(self, site: str) -> None:
-        """The site's uplink drops everything, silently. Its hosts still reach each other."""
+        """Makes the site's uplink drop all packets silently. Its hosts can still reach each other."""
         with self._changing():
             internet.set_cut(self._switch(), self._site(site), cut=True)
             self._site(site).cut = True
 
     def heal(self, site: str = "") -> None:
-        """Makes the network whole again, or only the uplink of one site."""
+        """Ends all partitions and cuts, or only one site's cut."""
         with self._changing() as record:
             for entry in [self._site(site)] if site else record.sites.values():
                 internet.set_cut(self._switch(), entry, cut=False)
@@ -138,7 +138,7 @@ class LabNetwork:
             record.partition_count = 0
 
     def renumber(self, site: str) -> str:
-        """A home router gets another public address, which is returned, and forgets its connections."""
+        """Gives a home router a new public address, which drops its connections, and returns it."""
         with self._changing():
             entry = self._site(site)
             if entry.kind != HOME:
@@ -149,7 +149,7 @@ class LabNetwork:
         return self.public_address(site)
 
     def set_mtu(self, mtu_bytes: int, site: str = "", *, silent: bool = False) -> None:
-        """Of one site's uplink, or of all. `silent`: larger packets are dropped without an ICMP message."""
+        """Sets the MTU of one or all uplinks. With `silent`, larger packets are dropped without an ICMP error."""
         if not internet.MTU_BYTES_MIN <= mtu_bytes <= internet.MTU_BYTES_MAX:
             raise LabError(f"an MTU is {internet.MTU_BYTES_MIN} to {internet.MTU_BYTES_MAX} bytes, not {mtu_bytes}")
         with self._changing() as record:
@@ -159,10 +159,11 @@ class LabNetwork:
                 internet.set_mtu(self._switch(), entry, mtu_bytes, silent)
 
     def client(self, name: str = "client", via: Sequence[str] = (), site: str = "") -> str:
-        """A namespace on the underlay for load: routes to the cluster's pools through the hosts named in
-        `via` (spread by flow), all hosts where it is empty. Called again it changes the routes.
+        """Creates a network namespace for generating load, or updates its routes if it exists.
 
-        In a lab with sites it is on the LAN of `site`; without one it is on the internet, and has no such routes."""
+        Flows to the cluster's address pools are spread over the hosts in `via`, by default all. In a lab with sites,
+        the client is on the LAN of `site`, or otherwise on the internet without such routes.
+        """
         checked_name(name, "client name")
         with self._changing() as record:
             if name in record.hosts or name == switch.MAIN_BRIDGE:
@@ -184,7 +185,7 @@ class LabNetwork:
                 switch.configure(entry.holder, [f"route replace {pool} {nexthops}" for pool in CLUSTER_POOLS])
             return name
 
-    # ---- inside ----------------------------------------------------------------------------------
+    # ---- internals -------------------------------------------------------------------------------
 
     def _free_client_address(self, site: str) -> str:
         taken = {other.address for other in self._record.clients.values() if other.site == site}
@@ -200,7 +201,7 @@ class LabNetwork:
 
     @contextlib.contextmanager
     def _changing(self) -> Iterator[LabRecord]:
-        """The record as it is now, for one change; what was done of it is saved also when it fails."""
+        """Yields the current record under lock, and saves it even if the change fails halfway."""
         with self._lock, records.locked(self.name):
             self._reload()
             try:

@@ -1,4 +1,4 @@
-"""Writes a container image archive: an OCI image layout in a tar file, the same bytes for the same input.
+"""Writes reproducible image archives in the OCI image layout.
 
 Formats: opencontainers/image-spec image-layout.md, manifest.md, config.md, layer.md.
 """
@@ -18,18 +18,18 @@ _CREATED = "1970-01-01T00:00:00Z"
 
 @dataclass
 class RootFilesystem:
-    """The files of an image: path without leading slash -> content."""
+    """Holds an image's files, keyed by path without the leading slash."""
 
     files: dict[str, tuple[bytes, int]] = field(default_factory=dict)  # content, mode
     links: dict[str, str] = field(default_factory=dict)
-    folders: dict[str, int] = field(default_factory=dict)  # path -> mode; parents are made by themselves
+    folders: dict[str, int] = field(default_factory=dict)  # path -> mode; parents are added automatically
     owners: dict[str, int] = field(default_factory=dict)  # folder -> user and group in the layer; root owns the rest
 
     def add_text(self, path: str, text: str, mode: int = 0o644) -> None:
         self.files[path.lstrip("/")] = (text.encode(), mode)
 
     def add_file(self, path: str, source: Path) -> None:
-        """Copies a file of the machine, following a link at its end."""
+        """Copies a file from the machine, following symlinks."""
         mode = 0o755 if source.stat().st_mode & 0o111 else 0o644
         self.files[path.lstrip("/")] = (source.read_bytes(), mode)
 
@@ -45,7 +45,7 @@ class RootFilesystem:
         return folders
 
     def layer(self) -> bytes:
-        """The files as one uncompressed layer."""
+        """Returns the files as one uncompressed layer."""
         buffer = io.BytesIO()
         with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as tar:
             for path, mode in sorted(self._parents().items()):
@@ -64,7 +64,7 @@ class RootFilesystem:
         return buffer.getvalue()
 
     def write_to(self, folder: Path) -> None:
-        """The same files as a folder, for programs that want no image (`runc run`, `docker import`)."""
+        """Writes the files to a folder, for programs that take no image (`runc run`, `docker import`)."""
         for path, mode in sorted(self._parents().items()):
             (folder / path).mkdir(parents=True, exist_ok=True)
             (folder / path).chmod(mode)
@@ -83,7 +83,7 @@ def _entry(path: str, mode: int) -> tarfile.TarInfo:
 
 @dataclass(frozen=True)
 class ImageSettings:
-    """What a container of the image does when nobody says otherwise."""
+    """Holds an image's name and its defaults for containers."""
 
     name: str  # "shop-web:1"
     command: tuple[str, ...]
@@ -97,7 +97,7 @@ class ImageSettings:
 
 
 def archive(settings: ImageSettings, root: RootFilesystem) -> bytes:
-    """The image as the content of a tar file that `fairway image load` and `ctr image import` read."""
+    """Returns the image as a tar archive for `fairway image load` or `ctr image import`."""
     layer = root.layer()
     config = _json(
         {

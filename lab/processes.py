@@ -1,4 +1,4 @@
-"""Processes that outlive the command that started them: who they are, whether they live, their end."""
+"""Identifies, checks and kills processes that outlive the command that started them."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ _GONE_POLL_SECONDS = 0.005
 
 @dataclass(frozen=True)
 class ProcessMark:
-    """A process beyond doubt: its id, and when it began (clock ticks since the machine's start)."""
+    """Identifies a process despite PID reuse, by its PID and start time in ticks since boot."""
 
     pid: int
     started_ticks: int
 
 
 def _stat_fields(pid: int) -> list[str] | None:
-    """Fields of /proc/PID/stat from the state on (proc(5): field 3 is index 0); None where it is gone."""
+    """Returns the fields of /proc/PID/stat from the state (field 3 in proc(5)), or None if it is gone."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except (FileNotFoundError, ProcessLookupError):
@@ -35,7 +35,7 @@ def _stat_fields(pid: int) -> list[str] | None:
 
 
 def mark(pid: int) -> ProcessMark:
-    """Raises LabError where there is no such process (any more)."""
+    """Identifies a process. Raises LabError if it does not exist."""
     fields = _stat_fields(pid)
     if fields is None:
         raise LabError(f"process {pid} ended as soon as it was started")
@@ -43,16 +43,20 @@ def mark(pid: int) -> ProcessMark:
 
 
 def alive(process: ProcessMark) -> bool:
-    """False also for a zombie: the first process of a PID namespace becomes one only after all others
-    of the namespace have ended (pid_namespaces(7)), whenever it may be reaped."""
+    """Returns whether the process exists and is not a zombie.
+
+    A namespace's init becomes a zombie only after all its other processes have exited (pid_namespaces(7)), so there is
+    no need to wait until it is reaped.
+    """
     fields = _stat_fields(process.pid)
     return fields is not None and int(fields[19]) == process.started_ticks and fields[0] not in "ZX"
 
 
 def kill_and_wait(process: ProcessMark, timeout_seconds: float = 20.0, thaw: Sequence[int] = ()) -> None:
-    """SIGKILL, and waits for the end; a process that is gone is fine. Raises LabError at the time limit.
+    """Kills the process, if it exists, and waits for it to exit. Raises LabError on timeout.
 
-    `thaw`: open folders of file systems that may be frozen, which would keep their writers from dying."""
+    `thaw` has descriptors of file systems that may be frozen, which would keep their writers from dying.
+    """
     deadline = time.monotonic() + timeout_seconds
     while alive(process):
         with contextlib.suppress(ProcessLookupError):
@@ -73,7 +77,7 @@ def _thaw(folders: Sequence[int]) -> None:
 
 
 def namespace_pids(init: ProcessMark) -> dict[int, int]:
-    """Id inside the PID namespace whose first process is `init` -> id on the machine."""
+    """Maps the PIDs in the namespace of `init` to PIDs on the machine."""
     try:
         namespace = Path(f"/proc/{init.pid}/ns/pid").readlink()
     except OSError:

@@ -1,4 +1,4 @@
-"""What is known of a running lab, in one small JSON file that every command reads and few may change."""
+"""Stores a running lab's state in a JSON file that all commands share."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class SiteRecord:
     kind: str
     region: str
     router: ProcessMark  # holds its network namespace
-    router_byte: int = FIRST_ROUTER_ADDRESS  # the last of the router's outer address
+    router_byte: int = FIRST_ROUTER_ADDRESS  # last octet of the router's uplink address
     cut: bool = False
 
     @property
@@ -55,11 +55,11 @@ class SiteRecord:
 
 @dataclass
 class LabRecord:
-    """A lab as it was when the record was written; process marks say what of it still lives."""
+    """Holds a lab's saved state. Its processes may have exited since; check them with `alive`."""
 
     name: str
     state_folder: str
-    boot_id: str  # the machine's run it belongs to: process ids of another one mean nothing
+    boot_id: str  # PIDs are valid only during this boot of the machine
     daemon_command: list[str] = field(default_factory=list)  # empty: fairwayd
     host_cpu_millis: int = 4000
     host_memory_bytes: int = 4 << 30
@@ -73,32 +73,32 @@ class LabRecord:
     tree: str = ""  # folder with the hosts' system; empty: the machine's own
     beside: list[str] = field(default_factory=list)  # keys of neighbours.NEIGHBOURS
     bare: bool = False  # hosts have no Fairway until it is installed there
-    systemd: bool = False  # is the first process of bare hosts
+    systemd: bool = False  # bare hosts use systemd as their init
     settings: dict[str, str] = field(default_factory=dict)  # by host: the end of its fairwayd.toml
     disk_bytes: int = 0  # of each host's own disk (disk.py); 0: hosts write to the machine's
     sites: dict[str, SiteRecord] = field(default_factory=dict)  # none: all hosts are on the switch
     delay_line: ProcessMark | None = None
 
     def plug(self, site: str) -> tuple[ProcessMark | None, str]:
-        """The namespace that hosts and clients of a site (empty: of none) are wired to, and their gateway."""
+        """Returns the router and gateway address of a site, or those of the switch if `site` is empty."""
         found = self.sites.get(site)
         return (found.router, found.gateway) if found else (self.switch, SWITCH_ADDRESS)
 
 
 def boot_id() -> str:
-    """Changes with every start of the machine (random(4))."""
+    """Returns an id that changes with every boot of the machine (random(4))."""
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
 def save(record: LabRecord, paths: LabPaths) -> None:
-    """Replaces the file in one step."""
-    fresh = paths.record.with_suffix(".new")
-    fresh.write_text(json.dumps(dataclasses.asdict(record), indent=2) + "\n")
-    fresh.replace(paths.record)
+    """Saves the record atomically."""
+    temporary = paths.record.with_suffix(".new")
+    temporary.write_text(json.dumps(dataclasses.asdict(record), indent=2) + "\n")
+    temporary.replace(paths.record)
 
 
 def load(name: str) -> tuple[LabRecord, LabPaths]:
-    """Raises LabError where there is no such lab."""
+    """Loads a lab's record and paths. Raises LabError if the lab does not exist."""
     file = RUN_ROOT / name / "lab.json"
     try:
         value = json.loads(file.read_text())
@@ -133,7 +133,7 @@ def _mark(value: dict[str, int] | None) -> ProcessMark | None:
 
 
 def names() -> list[str]:
-    """Of all labs on this machine."""
+    """Returns the names of all labs on this machine."""
     if not RUN_ROOT.is_dir():
         return []
     return sorted(entry.name for entry in RUN_ROOT.iterdir() if (entry / "lab.json").exists())
@@ -141,7 +141,7 @@ def names() -> list[str]:
 
 @contextlib.contextmanager
 def locked(name: str) -> Iterator[None]:
-    """One command at a time changes a lab; LabError after LOCK_TIMEOUT_SECONDS of waiting."""
+    """Locks a lab against other commands. Raises LabError after waiting LOCK_TIMEOUT_SECONDS."""
     RUN_ROOT.mkdir(mode=0o755, parents=True, exist_ok=True)
     deadline = time.monotonic() + LOCK_TIMEOUT_SECONDS
     path = RUN_ROOT / f"{name}.lock"
@@ -154,7 +154,7 @@ def locked(name: str) -> Iterator[None]:
                     raise LabError(f"another command has been changing lab {name!r} for too long") from None
                 time.sleep(0.05)
                 continue
-            # `down` removes the file: a lock on a file that is gone is nobody's.
+            # `down` removes the file, and a lock on a deleted file excludes nobody.
             if not path.exists() or path.stat().st_ino != Path(f"/proc/self/fd/{file.fileno()}").stat().st_ino:
                 continue
             yield

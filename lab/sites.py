@@ -1,4 +1,4 @@
-"""The sites of a lab: their kinds, how the command line writes them, and their addresses. Pure."""
+"""Defines the kinds, command-line syntax and addresses of a lab's sites."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _SITE = re.compile(r"(?:(?P<region>[^/=]+)/)?(?P<name>[^/=]+)=(?P<kind>[^:]+)(?:
 
 @dataclass(frozen=True)
 class Site:
-    """A LAN behind a router. Its name is the `zone` label of its hosts; the sites of a region are one cluster."""
+    """Describes a LAN behind a router. Its name is its hosts' `zone`, and a region's sites form one cluster."""
 
     name: str
     kind: str = PUBLIC
@@ -43,7 +43,7 @@ def parse_sites(text: str) -> list[Site]:
 
 
 def check_sites(sites: Sequence[Site]) -> None:
-    """Raises LabError where no lab can have these."""
+    """Raises LabError if the sites are invalid."""
     if len(sites) > SITE_COUNT_MAX:
         raise LabError(f"a lab has at most {SITE_COUNT_MAX} sites")
     for site in sites:
@@ -61,10 +61,10 @@ def check_sites(sites: Sequence[Site]) -> None:
 
 
 def public_prefix(number: int) -> str:
-    """The first three bytes of a site's addresses on the lab's internet, which no real host has (RFC 1112, class E)."""
+    """Returns the first three octets of a site's public addresses, in reserved class E (RFC 1112)."""
     return f"240.0.{number}"
 
 
 def lan_prefix(kind: str, number: int) -> str:
-    """The first three bytes of the addresses inside a site. All homes have the same, as real ones do."""
+    """Returns the first three octets of a site's LAN. All home sites use the same, as real homes do."""
     return {PUBLIC: public_prefix(number), NAT: f"10.99.{number}", HOME: "192.168.1"}[kind]

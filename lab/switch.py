@@ -1,4 +1,4 @@
-"""The underlay of a lab: a bridge in a network namespace of its own, to which hosts and clients are wired.
+"""Builds a lab's underlay: a bridge in its own network namespace that connects the hosts and clients.
 
 One process holds each namespace; when it ends, the kernel takes bridge, cables and addresses
 away. A partition is a second bridge: the cut hosts' ports move to it, so links stay up and packets do not
@@ -28,15 +28,15 @@ _COMMAND_TIMEOUT_SECONDS = 20
 
 
 def in_network(holder: ProcessMark, argv: Sequence[str]) -> list[str]:
-    """The command line that runs `argv` in the network namespace of `holder`.
+    """Returns a command that runs `argv` in the network namespace of `holder`.
 
-    nsenter and not `ip netns exec`, which mounts a /sys in which runc finds no cgroups.
+    It uses nsenter because `ip netns exec` mounts a /sys in which runc finds no cgroups.
     """
     return ["nsenter", f"--net=/proc/{holder.pid}/ns/net", "--", *argv]
 
 
 def configure(holder: ProcessMark, lines: Sequence[str]) -> None:
-    """Runs `ip -batch` with these lines in the namespace of `holder`; raises LabError with ip's words."""
+    """Runs `ip -batch` in the namespace of `holder`. Raises LabError with ip's message."""
     output(holder, ["ip", "-batch", "-"], "\n".join(lines) + "\n")
 
 
@@ -59,14 +59,14 @@ def start_lasting(command: Sequence[str], failure: str) -> ProcessMark:
         if not process.stdout.readline():
             process.kill()
             raise LabError(f"{failure}: {process.stderr.read().decode().strip()}")
-    # It is left to live on; its end is seen by its mark, and no warning about it is wanted.
+    # Suppress Popen's warning about a running child. The ProcessMark tracks it from here.
     process.returncode = 0
     return mark(process.pid)
 
 
 @contextlib.contextmanager
 def ended_on_failure(process: ProcessMark) -> Iterator[None]:
-    """For a process that is not in the lab's record yet."""
+    """Kills the process if the block fails. Use it until the process is in the lab's record."""
     try:
         yield
     except BaseException:
@@ -79,7 +79,7 @@ def _network_of(pid: str) -> str:
 
 
 def make_switch() -> ProcessMark:
-    """A namespace with the bridge, its address, the name server, and forwarding that lets nothing leave the lab."""
+    """Creates the switch's namespace, with a bridge, a name server and no route out of the lab."""
     server = [sys.executable, "-I", "-S", name_server.__file__, SWITCH_ADDRESS]
     # In a namespace without any address, bind(2) takes every address for a broadcast and does not send from it.
     holder = hold_namespace(["sh", "-c", 'ip link set lo up && exec "$@"', "sh", *server])
@@ -98,17 +98,21 @@ def make_switch() -> ProcessMark:
 
 
 def connect(switch: ProcessMark, end: ProcessMark, name: str, address: str, gateway: str = SWITCH_ADDRESS) -> None:
-    """Wires eth0 of `end`'s namespace to port `name` of the switch; an older cable of the name goes first.
+    """Connects eth0 in `end`'s namespace to port `name` of the switch, replacing any existing link.
 
-    Its MAC address comes with the IP address, as a host has the same network card after a power cut: with another one,
-    who talked to it before would send into the void for up to eight seconds (ARP: DELAY, then three probes).
-    With another `gateway`, `switch` is the router of a site, which has no IPv6.
+    The MAC address derives from the IP address, so it survives a power cut like a real card's. Otherwise peers would
+    use a stale ARP entry for up to eight seconds (DELAY, then three probes).
+
+    With another `gateway`, `switch` is a site's router, which has no IPv6.
     """
     if gateway == SWITCH_ADDRESS:
-        ipv4, addresses = both_addresses(address)[0], _addresses(address, "eth0")
+        ipv4 = both_addresses(address)[0]
+        addresses = _addresses(address, "eth0")
         routes = [f"route add ::/0 via {both_addresses(SWITCH_ADDRESS)[1]} dev eth0"]
     else:
-        ipv4, addresses, routes = address, [f"address add {address}/{UNDERLAY_PREFIX_BITS} dev eth0"], []
+        ipv4 = address
+        addresses = [f"address add {address}/{UNDERLAY_PREFIX_BITS} dev eth0"]
+        routes = []
     disconnect(switch, name)
     configure(
         switch,
@@ -122,7 +126,7 @@ def connect(switch: ProcessMark, end: ProcessMark, name: str, address: str, gate
 
 
 def _mac(address: str) -> str:
-    """A locally administered one."""
+    """Derives a locally administered MAC address from an IPv4 address."""
     return "02:fa:" + ":".join(f"{int(part):02x}" for part in address.split("."))
 
 
@@ -135,17 +139,17 @@ def _addresses(address: str, device: str) -> list[str]:
 
 
 def disconnect(switch: ProcessMark, name: str) -> None:
-    """Removes the port; none of that name is fine."""
+    """Removes the port, if it exists."""
     if name in ports(switch):
         try:
             configure(switch, [f"link delete {name}"])
         except LabError:
-            if name in ports(switch):  # else the kernel was quicker: its namespace had ended
+            if name in ports(switch):  # otherwise the kernel removed it along with its namespace
                 raise
 
 
 def ports(switch: ProcessMark) -> dict[str, str]:
-    """Port name -> bridge it is on."""
+    """Maps port names to their bridges."""
     listing = output(switch, ["ip", "-o", "link", "show", "type", "veth"])
     found: dict[str, str] = {}
     for line in listing.splitlines():
@@ -157,7 +161,7 @@ def ports(switch: ProcessMark) -> dict[str, str]:
 
 
 def move_ports(switch: ProcessMark, names: Sequence[str], bridge: str) -> None:
-    """Moves ports to `bridge`, which is made where it does not exist."""
+    """Moves ports to `bridge`, creating it if necessary."""
     lines = []
     if bridge != MAIN_BRIDGE and bridge not in _bridges(switch):
         lines += [f"link add {bridge} type bridge forward_delay 0", f"link set {bridge} up"]
@@ -179,7 +183,7 @@ def _bridges(switch: ProcessMark) -> list[str]:
 
 
 def output(holder: ProcessMark, argv: Sequence[str], given: str = "") -> str:
-    """What a program prints in the namespace of `holder`, with `given` as its input. Raises LabError."""
+    """Runs a program in the namespace of `holder` with input `given`, and returns its output. Raises LabError."""
     command = in_network(holder, argv)
     done = subprocess.run(
         command, input=given, capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_SECONDS, check=False

@@ -1,4 +1,4 @@
-"""Linux calls that Python 3.11 does not have: unshare(2), setns(2), mount(2), umount2(2) and pivot_root(2)."""
+"""Wraps system calls that Python 3.11 lacks: unshare(2), setns(2), mount(2), umount2(2) and pivot_root(2)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def _checked(result: int, what: str) -> None:
 
 
 def unshare(flags: int) -> None:
-    """Leaves the caller's namespaces named in `flags` for new ones; OSError as unshare(2)."""
+    """Moves the caller into the new namespaces named in `flags`. Raises OSError."""
     _checked(_libc.unshare(ctypes.c_int(flags)), "unshare")
 
 
@@ -41,7 +41,7 @@ def enter_network(pid: int) -> None:
 
 
 def mount(source: str, target: str, kind: str = "", flags: int = 0, options: str = "") -> None:
-    """mount(2); OSError names the target."""
+    """Calls mount(2). Raises OSError that names the target."""
     _checked(
         _libc.mount(source.encode(), target.encode(), kind.encode(), ctypes.c_ulong(flags), options.encode()),
         f"mount of {source} on {target}",
@@ -49,7 +49,7 @@ def mount(source: str, target: str, kind: str = "", flags: int = 0, options: str
 
 
 def unmount(target: str, flags: int = 0) -> None:
-    """umount2(2); OSError names the target."""
+    """Calls umount2(2). Raises OSError that names the target."""
     _checked(_libc.umount2(target.encode(), ctypes.c_int(flags)), f"unmount of {target}")
 
 

@@ -1,4 +1,4 @@
-"""Makes systemd the first process of a lab host, and keeps it from the machine.
+"""Boots systemd as a lab host's init, isolated from the machine.
 
 It gets devices and control groups of its own, cannot write the kernel's settings but those of its network, and lacks
 the capabilities to reboot, load modules or set the clock. `systemctl poweroff` ends the host only.
@@ -41,7 +41,7 @@ ln -s pts/ptmx /dev/ptmx
 
 
 def boot(cgroup_parent: str) -> NoReturn:
-    """In the host's namespaces and tree."""
+    """Replaces this process with systemd. Call it within the host's namespaces and root."""
     hierarchies = [root for root in cgroups.hierarchies() if not root.is_symlink()]
     unified = {root for root in hierarchies if (root / "cgroup.subtree_control").exists()}
     for root in hierarchies:
@@ -69,7 +69,7 @@ def boot(cgroup_parent: str) -> NoReturn:
 
 
 def _join(root: Path, group: Path) -> None:
-    """Raises OSError: in a hierarchy that was not joined, systemd would take the machine's groups for its own."""
+    """Joins a cgroup. Raises OSError on failure, since systemd would then take over the machine's cgroups."""
     folder = root
     for part in group.parts:
         folder /= part

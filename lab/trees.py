@@ -1,4 +1,4 @@
-"""File systems of Debian releases for lab hosts: real packages, installed by apt into a folder of their own.
+"""Builds Debian root file systems ("trees") for lab hosts by installing real packages into a folder.
 
 A tree holds what Fairway needs, the programs of neighbours.py, and the Python packages of Fairway, both installed (for
 hosts that run this source tree) and as files (for `install.sh`, since a lab host has no network outside the lab).
@@ -20,7 +20,7 @@ from lab.layout import CACHE, LabError
 
 RELEASES = {"12": "bookworm", "13": "trixie", "testing": "testing"}
 SOURCE = Path(__file__).parent.parent
-PROGRAMS = "/opt/lab/bin"  # of Fairway from the source tree, on a host with a tree
+PROGRAMS = "/opt/lab/bin"  # where a host with a tree finds the source tree's programs
 WHEELS = "/opt/lab/wheels"
 _MAKE_TIMEOUT_SECONDS = 1800
 _PACKAGES = (
@@ -33,12 +33,12 @@ _PACKAGES = (
         "e2fsprogs",
         "xfsprogs",
         "restic",
-    ),  # so far what install.sh asks for
+    ),  # the packages up to here are those that install.sh needs
     *("busybox-static", "curl", "iptables", "procps"),
     *("dbus", "docker-cli", "docker.io", "firewalld", "openssh-client", "openssh-server", "ufw", "unbound"),
     *("passwd", "sudo", "systemd"),
 )
-# Programs of packages run without a network: on the machine, nothing may change by their installation.
+# Package scripts run without a network, so that installing them cannot affect the machine.
 _INSTALL = r"""
 set -euo pipefail
 release=$1 tree=$2 mirror=$3; shift 3
@@ -102,7 +102,7 @@ sys.exit(main())
 
 
 def tree(release: str, progress: Callable[[str], None]) -> Path:
-    """The folder with this release of Debian (a key of RELEASES), made now where the cache has none."""
+    """Returns the tree for a key of RELEASES, building it unless cached."""
     if release not in RELEASES:
         raise LabError(f"there is no tree of Debian {release!r}; there are: {', '.join(RELEASES)}")
     folder = CACHE / "trees" / f"{release}-{_key()}"
@@ -124,32 +124,32 @@ def tree(release: str, progress: Callable[[str], None]) -> Path:
 
 
 def machine_release() -> str:
-    """The key in RELEASES of what this machine runs; Debian 12 where it runs something else."""
+    """Returns the key in RELEASES for this machine's system, or "12" if there is none."""
     text = Path("/etc/os-release").read_text()
     return next((key for key, name in RELEASES.items() if f"VERSION_CODENAME={name}" in text), "12")
 
 
 def _make(release: str, folder: Path) -> None:
-    fresh = folder.with_name(f"{folder.name}.new")
+    staging = folder.with_name(f"{folder.name}.new")
     log = folder.with_name(f"{release}.log")
     log.unlink(missing_ok=True)
-    if not (fresh / "opt/lab").exists():
-        run_script(log, _INSTALL, RELEASES[release], str(fresh), debian_mirror(), *_PACKAGES)
-    minor = int(next(fresh.glob("usr/lib/python3.*")).name.partition(".")[2])
+    if not (staging / "opt/lab").exists():
+        run_script(log, _INSTALL, RELEASES[release], str(staging), debian_mirror(), *_PACKAGES)
+    minor = int(next(staging.glob("usr/lib/python3.*")).name.partition(".")[2])
     for lock in _locks():
-        (fresh / "opt/lab" / lock.name).write_text(for_python(lock.read_text(), minor))
-    run_script(log, _ADD_PYTHON_PACKAGES, str(fresh), sys.executable, f"3.{minor}")
+        (staging / "opt/lab" / lock.name).write_text(for_python(lock.read_text(), minor))
+    run_script(log, _ADD_PYTHON_PACKAGES, str(staging), sys.executable, f"3.{minor}")
     for name, module in (
         ("fairway", "cli"),
         ("fairwayd", "daemon"),
         ("fairway-upgrade-host", "daemon.upgrade"),
     ):
-        program = fresh / PROGRAMS.lstrip("/") / name
+        program = staging / PROGRAMS.lstrip("/") / name
         program.write_text(_PROGRAM.format(module=module))
         program.chmod(0o755)
-    for packages in fresh.glob("opt/lab/lib/python3*/site-packages"):
+    for packages in staging.glob("opt/lab/lib/python3*/site-packages"):
         (packages / "source.pth").write_text(f"{SOURCE}\n")
-    fresh.rename(folder)
+    staging.rename(folder)
 
 
 def _locks() -> list[Path]:
@@ -157,7 +157,7 @@ def _locks() -> list[Path]:
 
 
 def for_python(lock: str, minor: int) -> str:
-    """The requirements of Python 3.`minor`: the pip that downloads them would take those of its own Python."""
+    """Filters a lock file for Python 3.`minor`, since pip would evaluate markers for its own version."""
     kept = []
     for entry in re.split(r"\n(?=\w)", lock):
         marker = _VERSION_MARKER.search(entry)
@@ -186,7 +186,7 @@ def run_script(log: Path, script: str, *arguments: str) -> None:
 
 
 def debian_mirror() -> str:
-    """The one that this machine's apt uses."""
+    """Returns the mirror that this machine's apt uses, or else Debian's default."""
     listing = subprocess.run(
         ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Created-By: Packages"],
         capture_output=True,
@@ -199,7 +199,7 @@ def debian_mirror() -> str:
 
 
 def _key() -> str:
-    """Changes with whatever a tree is made of."""
+    """Returns a cache key that covers all inputs of a tree."""
     parts = [_INSTALL, _ADD_PYTHON_PACKAGES, _PROGRAM, *_PACKAGES, str(SOURCE)]
     parts += [path.read_text() for path in _locks()]
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()[:12]

@@ -1,1 +1,1 @@
-"""containerd: images, containers, logs, processes and health."""
+"""Runs containers through containerd, and manages their images, logs, processes and health."""

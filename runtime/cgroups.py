@@ -1,4 +1,4 @@
-"""Which control groups the host has, and reading or removing those of one container (cgroups(7))."""
+"""Detects the host's cgroup setup, and reads and removes the cgroups of containers (cgroups(7))."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ log = logging.getLogger(__name__)
 CGROUP_FOLDER = Path("/sys/fs/cgroup")
 ONLINE_CORES = Path("/sys/devices/system/cpu/online")
 NEEDED_CONTROLLERS = ("cpu", "memory", "pids")
-_SUMMING = threading.Lock()  # or an older sum could be written last
+_SUMMING = threading.Lock()  # keeps a stale sum from being written last
 _READ_BYTES = 1 << 16
 
-Read = Callable[[str], str]  # the content of a group's file by its name; "" where there is none
+Read = Callable[[str], str]  # reads a cgroup file by name; returns "" if it is missing
 
 
 @dataclass(frozen=True)
@@ -27,18 +27,18 @@ class CgroupHost:
     version: str  # "v1" (also hybrid) or "v2"
     controllers: tuple[str, ...]
     swap_accounting: bool  # memory.memsw.* or memory.swap.* exist
-    cores: str = ""  # that are online, "0-3,6"; empty: not known
+    cores: str = ""  # online cores, such as "0-3,6"; empty if unknown
 
 
 @dataclass(frozen=True)
 class Groups:
-    """Of all containers of a runtime."""
+    """Gives access to the cgroups of a runtime's containers."""
 
     host: CgroupHost
     parent: str
 
     def of(self, container_id: str) -> list[Path]:
-        """Folders of one of them; they need not exist."""
+        """Returns a container's cgroup folders, which may not exist."""
         return container_folders(self.host, self.parent, container_id)
 
     def reader(self, container_id: str) -> Read:
@@ -47,19 +47,21 @@ class Groups:
             return lambda name: kernel_text(f"{CGROUP_FOLDER}/{relative}/{name}")
 
         def read(name: str) -> str:
-            """Where controllers share a hierarchy, as in cpu,cpuacct, each has a link of its own name."""
+            """Reads a v1 file. Controllers that share a hierarchy, like cpu,cpuacct, each have a symlink to it."""
             hierarchy = "unified" if name.endswith(".pressure") else name.partition(".")[0]
             return kernel_text(f"{CGROUP_FOLDER}/{hierarchy}/{relative}/{name}")
 
         return read
 
     def interfaces(self, process_id: int) -> str:
-        """The table of interfaces in the network namespace of a container's process; "" where it has ended."""
+        """Returns the process's /proc/PID/net/dev, or "" if it has exited."""
         return kernel_text(f"/proc/{process_id}/net/dev")
 
     def holding(self, container_id: str, process_id: int) -> list[Path]:
-        """The groups that a process of the container is in, one in each hierarchy. A container that makes groups of
-        its own has its processes in those, and with cgroup v2 its top group can then take none."""
+        """Returns the cgroup that holds the process in each hierarchy.
+
+        A container may move its processes into child groups. With cgroup v2, its top group then accepts no processes.
+        """
         return [
             next((group for group, members in _members(folder) if process_id in members), folder)
             for folder in self.of(container_id)
@@ -67,7 +69,7 @@ class Groups:
         ]
 
     def killed_for_memory(self, container_id: str) -> bool:
-        """True where the kernel killed a process of the container for want of memory; False once removed."""
+        """Returns whether any of the container's processes was OOM-killed, or False once it is removed."""
         if self.host.version == "v2":
             path = CGROUP_FOLDER / self.parent.strip("/") / container_id / "memory.events"
         else:
@@ -79,10 +81,10 @@ class Groups:
         return any(line.startswith("oom_kill ") and line.split()[1] != "0" for line in lines)
 
     def remove(self, container_id: str) -> bool:
-        """Kills what is left in a container's groups and removes them; True where nothing is left."""
+        """Kills any remaining processes and removes the container's cgroups. Returns whether all are gone."""
         clean = True
         for folder in self.of(container_id):
-            # From the bottom up. runc removes them too: what is gone meanwhile is passed over.
+            # Remove children first. runc also removes groups, so some may be gone already.
             for group, _, _ in os.walk(folder, topdown=False):
                 clean &= _remove_one(Path(group))
         return clean
@@ -91,8 +93,10 @@ class Groups:
         return _protected_bytes(CGROUP_FOLDER / self.parent.strip("/")) > 0
 
     def protect_reserved_memory(self) -> None:
-        """Gives the parent group the sum of the containers' `memory.low`: with cgroup v2, a group is protected no
-        further than its parent. Blocking."""
+        """Sets the parent's `memory.low` to the sum of the containers' values.
+
+        cgroup v2 limits a group's protection to that of its parent. Blocks.
+        """
         parent = CGROUP_FOLDER / self.parent.strip("/")
         if self.host.version != "v2" or not (parent / "memory.low").exists():
             return
@@ -105,7 +109,7 @@ class Groups:
 
 
 def kernel_text(path: str) -> str:
-    """A file of /proc or /sys, without the overhead of a file object; "" where it cannot be read."""
+    """Reads a file in /proc or /sys without the overhead of a file object. Returns "" on failure."""
     try:
         descriptor = os.open(path, os.O_RDONLY)
     except OSError:
@@ -129,7 +133,7 @@ def _protected_bytes(group: Path) -> int:
 
 
 def detect(folder: Path = CGROUP_FOLDER) -> CgroupHost:
-    """Looks at the mounts; `folder` is where they are."""
+    """Detects the cgroup version and controllers from the mounts in `folder`."""
     unified = folder / "cgroup.controllers"
     if unified.is_file():
         controllers = tuple(unified.read_text().split())
@@ -149,7 +153,7 @@ def _cores() -> str:
 
 
 def container_folders(host: CgroupHost, parent: str, container_id: str) -> list[Path]:
-    """Where a container's groups are; they need not exist."""
+    """Returns a container's cgroup folders, which may not exist."""
     relative = f"{parent.strip('/')}/{container_id}"
     if host.version == "v2":
         return [CGROUP_FOLDER / relative]
@@ -173,7 +177,7 @@ def _remove_one(group: Path) -> bool:
 
 
 def process_ids(folders: Iterable[Path]) -> list[int]:
-    """Of a container with these groups, including the groups that it made itself; sorted."""
+    """Returns the sorted PIDs in a container's cgroups, including child groups."""
     for folder in folders:
         if found := {process_id for _, members in _members(folder) for process_id in members}:
             return sorted(found)
@@ -181,7 +185,7 @@ def process_ids(folders: Iterable[Path]) -> list[int]:
 
 
 def _members(folder: Path) -> Iterator[tuple[Path, list[int]]]:
-    """The group and each group below it, with its processes."""
+    """Yields the group and each descendant with its PIDs."""
     for group, _, _ in os.walk(folder):
         try:
             text = Path(group, "cgroup.procs").read_text()
@@ -191,8 +195,10 @@ def _members(folder: Path) -> Iterator[tuple[Path, list[int]]]:
 
 
 def init_pid(folders: Iterable[Path]) -> int:
-    """Id of the oldest process of the container with these groups; 0: none runs. Processes of the host that joined
-    the groups, as those of a chaos experiment do, are not the container's."""
+    """Returns the PID of the container's oldest process, or 0 if there is none.
+
+    Ignores host processes that joined the cgroups, such as those of a chaos experiment.
+    """
     found: list[tuple[int, bool, int]] = []
     for process_id in process_ids(folders):
         with suppress(OSError):
@@ -200,22 +206,24 @@ def init_pid(folders: Iterable[Path]) -> int:
             numbers = next(line for line in status.splitlines() if line.startswith("NSpid:")).split()[1:]
             inside = len(numbers) > 1 or not Path(f"/proc/{process_id}/ns/mnt").samefile("/proc/self/ns/mnt")
             if inside and (started := start_time(process_id)):
-                found.append((started, numbers[1:] != ["1"], process_id))  # within one tick, number 1 was first
+                found.append((started, numbers[1:] != ["1"], process_id))  # PID 1 wins a tie
     return min(found)[2] if found else 0
 
 
-_START_TIME = 19  # of the fields of proc_pid_stat(5) that follow the name
+_START_TIME = 19  # index among the fields after the name in proc_pid_stat(5)
 
 
 def start_time(process_id: int) -> int:
-    """In ticks since the host was started; 0 where there is no such process."""
+    """Returns the start time in ticks since boot, or 0 if the process does not exist."""
     fields = stat_fields(process_id)
     return int(fields[_START_TIME]) if fields else 0
 
 
 def stat_fields(process_id: int) -> list[str]:
-    """Of proc_pid_stat(5) what follows the name, which may hold anything, brackets too: the state first. Empty: there
-    is no such process."""
+    """Returns the fields after the name in proc_pid_stat(5), or [] if the process does not exist.
+
+    The first is the state. The name may contain anything, including parentheses.
+    """
     try:
         return Path("/proc", str(process_id), "stat").read_text(errors="replace").rpartition(")")[2].split()
     except OSError:

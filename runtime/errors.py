@@ -1,4 +1,4 @@
-"""What can go wrong in the container runtime: a small closed set, and containerd's statuses mapped to it."""
+"""Defines the runtime's errors and maps containerd's status codes to them."""
 
 from __future__ import annotations
 
@@ -8,72 +8,71 @@ import grpc
 
 
 class RuntimeFailure(Exception):
-    """Base of all; `str()` is a sentence for a person."""
+    """Serves as the base of all runtime errors. The message is meant for users."""
 
 
 class NotFound(RuntimeFailure):
-    """The container, process, image or blob that was named does not exist."""
+    """Raised when a container, process, image or blob does not exist."""
 
 
 class AlreadyExists(RuntimeFailure):
-    """Something of that name is there already."""
+    """Raised when a name is already taken."""
 
 
 class Unavailable(RuntimeFailure):
-    """containerd does not answer; the request may be repeated once it does."""
+    """Raised when containerd or a registry does not respond. The request can be retried."""
 
 
 class TimedOut(RuntimeFailure):
-    """containerd, or a process in a container, did not finish within its limit."""
+    """Raised when containerd or a container's process exceeds its timeout."""
 
 
 class NotPossible(RuntimeFailure):
-    """The container is not in a state that allows this."""
+    """Raised when the container's state does not allow the operation."""
 
 
 class InvalidRequest(RuntimeFailure):
-    """The request contradicts itself or the image: an unknown user, capability or signal, ..."""
+    """Raised when a request conflicts with itself or the image, such as by naming an unknown user."""
 
 
 class CannotStart(RuntimeFailure):
-    """runc refused to make or start the process: a missing program, a bad mount, ..."""
+    """Raised when runc cannot create or start the process, as with a missing program or a bad mount."""
 
     @property
     def missing(self) -> bool:
-        """A program or file that was named does not exist. OCI runtimes say it in words only."""
-        words = str(self).lower()
-        return "not found" in words or "no such file" in words
+        """Returns whether a program or file is missing. OCI runtimes report this only in the message."""
+        message = str(self).lower()
+        return "not found" in message or "no such file" in message
 
     @property
     def exit_code(self) -> int:
-        """As a shell has it: 127 where there is no such program, 126 where it cannot be run; 0 where something else is
-        wrong."""
-        words = str(self)
-        if "exec" not in words:
+        """Returns 127 for a missing program and 126 for one that cannot run, like a shell, and otherwise 0."""
+        message = str(self)
+        if "exec" not in message:
             return 0
         if self.missing:
             return 127
-        return 126 if any(each in words for each in _NOT_EXECUTABLE) else 0
+        return 126 if any(phrase in message for phrase in _NOT_EXECUTABLE) else 0
 
 
 class InvalidImage(RuntimeFailure):
-    """An image or archive that is truncated, does not match its digests, or is not an image at all."""
+    """Raised when an image or archive is truncated, malformed or does not match its digests."""
 
 
 class WrongArchitecture(InvalidImage):
-    """An image for other processors or another operating system than this host's."""
+    """Raised when an image is for another architecture or operating system."""
 
 
 class NoSpace(RuntimeFailure):
-    """The disk below containerd or the daemon is full."""
+    """Raised when containerd's or the daemon's disk is full."""
 
 
 class AccessDenied(RuntimeFailure):
-    """A registry does not let its user, or anybody, read what was asked for."""
+    """Raised when a registry denies access."""
 
 
 class MissingFeature(RuntimeFailure):
-    """The host lacks a program or kernel feature that the request needs."""
+    """Raised when the host lacks a required program or kernel feature."""
 
 
 _BY_STATUS: dict[grpc.StatusCode, type[RuntimeFailure]] = {
@@ -89,7 +88,7 @@ _BY_STATUS: dict[grpc.StatusCode, type[RuntimeFailure]] = {
 }
 _NO_SPACE = ("no space left on device", "disk quota exceeded")
 _NOT_EXECUTABLE = ("permission denied", "exec format error", "is a directory")
-# How runc and crun quote the name of a program, up to a sign that shows it to be a whole command line.
+# Matches a program name quoted by runc or crun, up to a character that shows it is a whole command line.
 _COMMAND_IN_ONE_WORD = re.compile(r"""(?:exec: "|executable file `)([^\s"`\\=]*)[\s\\=]""")
 _RUNC_PREFIXES = (
     "failed to create shim task: ",
@@ -104,9 +103,9 @@ _RUNC_PREFIXES = (
 
 
 def from_status(method: str, status: grpc.StatusCode | None, details: str) -> RuntimeFailure:
-    """The error for a failed containerd call; `method` as in "tasks.v1.Tasks/Start"."""
+    """Returns the error for a failed call to a method such as "tasks.v1.Tasks/Start"."""
     lower = details.lower()
-    if any(words in lower for words in _NO_SPACE):
+    if any(phrase in lower for phrase in _NO_SPACE):
         return NoSpace(f"the disk is full: {details}")
     if "OCI runtime" in details or "failed to create shim" in details:
         return CannotStart(_without_arguments(readable_runc_message(details)))
@@ -119,12 +118,12 @@ def _without_arguments(message: str) -> str:
     hold a password."""
     if (found := _COMMAND_IN_ONE_WORD.search(message)) is None:
         return message
-    reason = next((each for each in _NOT_EXECUTABLE if each in message), "executable file not found")
+    reason = next((phrase for phrase in _NOT_EXECUTABLE if phrase in message), "executable file not found")
     return f'exec: "{found[1]} ...": {reason}; in a list, the program and each argument need an item of their own'
 
 
 def readable_runc_message(details: str) -> str:
-    """runc's own words without the names of the layers that they passed through."""
+    """Strips the prefixes that containerd and the shim add to runc's message."""
     text = details
     while True:
         shorter = text

@@ -1,4 +1,4 @@
-"""What the host must have so that containers run, checked and said in words."""
+"""Checks that the host has the programs and kernel features that containers need."""
 
 from __future__ import annotations
 
@@ -33,15 +33,15 @@ _ENABLE_MEMORY = (
 
 
 async def check(containerd_version: str = "") -> list[str]:
-    """What is missing, one sentence each; empty when all is well.
+    """Returns a message for each missing requirement.
 
-    `containerd_version`: of the running one where it is known, else the installed program is asked.
+    Without `containerd_version`, it asks the installed program for its version.
     """
     return await trio.to_thread.run_sync(_check, containerd_version)
 
 
 def bounding_capabilities() -> tuple[str, ...]:
-    """Those that the kernel lets this process hand on."""
+    """Returns this process's capability bounding set."""
     for line in Path("/proc/self/status").read_text().splitlines():
         if line.startswith("CapBnd:"):
             return capabilities.from_mask(int(line.split()[1], 16))
@@ -49,26 +49,28 @@ def bounding_capabilities() -> tuple[str, ...]:
 
 
 def has_recursive_read_only() -> bool:
-    """Whether all that is mounted below a folder can be made read-only with it: mount_setattr(2), Linux 5.12."""
+    """Returns whether the kernel has recursive read-only mounts (mount_setattr(2), Linux 5.12)."""
     found = re.match(r"(\d+)\.(\d+)", platform.release())
     return found is not None and tuple(map(int, found.groups())) >= (5, 12)
 
 
 def has_seccomp() -> bool:
-    """Whether the kernel filters system calls (CONFIG_SECCOMP_FILTER)."""
+    """Returns whether the kernel can filter system calls (CONFIG_SECCOMP_FILTER)."""
     return Path("/proc/sys/kernel/seccomp/actions_avail").exists()
 
 
 def oom_score_adj_min() -> int:
-    """What containers can be given at least: without CAP_SYS_RESOURCE nobody gets less than was begun with."""
+    """Returns the lowest oom_score_adj for containers. Lowering the inherited one needs CAP_SYS_RESOURCE."""
     if "CAP_SYS_RESOURCE" in bounding_capabilities():
         return 0
     return max(int(Path("/proc/self/oom_score_adj").read_text()), 0)
 
 
 def ulimits_max(containerd_socket: Path) -> dict[str, int]:
-    """Hard limits that containers cannot exceed, by their names in Compose files. Nobody gets more open files than
-    fs.nr_open. On a host that is itself a container, nobody gets more of anything than containerd has."""
+    """Returns the highest hard limits that containers can get, by their Compose names.
+
+    fs.nr_open caps open files. If the host is itself a container, containerd's limits cap everything.
+    """
     found = {"nofile": int(Path("/proc/sys/fs/nr_open").read_text())}
     if _can_raise_limits():
         return found
@@ -82,14 +84,14 @@ def ulimits_max(containerd_socket: Path) -> dict[str, int]:
 
 
 def _can_raise_limits() -> bool:
-    """The capability counts only in the first user namespace (getrlimit(2))."""
+    """Checks for CAP_SYS_RESOURCE, which counts only in the initial user namespace (getrlimit(2))."""
     id_map = Path("/proc/self/uid_map")
     in_first = not id_map.exists() or id_map.read_text().split() == ["0", "0", str(2**32 - 1)]
     return in_first and "CAP_SYS_RESOURCE" in bounding_capabilities()
 
 
 def _listening_process(path: Path) -> int:
-    """Id of the process that listens on a Unix socket; 0: not known."""
+    """Returns the PID that listens on a Unix socket, or 0 if unknown."""
     with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as connection:
         connection.connect(str(path))
         credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("iII"))
@@ -98,7 +100,7 @@ def _listening_process(path: Path) -> int:
 
 
 def has_apparmor() -> bool:
-    """Whether the kernel confines programs by profiles of AppArmor (CONFIG_SECURITY_APPARMOR, and it is on)."""
+    """Returns whether AppArmor is built into the kernel and enabled."""
     try:
         return Path("/sys/module/apparmor/parameters/enabled").read_text().strip() == "Y"
     except OSError:
@@ -107,8 +109,10 @@ def has_apparmor() -> bool:
 
 @functools.lru_cache(maxsize=1)
 def lacking(user_ids_first: int, images: Path) -> tuple[str, ...]:
-    """What only some containers need, and this host does not have; looked at once, blocking. `images`: a folder on the
-    file system of images and volumes."""
+    """Returns the optional features that this host lacks.
+
+    Blocks on the first call. `images` is a folder on the file system that holds images and volumes.
+    """
     found = [] if has_apparmor() else [APPARMOR]
     if problem := user_namespaces.check(user_ids_first, images):
         log.info("containers cannot have user namespaces here: %s", problem)
@@ -117,7 +121,7 @@ def lacking(user_ids_first: int, images: Path) -> tuple[str, ...]:
 
 
 def missing_controllers() -> list[str]:
-    """What control groups lack, one sentence each."""
+    """Returns a message for each missing cgroup controller."""
     try:
         host = cgroup.detect()
     except OSError as error:

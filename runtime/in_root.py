@@ -1,4 +1,4 @@
-"""Opening files as a container sees them, whatever its links say: openat2(2), which nothing can race."""
+"""Opens files with openat2(2), so that neither symlinks nor races can escape a container's root."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _syscall.argtypes = (ctypes.c_long, ctypes.c_long, ctypes.c_char_p, ctypes.POINT
 
 
 def open_in_root(root: int, path: str, flags: int, mode: int = 0) -> int:
-    """A new descriptor, closed on exec, of `path` below the folder `root`. Raises OSError that names `path`."""
+    """Opens `path` within `root` and returns a close-on-exec descriptor. Raises OSError that names `path`."""
     how = _OpenHow(flags | os.O_CLOEXEC, mode, RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS)
     for tries_left in reversed(range(TRIES_MAX)):
         found = _syscall(SYS_OPENAT2, root, os.fsencode(path or "/"), ctypes.byref(how), ctypes.sizeof(how))
         if found >= 0:
             return int(found)
         number = ctypes.get_errno()
-        # EAGAIN: something was renamed while ".." was looked at, so the kernel cannot say that it stayed within.
+        # EAGAIN means that a rename raced with resolving "..", so the kernel cannot rule out an escape.
         if number not in (errno.EINTR, errno.EAGAIN) or tries_left == 0:
             raise OSError(number, os.strerror(number), path)
     raise AssertionError("the last try returns or raises")

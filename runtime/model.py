@@ -1,4 +1,4 @@
-"""The values that the container runtime takes and gives; all immutable."""
+"""Defines the immutable types of the container runtime's API."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ EXIT_CODE_UNKNOWN = 255
 
 @dataclass(frozen=True)
 class RuntimeSettings:
-    """Where this host's containerd is and where the runtime keeps its own files."""
+    """Holds the runtime's paths, defaults and limits."""
 
     socket: Path  # containerd's; at most 107 bytes long
-    runc_root: Path  # runc's state; must be this daemon's own, see machine-notes
+    runc_root: Path  # runc's state; must not be shared with another daemon
     log_folder: Path  # logs of tasks: log_folder/<task id>/<number>.log
     run_folder: Path  # FIFOs and other things that need not survive a reboot
     namespace: str = "fairway"
     cgroup_parent: str = "/fairway"
     snapshotter: str = "overlayfs"
-    log_size_bytes_max: int = 10 * 1024 * 1024  # of one file
-    log_files_max: int = 3  # of one task
+    log_size_bytes_max: int = 10 * 1024 * 1024  # per file
+    log_files_max: int = 3  # per task
     init_path: Path = Path("/usr/bin/tini-static")  # bind-mounted where a container asks for `init`
     parallel_starts_max: int = 8
-    user_ids_first: int = 0  # of those with a user namespace (runtime/oci/user_namespaces.py); 0: they cannot have any
-    runtimes: tuple[str, ...] = ()  # besides runc, that containers may ask for by name (runtime/containerd/runtimes.py)
-    allowed_devices: tuple[Path, ...] = ()  # of the host, that containers may have; a folder stands for all in it
+    user_ids_first: int = 0  # first host ID for user namespaces (runtime/oci/user_namespaces.py); 0 disables them
+    runtimes: tuple[str, ...] = ()  # allowed in addition to runc (runtime/containerd/runtimes.py)
+    allowed_devices: tuple[Path, ...] = ()  # host devices that containers may use; a folder allows all inside it
     cdi_folders: tuple[Path, ...] = (Path("/etc/cdi"), Path("/var/run/cdi"))  # of CDI specifications; the last wins
 
 
@@ -44,8 +44,8 @@ class BindMount:
     read_only: bool = False
     # (st_dev, st_ino) that the source must still have when it is mounted; None: any.
     identity: tuple[int, int] | None = None
-    propagation: str = ""  # of mount(8), "rslave"; empty: none
-    flags: tuple[str, ...] = ()  # of mount(8), "nosuid": a runtime that remounts it drops those of the source
+    propagation: str = ""  # as in mount(8), such as "rslave"; empty means private
+    flags: tuple[str, ...] = ()  # such as "nosuid"; needed because a remount drops the source's flags
 
 
 @dataclass(frozen=True)
@@ -54,18 +54,18 @@ class TmpfsMount:
     size_bytes: int = 0  # 0: half of the host's memory
     mode: int = 0  # 0: 01777
     read_only: bool = False
-    options: tuple[str, ...] = ()  # further ones of mount(8); of two that contradict each other the last counts
+    options: tuple[str, ...] = ()  # additional mount(8) options; the last wins a conflict
 
 
 @dataclass(frozen=True)
 class Device:
-    """A device file to be made in a container; the kernel knows it by kind and numbers, not by its path."""
+    """Describes a device file to create in a container. The kernel identifies it by kind and numbers."""
 
     target: str  # absolute path in the container
     kind: str  # "c" or "b"
     major: int
     minor: int
-    permissions: str  # of "rwm"
+    permissions: str  # a subset of "rwm"
     mode: int = 0o666
     uid: int = 0
     gid: int = 0
@@ -73,7 +73,7 @@ class Device:
 
 @dataclass(frozen=True)
 class Joins:
-    """Namespaces that a container shares with another one that runs; `kinds` of joining.ALL."""
+    """Names the namespaces to share with a running container; see runtime/oci/joined_namespaces.py."""
 
     container_id: str
     kinds: tuple[str, ...]
@@ -81,7 +81,7 @@ class Joins:
 
 @dataclass(frozen=True)
 class ContainerRequest:
-    """One container to be made. `id` names it in containerd, in the cgroup tree and in the log folder."""
+    """Describes a container to create. `id` names it in containerd, the cgroup tree and the log folder."""
 
     id: str
     image_digest: str  # of the manifest, "sha256:..."
@@ -90,7 +90,7 @@ class ContainerRequest:
     labels: Mapping[str, str] = field(default_factory=dict)
     layer: str = ""  # key of a kept writable layer of the same image; empty: its id is the key
     hostname: str = ""  # empty: the first 12 characters of the id
-    network_namespace: Path | None = None  # None: a new one with nothing but loopback, or with spec.host_network none
+    network_namespace: Path | None = None  # None: a new one with only loopback, unless spec.host_network is set
     mounts: tuple[BindMount | TmpfsMount, ...] = ()
     files: tuple[BindMount, ...] = ()  # single files such as /etc/hosts, mounted last
     shim_group: str = ""  # containers of one group share a shim process; empty: a shim of its own
@@ -98,13 +98,13 @@ class ContainerRequest:
     allowed_devices: tuple[Path, ...] = ()  # that spec.devices may name, besides those of RuntimeSettings
     configured_devices: bool = True  # False: without those of RuntimeSettings
     cdi_devices: tuple[str, ...] = ()  # "vendor.com/class=name", of this host's CDI specifications
-    environment: Mapping[str, str] = field(default_factory=dict)  # below spec.environment, above the image's
+    environment: Mapping[str, str] = field(default_factory=dict)  # overrides the image's, but not spec.environment
     joined: Joins | None = None  # None: it has namespaces of its own
     confined: bool = False  # by Fairway's AppArmor profile, unless it is privileged or spec names another
     own_log_receiver: bool = True  # its logs may go to an address of this host, or to its metadata service
     closed_to_logs: tuple[str, ...] = ()  # further CIDRs that count as this host for that
     tenant: str = ""  # tenants take turns when many containers wait to be created
-    isolated: bool = False  # its tenant is
+    isolated: bool = False  # whether its tenant is isolated
 
 
 @dataclass(frozen=True)
@@ -114,7 +114,7 @@ class ObservedContainer:
     state: ContainerState
     pid: int = 0  # 0 where nothing runs
     exit_code: int = 0  # 0 to 255; EXIT_CODE_UNKNOWN where nobody saw the end
-    out_of_memory: bool = False  # the kernel killed a process of it for want of memory
+    out_of_memory: bool = False  # one of its processes was OOM-killed
     started_unix_ms: int = 0
     finished_unix_ms: int = 0
 
@@ -145,7 +145,7 @@ class LoadedImage:
     name: str  # normalised: docker.io/library/redis:7
     manifest_digest: str
     config_digest: str
-    architecture: str  # OCI words: amd64, arm64
+    architecture: str  # the OCI name: amd64, arm64
     operating_system: str
     size_bytes: int  # of all blobs as stored
     volumes: tuple[str, ...] = ()
@@ -154,7 +154,7 @@ class LoadedImage:
 
 @dataclass(frozen=True)
 class ImageConfig:
-    """What an image says about running it; `healthcheck` is None where it says nothing."""
+    """Holds an image's runtime configuration. `healthcheck` is None if it defines none."""
 
     architecture: str
     operating_system: str

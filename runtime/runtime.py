@@ -1,7 +1,7 @@
-"""The container runtime of this host: what the daemon's agent calls.
+"""Provides the container runtime API that the daemon's agent calls.
 
-`run` keeps the connection to containerd; everything else may be called once it has started, waits a
-little for a containerd that restarts, and raises one of runtime/errors.py.
+`run` maintains the connection to containerd. Other methods may be called once it has started. They wait briefly if
+containerd is restarting, and raise the errors of runtime/errors.py.
 """
 
 from __future__ import annotations
@@ -67,13 +67,13 @@ CHECK_OUTPUT_BYTES_MAX = 4096
 KILL_WAIT_MS_MAX = 10_000
 START_TIMES_MAX = 4096
 IMAGE_LABEL = "fairway/image-digest"
-# What also holds for a further process with another user.
+# Settings that also apply to an exec process that runs as another user.
 GROUPS_LABEL = "fairway/group-add"
 HOME_LABEL = "fairway/home-set"
 
 
 class Runtime:
-    """One per host. `images` is the host's ImageStore, `cgroups` are the control groups of its containers."""
+    """Manages the containers, images and logs of one host."""
 
     def __init__(self, settings: RuntimeSettings, keeper: FifoKeeper | None = None) -> None:
         self._settings = settings
@@ -114,16 +114,16 @@ class Runtime:
 
     @property
     def error(self) -> str:
-        """Why it is not healthy; empty when all is well."""
+        """Returns why the runtime is unhealthy, or "" if it is healthy."""
         return self._connection.error
 
     @property
     def version(self) -> str:
-        """containerd's, once it has answered."""
+        """Returns containerd's version, or "" before the first connection."""
         return self._connection.version
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Until cancelled; containers go on after it. Reports started at once, connected or not."""
+        """Runs until cancelled, leaving containers running. Reports started without waiting for containerd."""
         for folder in (self._settings.run_folder, self._settings.log_folder, self._settings.runc_root):
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         await trio.to_thread.run_sync(self._staging.clear)
@@ -139,7 +139,7 @@ class Runtime:
             task_status.started()
 
     def network_maker(self, spec: objects_pb2.ContainerSpec) -> Callable[[Path], None] | None:
-        """What makes the network namespace of such a container and mounts it on a file; None: any may be its own."""
+        """Returns a function that creates and mounts the container's network namespace, or None if any will do."""
         return self._staging.make_network if spec.isolation.user_namespace else None
 
     async def wait_changed(self) -> None:
@@ -151,17 +151,19 @@ class Runtime:
         await self._connection.wait_healthy()
 
     def subscribe(self) -> Subscription:
-        """An async iterator of ContainerEvent. It begins with RESYNC, and RESYNC comes again whenever
-        events may have been lost: after a reconnection, and when its bounded queue overflows."""
+        """Returns an async iterator of container events.
+
+        It yields RESYNC first, and again whenever events may have been lost: after a reconnection or a queue overflow.
+        """
         return self._fan.subscribe()
 
     async def user_of(self, image_digest: str, spec: objects_pb2.ContainerSpec) -> ProcessUser:
-        """Who the container's own process runs as. Raises InvalidRequest, NotFound."""
+        """Resolves the user of the container's main process. Raises InvalidRequest or NotFound."""
         image = await self.images.config(image_digest)
         return await self._accounts.resolve(image_digest, spec.user or image.user, spec.group_add)
 
     async def create(self, request: ContainerRequest) -> None:
-        """Makes the container and its process, which waits for `start`; reads its output from now on.
+        """Creates the container and its process, which waits for `start`, and begins logging its output.
 
         Raises InvalidRequest, NotFound (no such image), AlreadyExists, CannotStart, NoSpace, Unavailable;
         then nothing of it is left.
@@ -206,7 +208,7 @@ class Runtime:
 
     @contextmanager
     def log_held(self, task_id: str) -> Iterator[None]:
-        """While several containers of a task come one after the other: its log goes on in between."""
+        """Keeps a task's log open for followers while its containers run in sequence."""
         self._task_logs().hold(task_id)
         try:
             yield
@@ -214,8 +216,8 @@ class Runtime:
             self._task_logs().release(task_id)
 
     async def start(self, container_id: str) -> int:
-        """Lets the process run; returns its process id. Raises CannotStart where its program is missing."""
-        async with self._starting.taken(""):  # a queue of its own: what was created is not held up
+        """Starts the process and returns its PID. Raises CannotStart if its program is missing."""
+        async with self._starting.taken(""):  # a separate queue, so that starts do not wait behind creations
             process_id = await self._containers.start(container_id)
         self._started_ms[container_id] = clock.unix_ms()
         if len(self._started_ms) > START_TIMES_MAX:
@@ -223,11 +225,11 @@ class Runtime:
         return process_id
 
     async def signal(self, container_id: str, name_or_number: str | int) -> None:
-        """To the container's first process. Raises NotFound where nothing runs."""
+        """Signals the container's main process. Raises NotFound if it is not running."""
         await self._containers.kill(container_id, signals.number_of(name_or_number))
 
     async def init_pid(self, container_id: str) -> int:
-        """Id on the host of a running container's first process. Raises NotFound where it does not run."""
+        """Returns the host PID of the container's main process. Raises NotFound if it is not running."""
         process = await self._containers.get_process(container_id)
         if process is None or process.status not in (api.Process.Status.RUNNING, api.Process.Status.PAUSED):
             raise NotFound(f"container {container_id} does not run")
@@ -247,7 +249,7 @@ class Runtime:
         return entries_of(layer)
 
     async def stop(self, container_id: str, signal: str | int, grace_ms: int) -> ContainerExit:
-        """Asks by `signal` ("": SIGTERM), waits at most `grace_ms`, then kills and waits for the end."""
+        """Sends `signal` (SIGTERM if empty), then SIGKILL after `grace_ms`, and waits for the exit."""
         number = signals.number_of(signal or "SIGTERM")
         try:
             await self._containers.kill(container_id, number)
@@ -264,7 +266,7 @@ class Runtime:
         raise TimedOut(f"container {container_id} does not end {KILL_WAIT_MS_MAX} ms after SIGKILL")
 
     async def wait(self, container_id: str) -> ContainerExit:
-        """Until the container has ended. Raises NotFound where there is no such task."""
+        """Waits for the container to exit. Raises NotFound if it has no task."""
         async for event in self._fan.subscribe():
             if event.kind is EventKind.RESYNC:
                 try:
@@ -280,9 +282,9 @@ class Runtime:
         raise AssertionError("subscriptions do not end")
 
     async def delete(self, container_id: str) -> None:
-        """Removes all of a container but its log and a kept layer, from any half-made state; kills it if it runs.
+        """Kills and removes a container, except for its log and a kept layer.
 
-        What is gone already is fine. May be repeated.
+        Is idempotent, and handles partly created containers.
         """
         async with self._deleting:
             await self._containers.delete(container_id)
@@ -293,7 +295,7 @@ class Runtime:
         self._started_ms.pop(container_id, None)
 
     async def list(self) -> Sequence[ObservedContainer]:
-        """All containers there are; running ones whose output nobody reads yet are read from now on."""
+        """Lists all containers, and starts logging those whose output is not being read yet."""
         found = []
         for container in await self._containers.list():
             if container.state in ("running", "created", "paused") and container.pid:
@@ -314,7 +316,7 @@ class Runtime:
         tty: bool = False,
         stdin: bool = False,
     ) -> ExecSession:
-        """Starts a process in the container, as its own user in its own folder unless said otherwise.
+        """Starts a process in the container, by default with the container's user and working directory.
 
         The session must be closed (`async with await runtime.exec(...) as session`). Raises CannotStart,
         NotFound, InvalidRequest.
@@ -322,7 +324,8 @@ class Runtime:
         spec, labels = await self._containers.spec(container_id)
         resolved = None
         if user:
-            image, groups = labels.get(IMAGE_LABEL, ""), labels.get(GROUPS_LABEL, "").split()
+            image = labels.get(IMAGE_LABEL, "")
+            groups = labels.get(GROUPS_LABEL, "").split()
             resolved = await self._accounts.resolve_within(await self.init_pid(container_id), image, user, groups)
         process = process_spec.for_exec(
             spec["process"], command, environment or {}, resolved, working_dir, tty, keeps_home=HOME_LABEL in labels
@@ -330,15 +333,17 @@ class Runtime:
         return await self._exec(ProcessRequest(container_id, process, tty, stdin))
 
     def attach(self, container_id: str, *, visiting: bool = False) -> AttachSession:
-        """The container's own process, made and perhaps not started. To be closed; raises NotFound."""
+        """Attaches to the main process, even before it starts. The session must be closed. Raises NotFound."""
         session = AttachSession(self._connection, self._containers, self._task_logs(), container_id, visiting=visiting)
         assert self._nursery is not None  # or there were no logs
         session.start(self._nursery, self.wait)
         return session
 
     async def run_check(self, container_id: str, command: Sequence[str], timeout_ms: int) -> tuple[int, bytes]:
-        """(exit code, first 4 KiB of its output) of a short process; raises TimedOut, having killed it, and Unavailable
-        where that was not its own fault."""
+        """Runs a short command and returns its exit code and first 4 KiB of output.
+
+        On timeout, kills it and raises TimedOut, or Unavailable if containerd is unresponsive.
+        """
         output = b""
         with trio.move_on_after(timeout_ms / 1000):
             process = process_spec.for_exec(
@@ -354,12 +359,14 @@ class Runtime:
         raise TimedOut(f"the command {list(command)} did not end within {timeout_ms} ms")
 
     def read_log(self, container_id: str, follow: bool = False, choice: LogChoice = ALL) -> LogLines:
-        """An async iterator of proto LogLine, oldest first; `follow`: until the task has ended, or the choice's end.
-        Raises NotFound where there is no log."""
+        """Returns an async iterator of log lines, oldest first.
+
+        With `follow`, it continues until the task or the requested period ends. Raises NotFound if there is no log.
+        """
         return self._task_logs().read(container_id, follow, choice)
 
     async def logged_ids(self) -> Sequence[str]:
-        """Containers that have a log here, also those that are long gone."""
+        """Returns the ids of containers that have a log here, including deleted ones."""
         return await self._task_logs().ids()
 
     def is_sending_log(self, container_id: str) -> bool:
@@ -367,12 +374,13 @@ class Runtime:
         return self._task_logs().is_sending(container_id)
 
     async def remove_logs(self, container_id: str) -> None:
-        """Harmless where there are none."""
+        """Removes the container's log, if it exists."""
         await self._task_logs().remove(container_id)
 
     async def _create(self, request: ContainerRequest, oci: dict[str, Any], stage: Stage | None) -> None:
         logs = self._task_logs()
-        spec, tty = request.spec, request.spec.tty
+        spec = request.spec
+        tty = request.spec.tty
         labels = {**request.labels, IMAGE_LABEL: request.image_digest, **log_policy.labels(spec, self._settings)}
         owner = stage.first if stage is not None else 0
         runtime = oci_runtimes.find(spec.isolation.runtime, self._settings.runtimes, self._settings.runc_root, owner)
@@ -399,7 +407,7 @@ class Runtime:
             raise
 
     async def _prepare(self, request: ContainerRequest) -> Sequence[api.Mount]:
-        """The root file system. Nearly always the image is unpacked already, so it is looked at only where not."""
+        """Prepares the root file system. The image is usually unpacked already, so it tries that first."""
         key = request.layer or request.id
         try:
             return await self.layers.prepare(key, await self.images.top_snapshot(request.image_digest))
@@ -408,7 +416,7 @@ class Runtime:
 
     async def _undo(self, container_id: str) -> None:
         with suppress(RuntimeFailure):  # usually there is no process yet
-            # Deleting one that was made and never ran, the shim waits 2 s for the end of its output.
+            # Without the kill, the shim waits 2 s for the output of a process that never started.
             await self._containers.kill(container_id, 9)
         try:
             await self._containers.delete(container_id)

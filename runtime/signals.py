@@ -1,4 +1,4 @@
-"""Signals by name or number, as Compose files and operators write them."""
+"""Parses signal names and numbers from Compose files and operators."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _SIGRTMAX = 64
 
 
 def number_of(name_or_number: str | int) -> int:
-    """ "SIGTERM", "term", "15", 15, "SIGRTMIN+3" -> number; raises InvalidRequest for anything else."""
+    """Parses a signal such as "SIGTERM", "term", 15 or "SIGRTMIN+3". Raises InvalidRequest."""
     text = str(name_or_number).strip().upper()
     if text.isdigit():
         number = int(text)

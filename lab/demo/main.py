@@ -1,4 +1,4 @@
-"""`fairway demo`: three hosts on this machine, a shop on them, a host that dies, one that is drained."""
+"""Implements `fairway demo`, which deploys a shop on three local hosts, kills one and drains another."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from lab.machine import DEMO_PROGRAMS, check_machine
 
 
 def main(down: bool, keep: bool, name: str = NAME) -> int:
-    """Returns the exit status. What is to become of the lab at the end may be left open: a person gets to keep it."""
+    """Runs the demo and returns its exit status. On a terminal, the lab is kept by default."""
     keep = keep or (sys.stdout.isatty() and not down and "CI" not in os.environ)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that what was made is taken down
     try:
@@ -56,7 +56,7 @@ def main(down: bool, keep: bool, name: str = NAME) -> int:
 
 
 def _may_replace(name: str) -> bool:
-    """Without a terminal, only the demo's own name: any other may be a lab with somebody's work."""
+    """Asks whether to replace a lab. Without a terminal, allows only the demo's, since others may hold work."""
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         return name == NAME
     try:

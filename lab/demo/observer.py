@@ -1,4 +1,4 @@
-"""What the demonstration sees of the cluster: nodes, services and tasks, by the same API as everybody."""
+"""Reads the demo cluster's nodes, services and tasks through the public API."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _CALL_TIMEOUT_SECONDS = 5.0
 
 @dataclass(frozen=True)
 class TaskSight:
-    """One task that has not ended, as the cluster tells it."""
+    """Describes a task that has not ended."""
 
     task_id: str
     name: str
@@ -43,7 +43,7 @@ class ClusterSight:
         return [task for task in self.tasks if task.service == service]
 
     def complete(self, without_host: str = "") -> bool:
-        """As many tasks of each service are ready as are wanted, none of them on `without_host`."""
+        """Returns whether every service has all its replicas ready, not counting those on `without_host`."""
         return bool(self.wanted) and all(
             sum(task.ready and task.host != without_host for task in self.of_service(service)) >= count
             for service, count in self.wanted.items()
@@ -51,7 +51,7 @@ class ClusterSight:
 
 
 def _state_words(status: objects_pb2.TaskStatus) -> str:
-    """ "running", "pending no host has 8 GiB of memory"."""
+    """Formats the state and message, such as "pending no host has 8 GiB of memory"."""
     state = objects_pb2.TaskState.Name(status.state).removeprefix("TASK_STATE_").lower()
     return f"{state} {status.message}".strip()
 
@@ -66,7 +66,7 @@ def _refusals_in_words() -> Iterator[None]:
 
 
 class Observer:
-    """Asks the daemon behind one host's socket; close it when done."""
+    """Queries one host's daemon. Close it when done."""
 
     def __init__(self, socket: Path, app: str) -> None:
         self._channel = grpc.insecure_channel(f"unix:{socket}")
@@ -78,7 +78,7 @@ class Observer:
 
     @_refusals_in_words()
     def look(self) -> ClusterSight:
-        """LabError where the cluster cannot answer, for want of a leader, say."""
+        """Returns the cluster's state. Raises LabError if it cannot answer, as without a leader."""
         reply = self._control.ListTasks(control_pb2.ListTasksRequest(app=self._app), timeout=_CALL_TIMEOUT_SECONDS)
         nodes = self._control.ListNodes(control_pb2.ListNodesRequest(), timeout=_CALL_TIMEOUT_SECONDS).nodes
         names = {view.node.meta.id: view.node.meta.name for view in nodes}
@@ -100,13 +100,13 @@ class Observer:
 
     @_refusals_in_words()
     def leader(self) -> str:
-        """Name of the host that leads; empty where none is known."""
+        """Returns the leader's name, or "" if unknown."""
         reply = self._control.GetCluster(control_pb2.GetClusterRequest(), timeout=_CALL_TIMEOUT_SECONDS)
         return next((node.meta.name for node in reply.nodes if node.meta.id == reply.leader_id), "")
 
     @_refusals_in_words()
     def vips(self) -> dict[str, str]:
-        """Service name -> its virtual address."""
+        """Maps service names to their virtual addresses."""
         reply = self._control.ListServices(
             control_pb2.ListServicesRequest(app=self._app), timeout=_CALL_TIMEOUT_SECONDS
         )
@@ -115,7 +115,7 @@ class Observer:
     def wait(
         self, condition: Callable[[ClusterSight], bool], what: str, timeout_seconds: float
     ) -> tuple[ClusterSight, float]:
-        """Looks until `condition` holds: what was seen, and the seconds it took. LabError says what not."""
+        """Polls until `condition` holds, and returns the state and elapsed seconds. Raises LabError on timeout."""
         began = time.monotonic()
         last = "the cluster did not answer"
         while time.monotonic() - began < timeout_seconds:

@@ -1,4 +1,4 @@
-"""Asks addresses and says which answered; runs on a host of the lab, with the standard library only.
+"""Reports which URLs respond. Runs on a lab host, with only the standard library.
 
 `python reach.py http://A:P/ redis://B:P ...` prints a JSON list: for each {"ok": .., "ms": .., "text": ..}.
 """
@@ -17,7 +17,7 @@ TIMEOUT_SECONDS = 3.0
 
 
 def ask(url: str) -> str:
-    """The answer's text; raises OSError where there is none."""
+    """Returns the response's text. Raises OSError on failure."""
     parts = urllib.parse.urlsplit(url)
     if parts.scheme == "http":
         with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS) as answer:  # noqa: S310

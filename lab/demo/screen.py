@@ -1,4 +1,4 @@
-"""How the demonstration looks: headed sections, ticks and timings; colours on a terminal only."""
+"""Prints the demo's headings, results and timings, in colour on a terminal."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Screen:
         print(text, flush=True)
 
     def section(self, title: str, text: str = "") -> None:
-        """A numbered heading, and what is about to be seen."""
+        """Prints a numbered heading and an optional introduction."""
         self._section += 1
         self._print()
         self._print(self._styled(f"{self._section}. {title}", "1"))
@@ -40,14 +40,14 @@ class Screen:
         self._print(f"     {self._styled(text, '2')}")
 
     def command(self, words: Sequence[str]) -> None:
-        """A command, as the person would type it."""
+        """Prints a command as a user would type it."""
         self._print(f"   {self._styled('$ ' + ' '.join(words), '36')}")
 
     def output(self, line: str) -> None:
         self._print(f"     {line}")
 
     def table(self, rows: Sequence[Sequence[str]]) -> None:
-        """The first row is the heading."""
+        """Prints a table whose first row is the header."""
         widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
         for number, row in enumerate(rows):
             line = "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()

@@ -1,4 +1,4 @@
-"""The demonstration's chapters, in the order in which they are told."""
+"""Runs the steps of the demo in order."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _IMAGES = ("shop-web", "shop-api", "redis")
 
 
 class Story:
-    """Makes `lab` and tells of it; `shortcomings` has what did not go as it should."""
+    """Creates `lab` and runs the demo on it, collecting failed expectations in `shortcomings`."""
 
     def __init__(self, screen: Screen, name: str = NAME) -> None:
         self._name = name
@@ -43,7 +43,7 @@ class Story:
         self._archives: list[Path] = []
 
     def tell(self) -> None:
-        """All chapters; LabError where one cannot go on."""
+        """Runs all steps. Raises LabError if one cannot continue."""
         self._screen.section("Images", "Built from this machine's Debian packages; nothing is pulled.")
         self._build_images()
         self._screen.section("Three hosts become one cluster", "Each host is a set of namespaces with its own daemons.")
@@ -178,7 +178,7 @@ class Story:
             self._screen.done(f"{host} is empty, and no request failed")
         self._fairway(lab, via, ["node", "activate", host])
 
-    # ---- means -----------------------------------------------------------------------------------
+    # ---- helpers ---------------------------------------------------------------------------------
 
     def _fairway(self, lab: Lab, host: str, words: Sequence[str]) -> None:
         """Runs the `fairway` command against the host's daemon and shows what it prints."""

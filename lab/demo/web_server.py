@@ -1,4 +1,4 @@
-"""The shop's two Python services, which run in containers: `web` asks `api`, and `api` counts in Redis.
+"""Implements the shop's two services: `web` calls `api`, which counts visits in Redis.
 
 Standard library only. `python3 web_server.py web|api`; other services are found by name alone.
 """
@@ -23,14 +23,14 @@ HEALTHY = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n
 
 
 def own_address() -> str:
-    """The address that others see: that of the interface which leads out (no packet is sent)."""
+    """Returns the outgoing interface's address, without sending a packet."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         probe.connect(("192.0.2.1", 9))
         return str(probe.getsockname()[0])
 
 
 def count_visit() -> int:
-    """INCR in Redis, by its protocol (RESP)."""
+    """Increments the counter in Redis, speaking its protocol (RESP) directly."""
     with socket.create_connection(("redis", 6379), CALL_TIMEOUT_SECONDS) as link:
         link.sendall(b"*2\r\n$4\r\nINCR\r\n$6\r\nvisits\r\n")
         answer = link.makefile("rb").readline()
@@ -40,7 +40,7 @@ def count_visit() -> int:
 
 
 def ask_api() -> dict[str, Any]:
-    """One request to the service `api`, over a new connection."""
+    """Sends one request to `api` over a new connection."""
     link = http.client.HTTPConnection("api", PORT, timeout=CALL_TIMEOUT_SECONDS)
     try:
         link.request("GET", "/")
@@ -55,7 +55,7 @@ def ask_api() -> dict[str, Any]:
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    """/healthz says that this process serves; / does the service's work."""
+    """Serves the health check at /healthz and the service itself at any other path."""
 
     protocol_version = "HTTP/1.1"
     timeout = IDLE_TIMEOUT_SECONDS
@@ -103,7 +103,7 @@ class Server(http.server.ThreadingHTTPServer):
         socketserver.TCPServer.server_bind(self)
 
     def process_request(self, request: Any, client_address: Any) -> None:
-        # Starting a thread waits for the kernel to run it: on a busy machine, longer than connections take to come.
+        # Answer health checks inline: on a busy machine, threads start more slowly than connections arrive.
         if needs_no_waiting(request):
             with contextlib.suppress(OSError):
                 request.recv(HEAD_BYTES_MAX)
@@ -114,7 +114,7 @@ class Server(http.server.ThreadingHTTPServer):
 
 
 def needs_no_waiting(link: socket.socket) -> bool:
-    """Whether a whole request for /healthz has come, which is the connection's only one."""
+    """Returns whether a complete /healthz request with `Connection: close` has arrived."""
     try:
         head = link.recv(HEAD_BYTES_MAX, socket.MSG_PEEK | socket.MSG_DONTWAIT)
     except OSError:

@@ -1,1 +1,1 @@
-"""Devices by the Container Device Interface."""
+"""Gives containers devices through the Container Device Interface (CDI)."""

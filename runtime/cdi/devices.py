@@ -1,9 +1,9 @@
-"""A host's CDI devices as the cluster sees them: what each is made of, and whether tasks share it. Pure.
+"""Describes a host's CDI devices to the cluster. Does no I/O.
 
-CDI gives one thing several names ("0", "GPU-8f6e...", and "all" for every one of them), and does not say so. Here a
-*unit* is what one task has for itself. Devices with the same device files are one unit under several names. A device
-whose files include all of another's of its kind contains that one's units. Files that two devices share in part
-(control files, as of NVIDIA's MIG) say nothing. A device without device files of its own is a unit by its name.
+CDI gives one device several names ("0", "GPU-8f6e...", "all") without marking them as aliases, so tasks are allocated
+*units*. Devices with the same device files are one unit. A device whose files include all those of another device of
+its kind contains that device's units. A partial overlap, such as the control files of NVIDIA's MIG, is ignored. A
+device without device files is a unit identified by its name.
 """
 
 from __future__ import annotations
@@ -16,46 +16,48 @@ from proto.rules.device_rules import SHARED_ANNOTATION
 from runtime.cdi.model import CdiDevice
 
 UNIT_CHARACTERS_MAX = 128
-PROPERTIES_MAX = 16  # of a device, that the cluster is told
+PROPERTIES_MAX = 16  # reported per device
 PROPERTY_CHARACTERS_MAX = 256
-TOLD_BYTES_MAX = 256 << 10  # of all devices together: they are part of a node, and it of many messages
+TOLD_BYTES_MAX = 256 << 10  # for all devices together, since many messages include them as part of the node
 TASKS_MAX = 10_000
 
 
 def host_devices(
     devices: Iterable[CdiDevice], shared: Collection[str] = ()
 ) -> tuple[list[devices_pb2.HostDevice], list[str]]:
-    """The devices by kind and name, and what is wrong with what they say, in words. `shared`: kinds and full names that
-    this host's configuration lets tasks share."""
+    """Returns the devices, sorted by kind, and any problems with them.
+
+    `shared` lists the kinds and full names that the host's configuration lets tasks share.
+    """
     found: list[devices_pb2.HostDevice] = []
     problems: list[str] = []
-    told_bytes = 0
+    total_bytes = 0
     by_kind: dict[str, list[CdiDevice]] = {}
     for device in devices:
         by_kind.setdefault(device.kind, []).append(device)
     for kind, of_kind in sorted(by_kind.items()):
         units = _units(of_kind)
         for device in of_kind:
-            told = devices_pb2.HostDevice(kind=kind, name=device.name, units=units[device.name])
-            said = device.annotations.get(SHARED_ANNOTATION)
-            if said is not None and not _share(told, said):
+            host_device = devices_pb2.HostDevice(kind=kind, name=device.name, units=units[device.name])
+            mode = device.annotations.get(SHARED_ANNOTATION)
+            if mode is not None and not _share(host_device, mode):
                 problems.append(
-                    f"{device.full_name} has the annotation {SHARED_ANNOTATION}: {said[:60]!r}, which is neither true, "
+                    f"{device.full_name} has the annotation {SHARED_ANNOTATION}: {mode[:60]!r}, which is neither true, "
                     f"false nor a number of tasks from 1 to {TASKS_MAX}: it is not shared"
                 )
-            if said is None and (kind in shared or device.full_name in shared):
-                told.shared = True
-            told.properties.update(_properties(device.annotations))
-            told_bytes += told.ByteSize()
-            if told_bytes > TOLD_BYTES_MAX:
+            if mode is None and (kind in shared or device.full_name in shared):
+                host_device.shared = True
+            host_device.properties.update(_properties(device.annotations))
+            total_bytes += host_device.ByteSize()
+            if total_bytes > TOLD_BYTES_MAX:
                 problems.append(f"{device.full_name} and what comes after it is left out: too much is said of devices")
                 return found, problems
-            found.append(told)
+            found.append(host_device)
     return found, problems
 
 
 def _share(told: devices_pb2.HostDevice, said: str) -> bool:
-    """False where the annotation cannot be read."""
+    """Applies the sharing annotation. Returns False if it is invalid."""
     if said.isascii() and said.isdigit() and 1 <= int(said) <= TASKS_MAX:
         told.tasks_max = int(said)
         told.shared = told.tasks_max > 1
@@ -71,16 +73,16 @@ def _properties(annotations: Mapping[str, str]) -> dict[str, str]:
 
 
 def _units(devices: Iterable[CdiDevice]) -> dict[str, list[str]]:
-    """By name, of devices of one kind."""
+    """Maps each device's name to its units. The devices must be of one kind."""
     files = {device.name: frozenset(node.host_path for node in device.edits.nodes) for device in devices}
-    sets = sorted({each for each in files.values() if each}, key=len)
-    least: list[frozenset[str]] = []  # that include no other
-    for each in sets:
-        if not any(smaller < each for smaller in least):
-            least.append(each)
+    sets = sorted({paths for paths in files.values() if paths}, key=len)
+    minimal: list[frozenset[str]] = []  # the sets that contain no other set
+    for paths in sets:
+        if not any(smaller < paths for smaller in minimal):
+            minimal.append(paths)
     kind = next((device.kind for device in devices), "")
     return {
-        name: sorted(_unit_name(each) for each in least if each <= own) if own else [f"{kind}={name}"]
+        name: sorted(_unit_name(paths) for paths in minimal if paths <= own) if own else [f"{kind}={name}"]
         for name, own in files.items()
     }
 

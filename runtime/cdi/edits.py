@@ -1,7 +1,7 @@
-"""Makes the edits of CDI devices in a container's OCI specification.
+"""Applies the edits of CDI devices to a container's OCI specification.
 
-As https://github.com/cncf-tags/container-device-interface (pkg/cdi) does: variables and device files of the same name
-are replaced, mounts of the same place too, hooks run after those that are there.
+As in https://github.com/cncf-tags/container-device-interface (pkg/cdi), an edit replaces a variable, device file or
+mount with the same name or path, and new hooks run after existing ones.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ MODE_DEFAULT = 0o666  # runc's
 
 
 def filled(edits: CdiEdits) -> CdiEdits:
-    """With what the host's files say of device nodes. Raises InvalidRequest where one is not there. Does I/O."""
+    """Completes the device nodes from the host's files. Blocks, and raises InvalidRequest if one is missing."""
     return dataclasses.replace(edits, nodes=tuple(_filled(node) for node in edits.nodes))
 
 
@@ -42,14 +42,14 @@ def _filled(node: CdiNode) -> CdiNode:
 
 
 def apply(oci: dict[str, Any], edits: CdiEdits) -> None:
-    """Changes `oci` (runtime/oci/build.py) in place. `edits`: as `filled` gives them. Pure."""
+    """Applies edits returned by `filled` to `oci` (see runtime/oci/build.py) in place. Does no I/O."""
     process, linux = oci["process"], oci["linux"]
     process["env"] = _environment(process["env"], edits.environment)
     user = process["user"]
     devices = tuple(_device(node, user["uid"], user["gid"]) for node in edits.nodes)
     if devices:
-        last = {device.target: device for device in devices}  # of a specification and a device: the same file twice
-        others = [each for each in linux.get("devices", []) if each["path"] not in last]
+        last = {device.target: device for device in devices}  # a spec and its device may list the same file
+        others = [device for device in linux.get("devices", []) if device["path"] not in last]
         linux["devices"] = others + device_nodes(tuple(last.values()))
         allowed = tuple(device for device in last.values() if device.permissions and device.kind != "p")
         linux["resources"]["devices"] += device_rules(allowed)
@@ -80,10 +80,10 @@ def _device(node: CdiNode, uid: int, gid: int) -> Device:
 
 
 def _mounts(before: Iterable[dict[str, Any]], added: Iterable[CdiMount]) -> list[dict[str, Any]]:
-    """Outer places before those in them."""
+    """Merges the mounts, with parents before the mounts nested in them."""
     fresh = {mount.container_path: _mount(mount) for mount in added}
-    kept = [each for each in before if each["destination"] not in fresh]
-    return sorted([*kept, *fresh.values()], key=lambda each: os.path.normpath(each["destination"]).count("/"))
+    kept = [mount for mount in before if mount["destination"] not in fresh]
+    return sorted([*kept, *fresh.values()], key=lambda mount: os.path.normpath(mount["destination"]).count("/"))
 
 
 def _mount(mount: CdiMount) -> dict[str, Any]:

@@ -1,8 +1,8 @@
-"""The CDI specifications of this host: which files count, which device a name means, what is wrong with the others.
+"""Loads this host's CDI specifications and reports those that are unusable.
 
-A later folder goes before an earlier one; the same device in two files of one folder is nobody's: as CDI's library.
-What a specification names runs as root (its hooks) or is seen by containers, so it counts only where nobody but root
-could have written it: the file, its folder and all above belong to root, and no others may write there.
+As in the CDI library, a later folder overrides an earlier one, and a device defined twice in one folder is ignored.
+Hooks run as root and mounts expose host files, so a specification is trusted only if nobody but root can write to the
+file or to the folders above it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from runtime.cdi.parse import JSON_BYTES_MAX, parse
 from runtime.errors import InvalidRequest
 
 FOLDERS = (Path("/etc/cdi"), Path("/var/run/cdi"))  # where the CDI library looks
-FILES_MAX = 128  # of one folder
+FILES_MAX = 128  # per folder
 SUFFIXES = (".json", ".yaml")
 
 _FileState = tuple[str, int, int, int, int, int, int]
@@ -27,15 +27,17 @@ _FileState = tuple[str, int, int, int, int, int, int]
 
 @dataclass(frozen=True)
 class CdiRegistry:
-    """What the files say together: devices by "kind=name" in the order of their names."""
+    """Holds the devices of all specifications, keyed and sorted by "kind=name"."""
 
     devices: Mapping[str, CdiDevice] = field(default_factory=dict)
-    specs: Mapping[str, CdiSpec] = field(default_factory=dict)  # of each device
+    specs: Mapping[str, CdiSpec] = field(default_factory=dict)  # by device name
     problems: tuple[str, ...] = ()
 
     def edits_of(self, names: Sequence[str], folders: Sequence[Path]) -> CdiEdits:
-        """All edits for a container with these devices; those of a file once. Raises InvalidRequest where one is not
-        there."""
+        """Returns the edits for these devices, including each file's common edits once.
+
+        Raises InvalidRequest if a device is missing.
+        """
         parts: list[CdiEdits] = []
         seen: set[Path] = set()
         for name in names:
@@ -58,7 +60,7 @@ class CdiRegistry:
 
 
 class CdiFolders:
-    """Reads the folders again where something in them has changed. `look` may be called from several threads."""
+    """Caches the specifications until a file changes. `look` is thread-safe."""
 
     def __init__(self, folders: Sequence[Path] = FOLDERS) -> None:
         self.folders = tuple(folders)
@@ -67,7 +69,7 @@ class CdiFolders:
         self._registry = CdiRegistry()
 
     def look(self) -> CdiRegistry:
-        """What is there now. Does I/O, and parses only what is new: for another thread than the main one."""
+        """Returns the registry, reloading it if any file has changed. Blocks, so call it in a thread."""
         with self._lock:
             now = [state for folder in self.folders for state in _states(folder)]
             if now != self._seen:
@@ -77,24 +79,23 @@ class CdiFolders:
 
 
 def read(folders: Sequence[Path]) -> CdiRegistry:
-    """Reads all files of the folders, the least important first. What is wrong with one is said and costs that file
-    alone. Does I/O."""
+    """Reads the folders, given in order of rising priority. Reports and skips invalid files. Blocks."""
     problems: list[str] = []
     chosen: dict[str, CdiSpec] = {}
     clashes: list[str] = []
     for folder in folders:
-        here: dict[str, CdiSpec] = {}
-        twice: dict[str, CdiSpec] = {}
+        in_folder: dict[str, CdiSpec] = {}
+        duplicates: dict[str, CdiSpec] = {}
         for spec in _specs(folder, problems):
             for device in spec.devices:
-                if device.full_name in here:
-                    twice.setdefault(device.full_name, spec)
-                here.setdefault(device.full_name, spec)
-        clashes = [each for each in clashes if each.partition(" ")[0] not in here]  # settled by this folder
-        for name, other in twice.items():
-            clashes.append(f"{name} is both in {here[name].path} and in {other.path}: neither counts")
-        chosen.update(here)
-        for name in twice:
+                if device.full_name in in_folder:
+                    duplicates.setdefault(device.full_name, spec)
+                in_folder.setdefault(device.full_name, spec)
+        clashes = [clash for clash in clashes if clash.partition(" ")[0] not in in_folder]  # settled by this folder
+        for name, other in duplicates.items():
+            clashes.append(f"{name} is both in {in_folder[name].path} and in {other.path}: neither counts")
+        chosen.update(in_folder)
+        for name in duplicates:
             del chosen[name]
     if len(chosen) > SPEC_DEVICES_MAX:
         problems.append(f"there are {len(chosen)} devices; {SPEC_DEVICES_MAX} of them count")
@@ -107,7 +108,7 @@ def read(folders: Sequence[Path]) -> CdiRegistry:
 
 
 def missing_device_file(device: CdiDevice) -> CdiNode | None:
-    """A file that the device is made of and the host has not. Does I/O."""
+    """Returns a device file that the device needs and the host lacks, if any. Blocks."""
     return next((node for node in device.edits.nodes if not node.complete and not _is_device(node.host_path)), None)
 
 
@@ -138,20 +139,19 @@ def _specs(folder: Path, problems: list[str]) -> list[CdiSpec]:
             problems.append(f"{folder / name}: {error}")
         except OSError as error:
             problems.append(f"{folder / name} cannot be read: {error.strerror}")
-        except Exception as error:  # of the YAML library: it raises more than it says
+        except Exception as error:  # the YAML library raises undocumented exceptions
             problems.append(f"{folder / name} cannot be understood: {' '.join(str(error).split())[:200]}")
     return found
 
 
 def _read_trusted(path: Path) -> bytes:
-    """The file's content; CdiFault where somebody else than root could have written it. A link is followed to a place
-    of which the same holds."""
+    """Reads a file, following symlinks. Raises CdiFault if anybody but root could have written it."""
     real = Path(os.path.realpath(path))
-    for above in real.parents:
-        info = above.stat()
-        sticky = info.st_mode & stat.S_ISVTX and info.st_uid == 0  # where others cannot put theirs in its place
-        if not _of_root(info) and not (sticky and above != real.parent):
-            raise CdiFault(f"others than root may write in {above}: it does not count")
+    for parent in real.parents:
+        info = parent.stat()
+        sticky = info.st_mode & stat.S_ISVTX and info.st_uid == 0  # others cannot replace root's entries
+        if not _of_root(info) and not (sticky and parent != real.parent):
+            raise CdiFault(f"others than root may write in {parent}: it does not count")
     flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK  # a FIFO would make it wait
     with os.fdopen(os.open(real, flags), "rb") as file:
         info = os.fstat(file.fileno())
@@ -167,13 +167,13 @@ def _of_root(info: os.stat_result) -> bool:
 
 
 def _states(folder: Path) -> list[_FileState]:
-    """What changes when a file does."""
+    """Returns the file metadata used to detect changes."""
     found = []
     try:
         names = sorted(path for path in folder.iterdir() if path.suffix in SUFFIXES)
         for path in [folder, *names[:FILES_MAX]]:
             info = path.stat()
-            times = info.st_mtime_ns, info.st_ctime_ns  # of the kernel's last tick: who may write may change within one
+            times = info.st_mtime_ns, info.st_ctime_ns  # too coarse to reveal every chmod or chown
             found.append((str(path), info.st_ino, info.st_size, info.st_mode, info.st_uid, *times))
     except OSError as error:
         found.append((str(folder), error.errno or 0, 0, 0, 0, 0, 0))

@@ -1,4 +1,4 @@
-"""Devices by the Container Device Interface, as its specifications say them; all immutable.
+"""Defines immutable types for Container Device Interface specifications.
 
 Source: https://github.com/cncf-tags/container-device-interface, SPEC.md, versions 0.3.0 to 1.1.0.
 """
@@ -11,17 +11,20 @@ from pathlib import Path
 
 from runtime.errors import RuntimeFailure
 
-SPEC_DEVICES_MAX = 512  # of one file, and of one host
-ENTRIES_MAX = 512  # of each list of edits
+SPEC_DEVICES_MAX = 512  # per file and per host
+ENTRIES_MAX = 512  # per list of edits
 
 
 class CdiFault(RuntimeFailure):
-    """A specification that cannot be used; `str()` says what is wrong with it."""
+    """Raised for an unusable specification."""
 
 
 @dataclass(frozen=True)
 class CdiNode:
-    """A device file to make. What is None is as the host's file has it; `uid` and `gid`: as the process has them."""
+    """Describes a device file to create.
+
+    A missing kind or number comes from the host's file, and a missing owner from the container's process.
+    """
 
     path: str  # in the container
     host_path: str
@@ -29,13 +32,13 @@ class CdiNode:
     major: int | None = None
     minor: int | None = None
     mode: int | None = None
-    permissions: str = "rwm"  # "": the control group allows nothing of it
+    permissions: str = "rwm"  # if empty, the cgroup allows no access
     uid: int | None = None
     gid: int | None = None
 
     @property
     def complete(self) -> bool:
-        """The host need not have the file."""
+        """Returns whether the node can be created without looking at the host's file."""
         return self.kind is not None and (self.kind == "p" or (self.major is not None and self.minor is not None))
 
 
@@ -49,7 +52,7 @@ class CdiMount:
 
 @dataclass(frozen=True)
 class CdiHook:
-    """A program of the host that runs as root at `name`, a moment of the OCI specification ("createContainer")."""
+    """Describes a host program that runs as root at the OCI hook `name`, such as "createContainer"."""
 
     name: str
     path: str
@@ -76,17 +79,17 @@ class CdiDevice:
     kind: str  # "vendor.com/class"
     name: str
     edits: CdiEdits
-    annotations: Mapping[str, str] = field(default_factory=dict)  # of the specification too; the device's own win
+    annotations: Mapping[str, str] = field(default_factory=dict)  # merged over those of the specification
 
     @property
     def full_name(self) -> str:
-        """ "vendor.com/class=name" """
+        """Returns "vendor.com/class=name"."""
         return f"{self.kind}={self.name}"
 
 
 @dataclass(frozen=True)
 class CdiSpec:
-    """One file. `edits` are made once for a container with any of its devices."""
+    """Represents one file. `edits` apply once to a container that has any of its devices."""
 
     path: Path
     version: str

@@ -1,7 +1,7 @@
-"""A CDI specification's text to what it says. Pure.
+"""Parses CDI specifications. Does no I/O.
 
-As the CDI library does, unknown keys and keys newer than the version that the file states are refused: what is not
-understood must not be half carried out. What Fairway cannot do (intelRdt, netDevices) is refused by name.
+Like the CDI library, it rejects unknown keys and keys newer than the file's version, so that a specification is never
+applied in part. It also rejects intelRdt and netDevices, which Fairway does not support.
 """
 
 from __future__ import annotations
@@ -39,26 +39,28 @@ _NUMBER_MAX = (1 << 32) - 1
 
 
 def parse(text: bytes, path: Path) -> CdiSpec:
-    """Raises CdiFault."""
-    found = _Fields(_load(text, path), "the specification")
-    version = found.text("cdiVersion")
+    """Parses a JSON or YAML specification. Raises CdiFault."""
+    fields = _Fields(_load(text, path), "the specification")
+    version = fields.text("cdiVersion")
     if not _VERSION.fullmatch(version):
         raise CdiFault(f"cdiVersion {version!r} is not one that Fairway knows: 0.3.0 to 1.1.0")
     checked = _Version(version)
-    kind = found.text("kind")
+    kind = fields.text("kind")
     if not is_kind(kind):
         raise CdiFault(f"the kind {kind!r} is not of the form vendor.com/class")
     if "." in kind.partition("/")[2]:
         checked.needs("0.6", "a dot in the class of the kind")
-    annotations = _annotations(found, checked)
-    edits = _edits(found.below("containerEdits"), checked)
-    devices = tuple(_device(each, kind, annotations, checked) for each in found.elements("devices", SPEC_DEVICES_MAX))
-    found.no_others()
+    annotations = _annotations(fields, checked)
+    edits = _edits(fields.below("containerEdits"), checked)
+    devices = tuple(
+        _device(entry, kind, annotations, checked) for entry in fields.elements("devices", SPEC_DEVICES_MAX)
+    )
+    fields.no_others()
     names = [device.name for device in devices]
     if not names:
         raise CdiFault("it has no devices")
-    if twice := next((name for name in names if names.count(name) > 1), ""):
-        raise CdiFault(f"device {twice} is defined twice")
+    if duplicate := next((name for name in names if names.count(name) > 1), ""):
+        raise CdiFault(f"device {duplicate} is defined twice")
     return CdiSpec(path, version, kind, devices, edits)
 
 
@@ -106,7 +108,7 @@ def _numbers(version: str) -> tuple[int, ...]:
 
 
 class _Fields:
-    """A mapping whose keys are taken one after the other; `no_others` refuses those that nobody took."""
+    """Consumes a mapping key by key. `no_others` rejects the keys that remain."""
 
     def __init__(self, value: Any, where: str) -> None:
         if not isinstance(value, dict):
@@ -222,9 +224,9 @@ def _edits(fields: _Fields, version: _Version) -> CdiEdits:
         version.needs("0.7", "additionalGids")
     edits = CdiEdits(
         environment=_environment(fields),
-        nodes=tuple(_node(each, version) for each in fields.elements("deviceNodes")),
-        mounts=tuple(_mount(each, version) for each in fields.elements("mounts")),
-        hooks=tuple(_hook(each) for each in fields.elements("hooks")),
+        nodes=tuple(_node(entry, version) for entry in fields.elements("deviceNodes")),
+        mounts=tuple(_mount(entry, version) for entry in fields.elements("mounts")),
+        hooks=tuple(_hook(entry) for entry in fields.elements("hooks")),
         groups=tuple(number for number in fields.numbers("additionalGids") if number),  # 0 is left out, as CDI says
     )
     fields.no_others()
@@ -268,7 +270,7 @@ def _mount(fields: _Fields, version: _Version) -> CdiMount:
     if fields.has("type"):
         version.needs("0.4", "type of a mount")
     mount = CdiMount(
-        host_path=fields.text("hostPath"),  # of a tmpfs it is no path
+        host_path=fields.text("hostPath"),  # not a path for tmpfs
         container_path=fields.path("containerPath"),
         kind=fields.text("type", ""),
         options=fields.texts("options"),

@@ -1,1 +1,1 @@
-"""The connection to containerd: containers, events, FIFOs and runtimes."""
+"""Wraps containerd's API: containers, events, FIFOs and runtimes."""

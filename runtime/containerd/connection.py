@@ -1,4 +1,4 @@
-"""The one connection to containerd: calls by method path, supervision, and reconnection after its restart.
+"""Maintains the connection to containerd, detects hangs and reconnects after a restart.
 
 Methods are named as in "tasks.v1.Tasks/Start". Every failure is one of runtime/errors.py.
 """
@@ -36,10 +36,10 @@ CONNECT_WAIT_MS = 5_000  # how long a call waits for a connection that is being 
 MESSAGE_SIZE_BYTES_MAX = 16 * 1024 * 1024
 RECONNECT_WAIT_MS_MIN = 50
 RECONNECT_WAIT_MS_MAX = 2_000
-SLOW_CALL_MS = 1_000  # then containerd is asked whether it hangs
-ANSWER_MS_MAX = 2_000  # of a call that does no work
-UNANSWERED_MAX = 2  # such calls in a row, until containerd counts as one that hangs
-STREAM_WAIT_MS_MAX = 120_000  # for one message; the last of what is written waits for the disk
+SLOW_CALL_MS = 1_000  # a slower call triggers a liveness check
+ANSWER_MS_MAX = 2_000  # timeout of a liveness check
+UNANSWERED_MAX = 2  # consecutive timeouts after which containerd counts as hung
+STREAM_WAIT_MS_MAX = 120_000  # per message; the last one of a write waits for the disk
 SUBSCRIBE_WAIT_MS = 10_000
 HELLO_INTERVAL_MS = 30
 HELLO_TOPIC = "/fairway/hello"
@@ -54,7 +54,7 @@ _CHANNEL_OPTIONS = [
 
 
 class Connection:
-    """`healthy`, `error` (why not) and `version` (containerd's) are for reporting."""
+    """Calls containerd, and reports its state in `healthy`, `error` and `version`."""
 
     def __init__(self, socket: Path, namespace: str) -> None:
         self._socket = socket
@@ -66,15 +66,17 @@ class Connection:
         self._changed = Signal()
         self._under_way: set[object] = set()  # one for each call
         self._calling = trio.lowlevel.ParkingLot()
-        self.leases: set[str] = set()  # whose blocks run
+        self.leases: set[str] = set()  # those currently in use
         self.healthy = False
         self.error = "not connected yet"
         self.version = ""
 
     async def run(self, on_event: Callable[[api.Envelope], None], on_connected: Callable[[], None]) -> None:
-        """Keeps connected until cancelled. `on_connected` is called each time that the stream of
-        events is known to flow: everything from then on is an event, everything before must be listed; and when
-        a containerd that hung answers again."""
+        """Stays connected until cancelled.
+
+        Calls `on_connected` whenever the event stream is established or containerd recovers from a hang. Later changes
+        arrive as events; the caller must list the containers to learn of earlier ones.
+        """
         backoff = Backoff(RECONNECT_WAIT_MS_MIN, RECONNECT_WAIT_MS_MAX)
         while True:
             connected = False
@@ -105,26 +107,26 @@ class Connection:
         lease: str = "",
         timeout_ms: int | None = CALL_TIMEOUT_MS,
     ) -> Reply:
-        """One request, one reply; raises RuntimeFailure. `timeout_ms` None: as long as it takes."""
+        """Makes a unary call, with no deadline if `timeout_ms` is None. Raises RuntimeFailure."""
         await self._wait_ready()
         metadata = self._metadata + ((("containerd-lease", lease),) if lease else ())
         seconds = None if timeout_ms is None else timeout_ms / 1000
         invoke = self._method("unary_unary", method, reply_type)
-        self._under_way.add(this := object())
+        self._under_way.add(token := object())
         self._calling.unpark_all()
         try:
             with _failures(method):
                 reply: Reply = await call(invoke(request, metadata=metadata, timeout=seconds))
         finally:
-            self._under_way.discard(this)
+            self._under_way.discard(token)
         return reply
 
     async def do(self, method: str, request: Message, *, lease: str = "") -> None:
-        """A call whose reply nobody reads."""
+        """Makes a unary call and discards the reply."""
         await self.unary(method, request, Empty, lease=lease)
 
     async def read(self, method: str, request: Message, reply_type: type[Reply]) -> AsyncGenerator[Reply, None]:
-        """One request, many replies; the call is cancelled when the iterator is closed."""
+        """Yields the replies of a streaming call. Closing the iterator cancels the call."""
         await self._wait_ready()
         stream = self._method("unary_stream", method, reply_type)(request, metadata=self._metadata)
         try:
@@ -141,7 +143,7 @@ class Connection:
     async def exchange(
         self, method: str, reply_type: type[Reply], *, lease: str = ""
     ) -> AsyncIterator[Callable[[Message], Awaitable[Reply]]]:
-        """A stream in lockstep: gives a function that sends a message and returns the reply to it."""
+        """Opens a bidirectional stream, and yields a function that sends one message and returns its reply."""
         await self._wait_ready()
         metadata = self._metadata + ((("containerd-lease", lease),) if lease else ())
         stream = self._method("stream_stream", method, reply_type)(metadata=metadata)
@@ -170,9 +172,11 @@ class Connection:
 
     @asynccontextmanager
     async def lease(self, keep_on: type[errors.RuntimeFailure] | None = None) -> AsyncIterator[str]:
-        """Protects what is written under it from garbage collection until the end of the block; what
-        nothing refers to by then is collected at once. Expires by itself should the daemon die, and where the block
-        ends with a failure of `keep_on`."""
+        """Yields a lease that protects content from garbage collection until the block ends.
+
+        Unreferenced content is then collected at once. If the daemon dies or the block raises `keep_on`, the lease
+        stays until it expires.
+        """
         identity = f"{LEASE_PREFIX}{random.getrandbits(64):016x}"
         labels = {"containerd.io/gc.expire": _in_rfc3339(LEASE_LIFE_S)}
         kept = False
@@ -196,7 +200,7 @@ class Connection:
             log.warning("lease %s stays until it expires: %s", identity, error)
 
     async def answers(self) -> bool:
-        """Whether containerd answers now: where a process was not made in time, whether that is the task's fault."""
+        """Returns whether containerd responds, so that callers can tell whether a timeout was the task's fault."""
         return self.healthy and await self._answers() is True
 
     async def wait_changed(self) -> None:
@@ -249,7 +253,7 @@ class Connection:
                 await call(channel.close())
 
     async def _subscription(self) -> AsyncGenerator[api.Envelope, None]:
-        """Events, the first of which is our own greeting: once it came back nothing is missed."""
+        """Yields events. The first proves that the subscription is active, so no later event is missed."""
         metadata = self._metadata
         version = self._method("unary_unary", "version.v1.Version/Version", api.VersionResponse)
         with _failures("version.v1.Version/Version"):
@@ -276,8 +280,10 @@ class Connection:
             stream.cancel()
 
     async def _watch(self, on_answer: Callable[[], None]) -> None:
-        """A containerd that hangs keeps its connections: only a call that it ought to answer tells. Its channel and
-        events stay, for it may go on; where it ends, they do."""
+        """Detects hangs with a trivial call, since a hung containerd keeps its connections open.
+
+        The channel and subscription are kept in case it recovers. They close if it exits.
+        """
         unanswered = 0
         while True:
             answered = await self._answers()
@@ -305,7 +311,7 @@ class Connection:
                     return
 
     async def _answers(self) -> bool | None:
-        """None: its connection is over, which the stream of events tells."""
+        """Returns whether containerd responds in time, or None on a lost connection, which `run` handles."""
         if self._channel is None:
             return None
         version = self._method("unary_unary", "version.v1.Version/Version", api.VersionResponse)
@@ -385,7 +391,7 @@ class _failures:
 
 @contextmanager
 def _limit(method: str) -> Iterator[None]:
-    """For one message of a stream, whose whole may take as long as it does."""
+    """Limits the wait for one message. The stream as a whole has no deadline."""
     with trio.move_on_after(STREAM_WAIT_MS_MAX / 1000) as scope:
         yield
     if scope.cancelled_caught:

@@ -1,4 +1,4 @@
-"""Containers and their tasks in containerd: made in four calls, removed from any half-made state."""
+"""Creates containers and their tasks in containerd, and removes them even if only partly created."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Containers:
     async def create(
         self, request: ContainerRequest, labels: dict[str, str], spec: dict[str, Any], runtime: OciRuntime
     ) -> None:
-        """The container, which refers to its snapshot; so it comes first, or that might be collected."""
+        """Creates the container. Call it before creating the snapshot, which it protects from garbage collection."""
         container = api.Container(
             id=request.id,
             labels=labels,
@@ -74,7 +74,7 @@ class Containers:
         tty: bool,
         runtime: OciRuntime,
     ) -> int:
-        """Makes the process, not yet running the user's program; returns its process id."""
+        """Creates the process without starting the user's program, and returns its PID."""
         request = api.CreateTaskRequest(
             container_id=container_id,
             rootfs=mounts,
@@ -94,12 +94,12 @@ class Containers:
         return (await self._connection.unary("tasks.v1.Tasks/Start", request, api.StartResponse)).pid
 
     async def kill(self, container_id: str, number: int, *, exec_id: str = "", everything: bool = False) -> None:
-        """Raises NotFound where nothing runs any more."""
+        """Sends a signal. Raises NotFound if the process has exited."""
         request = api.KillRequest(container_id=container_id, exec_id=exec_id, signal=number, all=everything)
         await self._connection.do("tasks.v1.Tasks/Kill", request)
 
     async def get_process(self, container_id: str) -> api.Process | None:
-        """None where the container has no task."""
+        """Returns the container's main process, or None if it has no task."""
         request = api.GetTaskRequest(container_id=container_id)
         try:
             reply = await self._connection.unary("tasks.v1.Tasks/Get", request, api.GetTaskResponse)
@@ -113,14 +113,14 @@ class Containers:
             return self._known(api.Process(id=container_id))
 
     async def spec(self, container_id: str) -> tuple[dict[str, Any], dict[str, str]]:
-        """The OCI specification it was made from, and its labels."""
+        """Returns the container's OCI specification and labels."""
         request = api.GetContainerRequest(id=container_id)
         reply = await self._connection.unary("containers.v1.Containers/Get", request, api.GetContainerResponse)
         spec: dict[str, Any] = json.loads(reply.container.spec.value)
         return spec, dict(reply.container.labels)
 
     async def own_process(self, container_id: str) -> Mapping[str, Any]:
-        """`process` of its specification. Kept until the container is deleted, since every health check needs it."""
+        """Returns the specification's `process`. It is cached, since every health check needs it."""
         if container_id not in self._own_processes:
             spec, _ = await self.spec(container_id)
             if len(self._own_processes) >= OWN_PROCESSES_MAX:
@@ -129,7 +129,7 @@ class Containers:
         return self._own_processes[container_id]
 
     async def list(self) -> Sequence[ObservedContainer]:
-        """All containers of the namespace; one without a task or process has lost it (power cut) and is stopped."""
+        """Lists the namespace's containers. One that lost its task, as after a power cut, counts as stopped."""
         containers = await self._connection.unary(
             "containers.v1.Containers/List", api.ListContainersRequest(), api.ListContainersResponse
         )
@@ -141,7 +141,7 @@ class Containers:
         ]
 
     async def delete(self, container_id: str) -> None:
-        """Kills what runs, removes task, container, snapshot and control groups; all may be gone already."""
+        """Kills the container and removes its task, record, snapshot and cgroups. Is idempotent."""
         await self._delete_task(container_id)
         with suppress(NotFound):
             await self._connection.do("containers.v1.Containers/Delete", api.DeleteContainerRequest(id=container_id))
@@ -168,7 +168,7 @@ class Containers:
         backoff = Backoff(KILL_POLL_MS_MIN, KILL_POLL_MS_MAX)
         while True:
             try:
-                # The end of its first process ends all of a process id namespace.
+                # Killing PID 1 kills every process in its PID namespace.
                 await self.kill(container_id, 9)
             except RuntimeFailure as error:
                 log.debug("container %s: %s", container_id, error)
@@ -184,18 +184,18 @@ class Containers:
             backoff.increase()
 
     async def _until_stopped(self, container_id: str, wait_ms: int) -> None:
-        """Waits for the end of the task, at most `wait_ms`; each kill costs a process, waiting does not."""
+        """Waits up to `wait_ms` for the task to exit. This is cheaper than another kill, which spawns a process."""
         request = api.WaitRequest(container_id=container_id)
         with suppress(RuntimeFailure):
             await self._connection.unary("tasks.v1.Tasks/Wait", request, api.WaitResponse, timeout_ms=wait_ms)
 
     def _unlisted(self, container_id: str) -> api.Process | None:
-        """From 2.3 on containerd leaves out tasks whose shims do not answer in time, though they may run."""
+        """Finds a running task that containerd did not list, as 2.3 and later do when its shim is slow."""
         process = self._known(api.Process(id=container_id))
         return process if process.pid else None
 
     def _known(self, process: api.Process) -> api.Process:
-        """containerd does not know the state of what a shim runs that does not answer; its control group tells."""
+        """Fills in the state from the cgroup if it is unknown because the shim does not respond."""
         status = api.Process.Status
         if process.status == status.UNKNOWN:
             process.pid = init_pid(self._groups.of(process.id or process.container_id))

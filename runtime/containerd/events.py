@@ -1,4 +1,4 @@
-"""Hands containerd's events to subscribers; who cannot keep up is told to look again."""
+"""Distributes containerd's events. A subscriber that falls behind is told to resync."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ QUEUE_EVENTS_MAX = 256
 
 
 def decode(envelope: api.Envelope) -> ContainerEvent | None:
-    """The event for people who watch containers; None for ends of processes that exec made."""
+    """Decodes an exit or OOM event. Returns None for anything else, including exits of exec processes."""
     if envelope.topic == "/tasks/exit":
         ended = api.TaskExit.FromString(envelope.event.value)
         if ended.id and ended.id != ended.container_id:
@@ -28,7 +28,7 @@ def decode(envelope: api.Envelope) -> ContainerEvent | None:
 
 
 class Subscription:
-    """An async iterator of events. The first is RESYNC; after an overflow of the queue it begins again so."""
+    """Iterates over events, starting with RESYNC. A queue that overflows is replaced by another RESYNC."""
 
     def __init__(self) -> None:
         self._queue: list[ContainerEvent] = [ContainerEvent(EventKind.RESYNC)]
@@ -54,7 +54,7 @@ class Subscription:
 
 
 class EventFan:
-    """Holds subscriptions weakly: one that its reader let go of gets no more events."""
+    """Broadcasts events. Subscriptions are held weakly, so dropping one unsubscribes it."""
 
     def __init__(self) -> None:
         self._subscriptions: WeakSet[Subscription] = WeakSet()

@@ -1,4 +1,4 @@
-"""FIFOs between the shim and the daemon: making, opening, reading and writing them under trio."""
+"""Creates, reads and writes the FIFOs between the shim and the daemon."""
 
 from __future__ import annotations
 
@@ -16,23 +16,23 @@ READ_SIZE_BYTES_MAX = 64 * 1024
 
 
 def make(path: Path) -> None:
-    """Makes the FIFO for root only; one that is there already is kept with what it holds."""
+    """Creates a FIFO that only root can open. Keeps an existing one and its contents."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     with contextlib.suppress(FileExistsError):
         os.mkfifo(path, 0o600)
 
 
 class FifoReader:
-    """The reading end. Opened before the shim opens its own ends, which waits for a reader."""
+    """Reads a FIFO. Open it first, because the shim blocks until there is a reader."""
 
     def __init__(self, path: Path, pipe_size_bytes: int = PIPE_SIZE_BYTES) -> None:
         self._file = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        # Above /proc/sys/fs/pipe-max-size, or this user's share of it, the usual 64 KiB do.
+        # This fails above /proc/sys/fs/pipe-max-size or the user's quota. The default 64 KiB still works.
         with contextlib.suppress(OSError):
             fcntl.fcntl(self._file, fcntl.F_SETPIPE_SZ, pipe_size_bytes)
 
     async def read(self) -> bytes:
-        """What is there, at least one byte; empty once every writer has closed. One must have opened."""
+        """Returns at least one byte, or b"" once all writers have closed. A writer must have opened the FIFO."""
         while True:
             try:
                 return os.read(self._file, READ_SIZE_BYTES_MAX)
@@ -40,17 +40,17 @@ class FifoReader:
                 await trio.lowlevel.wait_readable(self._file)
 
     async def read_after_open(self) -> bytes:
-        """The first read: waits until there is a writer, where `read` would take none for the end."""
+        """Waits for a writer and reads. Use it first, since `read` mistakes a missing writer for EOF."""
         await trio.lowlevel.wait_readable(self._file)
         return await self.read()
 
     async def wait(self) -> None:
-        """Until there is something to read, or the end."""
+        """Waits for data or EOF."""
         await trio.lowlevel.wait_readable(self._file)
 
     @property
     def file(self) -> int:
-        """The descriptor; does not block."""
+        """Returns the non-blocking file descriptor."""
         return self._file
 
     def close(self) -> None:
@@ -61,10 +61,10 @@ class FifoReader:
 
 
 class FifoWriter:
-    """The writing end, of a process's standard input."""
+    """Writes to a process's standard input."""
 
     def __init__(self, path: Path) -> None:
-        # O_RDWR where O_WRONLY would fail until there is a reader; nothing is read through it.
+        # O_WRONLY would fail until there is a reader. This descriptor is never read.
         self._file = os.open(path, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
 
     async def write(self, data: bytes) -> None:
@@ -85,23 +85,23 @@ class FifoWriter:
             self._file = -1
 
 
-# Somebody who holds FIFOs open while there is no daemon: what is in one is gone with its last descriptor.
-
-
 class FifoKeeper(Protocol):
-    """Names are unique on the host: "TASK.out"."""
+    """Holds FIFOs open while the daemon is down, since closing the last descriptor discards their data.
+
+    Names, such as "TASK.out", are unique on the host.
+    """
 
     def keep(self, name: str, file: int) -> None:
-        """From now on, until it is dropped. What is kept already stays as it is."""
+        """Holds the descriptor until it is dropped. Does nothing if the name is already held."""
 
     def drop(self, name: str) -> None:
-        """Harmless where it is not kept."""
+        """Releases the descriptor, if it is held."""
 
     def kept(self) -> Collection[str]: ...
 
 
 class NoKeeper:
-    """What is in the FIFO of a task that ends while there is no daemon is lost."""
+    """Holds nothing, so a task that exits while the daemon is down loses its unread output."""
 
     def keep(self, name: str, file: int) -> None: ...
     def drop(self, name: str) -> None: ...

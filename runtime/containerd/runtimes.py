@@ -1,4 +1,4 @@
-"""Runtimes by name: programs that runc's shim calls in runc's place, and shims of their own.
+"""Resolves a runtime's name to a replacement for runc or to a separate shim.
 
 A program is named as it is installed ("crun"); a shim as containerd calls it ("io.containerd.kata.v2", whose program
 is containerd-shim-kata-v2: https://github.com/containerd/containerd/blob/main/core/runtime/v2/README.md).
@@ -25,20 +25,20 @@ OPTIONS_TYPE = "containerd.runc.v1.Options"
 
 @dataclass(frozen=True)
 class OciRuntime:
-    """What containerd is told: the shim, and its options where they are known."""
+    """Holds the shim and its options, if known, to pass to containerd."""
 
     shim: str
     options: AnyMessage | None
 
 
 def installed(named: Iterable[str]) -> list[str]:
-    """Of those that the host's configuration names, and runc, the ones that are there."""
+    """Returns runc and those configured runtimes that are installed and usable."""
     kept = [name for name in dict.fromkeys((RUNC, *named)) if name == RUNC or shutil.which(program_of(name))]
     return [name for name in kept if name != CRUN or not _in_both_hierarchies()]
 
 
 def _in_both_hierarchies() -> bool:
-    """Where control groups of version 1 leave controllers to version 2, crun refuses to run anything."""
+    """Returns whether controllers are split between cgroup v1 and v2, in which case crun refuses to run."""
     try:
         return bool((CGROUP_FOLDER / "unified/cgroup.controllers").read_text().split())
     except OSError:
@@ -46,16 +46,18 @@ def _in_both_hierarchies() -> bool:
 
 
 def program_of(name: str) -> str:
-    """The program that must be there: "crun", "containerd-shim-kata-v2"."""
+    """Returns the runtime's executable, such as "crun" or "containerd-shim-kata-v2"."""
     if not name.startswith(SHIM_PREFIX):
         return name
     return f"containerd-shim-{name.removeprefix(SHIM_PREFIX).replace('.', '-')}"
 
 
 def find(name: str, named: Iterable[str], runc_root: Path, owner: int = 0) -> OciRuntime:
-    """`name` empty: runc. Each program has its state in a folder of this daemon's own, at creation and for every later
-    call of the shim. `owner`: of what the container writes its output to, as it opens it again by /dev/stdout. Raises
-    MissingFeature."""
+    """Returns the named runtime, or runc if `name` is empty.
+
+    Each runtime keeps its state in a folder private to this daemon. `owner` owns the output pipes, so that the
+    container can reopen them through /dev/stdout. Raises MissingFeature.
+    """
     if name in ("", RUNC):
         return OciRuntime(RUNC_SHIM, _options(runc_root, owner))
     if name not in named:

@@ -1,1 +1,1 @@
-"""Processes and terminals in running containers."""
+"""Runs processes and terminals in running containers."""

@@ -1,4 +1,4 @@
-"""The first process of a container, as somebody at a terminal has it: its output as it comes, its input, its end."""
+"""Attaches to the input, output and exit status of a container's main process."""
 
 from __future__ import annotations
 
@@ -21,13 +21,15 @@ Wait = Callable[[str], Awaitable[ContainerExit]]
 
 
 class AttachSession(ProcessSession):
-    """As ExecSession (exec.py), of a process that was there before and stays when this is closed."""
+    """Works like ExecSession, but on an existing process that outlives the session."""
 
     def __init__(
         self, connection: Connection, containers: Containers, logs: TaskLogs, container_id: str, *, visiting: bool
     ) -> None:
-        """`visiting`: the process must not wait for who is attached. Raises NotFound where nothing of the container
-        writes."""
+        """Attaches to the output, or raises NotFound if there is none.
+
+        With `visiting`, a slow reader must not hold up the process.
+        """
         super().__init__(connection, containers, container_id, "")
         self._logs = logs
         self._output = logs.tap(container_id, VISITOR_STALL_S_MAX if visiting else TAP_STALL_S_MAX)
@@ -35,24 +37,24 @@ class AttachSession(ProcessSession):
         self._writer = fifo.FifoWriter(path) if path.exists() else None
 
     def start(self, nursery: trio.Nursery, wait: Wait) -> None:
-        """`wait` waits for the end of the container; it may be made and not started as yet."""
+        """Watches for the container's exit with `wait`. The container need not have started yet."""
         nursery.start_soon(self._watch, wait)
 
     async def _watch(self, wait: Wait) -> None:
         with self._scope:
             try:
                 self._exit_code = (await wait(self._container_id)).exit_code
-            except RuntimeFailure as error:  # nothing may end the nursery, which is the whole runtime's
+            except RuntimeFailure as error:  # an exception would cancel the whole runtime's nursery
                 log.debug("container %s: its end is not known: %s", self._container_id, error)
                 self._exit_code = EXIT_CODE_UNKNOWN
             self._exited.set()
 
     def outputs(self) -> AsyncIterable[tuple[str, bytes]]:
-        """("stdout" or "stderr", bytes) until nothing more comes."""
+        """Yields ("stdout" or "stderr", data) until the output ends."""
         return self._output
 
     async def close(self) -> None:
-        """Lets go of it; safe to repeat."""
+        """Detaches from the process. Is idempotent."""
         self._scope.cancel()
         self._logs.untap(self._container_id, self._output)
         if self._writer is not None:

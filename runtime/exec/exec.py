@@ -1,4 +1,4 @@
-"""A process in a running container: its input, output, terminal size and end."""
+"""Runs an additional process in a running container."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ STDERR, STDOUT = "stderr", "stdout"
 
 @dataclass(frozen=True)
 class ProcessRequest:
-    """`process` is the OCI specification's; `merge_output`: standard error goes into standard output."""
+    """Describes a process in OCI format. `merge_output` redirects standard error to standard output."""
 
     container_id: str
     process: Mapping[str, Any]
@@ -47,7 +47,7 @@ class ProcessRequest:
 
 
 class ProcessSession:
-    """Input, terminal, signals and end of a process; that without an `exec_id` is the container's first."""
+    """Controls a process's input, terminal and signals. An empty `exec_id` means the container's main process."""
 
     def __init__(self, connection: Connection, containers: Containers, container_id: str, exec_id: str) -> None:
         self._connection = connection
@@ -61,7 +61,7 @@ class ProcessSession:
 
     @property
     def exit_code(self) -> int | None:
-        """None while it runs; 128 + n where signal n ended it."""
+        """Returns the exit code, which is 128 + n after signal n, or None while the process runs."""
         return self._exit_code
 
     async def send_stdin(self, data: bytes) -> None:
@@ -74,7 +74,7 @@ class ProcessSession:
             raise BrokenPipeError("standard input is closed") from None
 
     async def close_stdin(self) -> None:
-        """The process reads to the end and then sees the end of its input."""
+        """Closes standard input. The process sees EOF after the remaining data."""
         writer, self._writer = self._writer, None
         if writer is not None:
             writer.close()
@@ -83,8 +83,10 @@ class ProcessSession:
                 await self._connection.do("tasks.v1.Tasks/CloseIO", request)
 
     async def resize(self, columns: int, rows: int) -> None:
-        """Never fails: containerd refuses to resize the terminal of a process that has just ended, and what it wrote
-        and its exit code are still to come."""
+        """Resizes the terminal, ignoring errors.
+
+        containerd refuses if the process has just exited, but its output and exit code must still be delivered.
+        """
         request = api.ResizePtyRequest(container_id=self._container_id, exec_id=self._id, width=columns, height=rows)
         try:
             await self._connection.do("tasks.v1.Tasks/ResizePty", request)
@@ -96,14 +98,13 @@ class ProcessSession:
             await self._containers.kill(self._container_id, signals.number_of(name_or_number), exec_id=self._id)
 
     async def wait(self) -> int:
-        """Until the process has ended; its output must be read meanwhile, or it may never end."""
+        """Waits for the exit code. Read the output meanwhile, or the process may block forever."""
         await self._exited.wait()
         return EXIT_CODE_UNKNOWN if self._exit_code is None else self._exit_code
 
 
 class ExecSession(ProcessSession):
-    """Use it as `async with session:`, or `close` it: where the process still runs then, it is killed with all that it
-    has begun, and nothing is left."""
+    """Runs a process. `close`, or leaving `async with`, cleans up and kills its session if it still runs."""
 
     def __init__(
         self,
@@ -120,12 +121,12 @@ class ExecSession(ProcessSession):
         self._pumping = False
         self._pumped = trio.Event()
         self._send, self._receive = trio.open_memory_channel[tuple[str, bytes]](OUTPUT_CHUNKS_MAX)
-        self._process: tuple[int, int] | None = None  # its id, and when it began
+        self._process: tuple[int, int] | None = None  # PID and start time
         self._made = False
         self._closed = False
 
     async def start(self, nursery: trio.Nursery) -> ExecSession:
-        """Makes and starts the process; returns itself. Raises RuntimeFailure; then all is undone."""
+        """Starts the process and returns self. On failure, cleans up and raises RuntimeFailure."""
         try:
             await self._make()
             process_id = await self._containers.start(self._container_id, self._id)
@@ -139,11 +140,11 @@ class ExecSession(ProcessSession):
         return self
 
     def outputs(self) -> AsyncIterable[tuple[str, bytes]]:
-        """("stdout" or "stderr", bytes) until the process has ended and all is read."""
+        """Yields ("stdout" or "stderr", data) until the process has exited and its output is drained."""
         return self._receive
 
     async def close(self) -> None:
-        """Kills the process if it runs and removes all of it; bounded, and safe to repeat or cancel."""
+        """Kills the process and cleans up, within a timeout. Is safe to repeat or cancel."""
         if self._closed:
             return
         self._closed = True
@@ -204,8 +205,8 @@ class ExecSession(ProcessSession):
                         nursery.start_soon(self._read, stream, reader, self._send.clone())
                     self._exit_code = await self._wait_process()
                     self._exited.set()
-                    # A child that went on in the background may hold the output open for ever: from
-                    # now on silence is its end. A slow reader of ours does not count as silence.
+                    # A background child may hold the output open forever, so silence now counts as EOF. Time spent
+                    # waiting for our own consumer does not count.
                     for scope in self._reading.values():
                         scope.deadline = trio.current_time() + DRAIN_WAIT_MS_MAX / 1000
         except* Exception as group:

@@ -1,4 +1,4 @@
-"""Ends what sessions (exec.py) of an earlier daemon have left in containers, and removes it."""
+"""Kills and removes the exec sessions that an earlier daemon left in containers."""
 
 from __future__ import annotations
 
@@ -22,42 +22,44 @@ log = logging.getLogger(__name__)
 
 END_MS_MAX = 10_000
 KILL_POLL_MS = 20
-OWNER = "process"  # file: container, then of a process that was started its id and when it began
+OWNER = "process"  # file with the container id and, once started, the PID and start time
 
 
 @dataclass(frozen=True)
 class Left:
-    """One session's folder, and the descriptors of its FIFOs."""
+    """Holds a leftover session's folder and the descriptors of its FIFOs."""
 
     folder: Path
     files: tuple[int, ...]
 
 
 def note_owner(folder: Path, container_id: str, process: tuple[int, int] | None = None) -> None:
-    """For the daemon that finds the folder. On a tmpfs, where it need not be written at once."""
+    """Records the session's process for a later daemon. The folder is on tmpfs, so no sync is needed."""
     (folder / OWNER).write_text(" ".join([container_id, *map(str, process or ())]))
 
 
 def left_behind(exec_folder: Path) -> list[Left]:
-    """What is there, with its FIFOs open again: a shim that is about to start a process waits for their other ends, and
-    answers nothing meanwhile, not even whether its containers run."""
+    """Returns the leftover sessions and reopens their FIFOs.
+
+    A shim that is starting a process answers no request until the other ends of the FIFOs are open.
+    """
     folders = list(exec_folder.iterdir()) if exec_folder.is_dir() else []
     return [Left(folder, _held(folder)) for folder in folders]
 
 
 async def end_left(connection: Connection, left: Sequence[Left]) -> None:
     """Kills what still runs of such sessions, and removes them. Waits for containerd."""
-    for each in left:
+    for session in left:
         try:
-            await _end(connection, each.folder)
+            await _end(connection, session.folder)
         finally:
-            for file in each.files:
+            for file in session.files:
                 os.close(file)
-        shutil.rmtree(each.folder, ignore_errors=True)
+        shutil.rmtree(session.folder, ignore_errors=True)
 
 
 async def delete_process(connection: Connection, container_id: str, exec_id: str) -> None:
-    """Until containerd knows nothing of it; it is killed while it runs. The caller bounds it."""
+    """Deletes the process from containerd, killing it if necessary. The caller must set a timeout."""
     delete = api.DeleteProcessRequest(container_id=container_id, exec_id=exec_id)
     kill = api.KillRequest(container_id=container_id, exec_id=exec_id, signal=signal.SIGKILL)
     while True:
@@ -77,7 +79,7 @@ async def delete_process(connection: Connection, container_id: str, exec_id: str
 async def _end(connection: Connection, folder: Path) -> None:
     try:
         container_id, *process = (folder / OWNER).read_text().split()
-    except (OSError, ValueError):  # containerd was not told of it as yet
+    except (OSError, ValueError):  # containerd never learned of the process
         return
     if len(process) == 2:
         await trio.to_thread.run_sync(process_session.kill_session, int(process[0]), int(process[1]))
@@ -89,7 +91,7 @@ async def _end(connection: Connection, folder: Path) -> None:
 
 
 def _held(folder: Path) -> tuple[int, ...]:
-    """For both directions (fifo(7)), so that neither waits for the other."""
+    """Opens the folder's FIFOs read-write, so that neither side blocks on opening (fifo(7))."""
     files = []
     for path in folder.iterdir():
         if path.is_fifo():

@@ -1,7 +1,6 @@
-"""Ends all processes of a session (setsid(2)), those too whose parents have gone. Blocking.
+"""Kills all processes of a session (setsid(2)), including orphans. Blocks.
 
-runc makes what it executes in a container the leader of a session: what a shell has begun there stays in it, unless it
-was meant to outlive the shell and has made a session of its own.
+runc makes each exec process a session leader. Its descendants stay in that session unless they detach on purpose.
 """
 
 from __future__ import annotations
@@ -14,22 +13,21 @@ from pathlib import Path
 from runtime.cgroups import start_time, stat_fields
 
 _PROC = Path("/proc")
-_SESSION = 3  # of the fields of proc_pid_stat(5) that follow the name
+_SESSION = 3  # index among the fields after the name in proc_pid_stat(5)
 ROUNDS_MAX = 10
 
 
 def kill_session(leader: int, leader_start_time: int) -> int:
-    """SIGKILL to all of the session of `leader`, which may have ended; how many were killed.
+    """Sends SIGKILL to the session of `leader`, which may have exited, and returns the number killed.
 
-    The kernel gives no process the number of a session that has members, so one that has it and began at another time
-    means that the session is empty.
+    The kernel does not reuse the id of a session that has members, so a reused PID means that the session is empty.
     """
     found_time = start_time(leader)
     if leader <= 1 or found_time not in (0, leader_start_time):
         return 0
     killed: set[int] = set()
     for _ in range(ROUNDS_MAX):  # one may have forked meanwhile
-        members = [each for each in _process_ids() if each not in killed and _session_of(each) == leader]
+        members = [pid for pid in _process_ids() if pid not in killed and _session_of(pid) == leader]
         if not members:
             break
         for process_id in members:
@@ -40,12 +38,12 @@ def kill_session(leader: int, leader_start_time: int) -> int:
 
 def _kill(process_id: int, leader: int) -> None:
     with suppress(OSError):
-        held = os.pidfd_open(process_id)
+        pidfd = os.pidfd_open(process_id)
         try:
-            if _session_of(process_id) == leader:  # the number may have been given to another one
-                signal.pidfd_send_signal(held, signal.SIGKILL)
+            if _session_of(process_id) == leader:  # the PID may have been reused
+                signal.pidfd_send_signal(pidfd, signal.SIGKILL)
         finally:
-            os.close(held)
+            os.close(pidfd)
 
 
 def _process_ids() -> list[int]:

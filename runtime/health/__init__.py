@@ -1,1 +1,1 @@
-"""Health checks and probes."""
+"""Runs health checks and probes."""

@@ -1,4 +1,4 @@
-"""One call of grpc.health.v1.Health/Check over a connection that somebody else has made, by h2.
+"""Calls grpc.health.v1.Health/Check over an existing connection, using h2.
 
 grpcio makes its connections itself, in its own threads and so in the daemon's network namespace. Sources:
 https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md and doc/health-checking.md there.
@@ -33,11 +33,13 @@ _STATUSES = {status.value[0]: status.name for status in grpc.StatusCode}
 
 
 async def check(stream: trio.abc.Stream, authority: str, service: str, tls: bool) -> str:
-    """What is wrong, in words; empty where the service is SERVING. Raises trio.BrokenResourceError where the
-    connection breaks."""
+    """Returns a failure message, or "" if the service is SERVING.
+
+    Raises trio.BrokenResourceError if the connection breaks.
+    """
     connection = H2Connection(H2Configuration(client_side=True, header_encoding="utf-8"))
     connection.initiate_connection()
-    number = connection.get_next_available_stream_id()
+    stream_id = connection.get_next_available_stream_id()
     headers = [
         (":method", "POST"),
         (":scheme", "https" if tls else "http"),
@@ -48,8 +50,8 @@ async def check(stream: trio.abc.Stream, authority: str, service: str, tls: bool
         ("user-agent", "fairway"),
     ]
     message = health_pb2.HealthCheckRequest(service=service).SerializeToString()
-    connection.send_headers(number, headers)
-    connection.send_data(number, b"\0" + len(message).to_bytes(4, "big") + message, end_stream=True)
+    connection.send_headers(stream_id, headers)
+    connection.send_data(stream_id, b"\0" + len(message).to_bytes(4, "big") + message, end_stream=True)
     answer = _Answer()
     try:
         while not answer.ended:
@@ -87,7 +89,8 @@ class _Answer:
             self._end(f"the call was broken off (HTTP/2 error {event.error_code})")
 
     def _end(self, broken: str) -> None:
-        self.ended, self._broken = True, self._broken or broken
+        self.ended = True
+        self._broken = self._broken or broken
 
     def problem(self) -> str:
         if self._broken:
@@ -97,8 +100,8 @@ class _Answer:
             return f"the answer is not gRPC (HTTP {self._said.get(':status', 'without a status')})"
         if status != "0":
             name = _STATUSES.get(int(status), status) if status.isdigit() else status
-            words = unquote(self._said.get("grpc-message", ""))[:200]
-            return f"{name}: {words}" if words else name
+            message = unquote(self._said.get("grpc-message", ""))[:200]
+            return f"{name}: {message}" if message else name
         try:
             answer = health_pb2.HealthCheckResponse.FromString(self._body[_PREFIX_BYTES:])
         except DecodeError:

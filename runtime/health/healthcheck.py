@@ -25,20 +25,20 @@ Probe = Callable[[Sequence[str], int], Awaitable[tuple[int, bytes]]]
 @dataclass(frozen=True)
 class HealthReport:
     health: objects_pb2.Health.ValueType
-    message: str  # of the last probe that failed; empty when healthy
-    spared: bool = False  # it is unhealthy, and has an excuse
+    message: str  # from the last failed probe; empty when healthy
+    spared: bool = False  # unhealthy, but kept running because of an Excuse
 
 
 @dataclass(frozen=True)
 class Excuse:
-    """Says why a container whose check fails should run on."""
+    """Explains why a container should keep running although its check fails."""
 
     reason: str
     is_starting: bool = False  # it does not count as unhealthy yet
-    is_last_resort: bool = False  # it follows another only after the retries
+    is_last_resort: bool = False  # replaces another excuse only after the retries are used up
 
 
-FindExcuse = Callable[[bool], Excuse | None]  # is told after each probe whether that has passed
+FindExcuse = Callable[[bool], Excuse | None]  # called after each probe with whether it passed
 
 
 async def run_healthcheck(
@@ -48,16 +48,14 @@ async def run_healthcheck(
     health: objects_pb2.Health.ValueType = Health.HEALTH_STARTING,
     find_excuse: FindExcuse | None = None,
 ) -> None:
-    """Reports `health` (what is known of it, after a restart of the daemon) at once and then each change; returns
-    when the container is gone.
+    """Reports the last known `health` and then every change, until `probe` raises NotFound.
 
-    `probe` raises NotFound for that. A containerd that does not answer says nothing about the container.
-    When an excuse ends, the container gets all its retries again.
+    A probe is skipped if containerd is unavailable. When an excuse ends, the container gets all its retries again.
     """
     state = HealthState(started_ms=_now_ms(), health=health)
     report(HealthReport(state.health, ""))
     excuse: Excuse | None = None
-    told: tuple[int, Excuse | None] = state.health, None
+    reported: tuple[int, Excuse | None] = state.health, None
     unexcused_count = 0
     while True:
         await trio.sleep(health_plan.wait_ms(check, state, _now_ms()) / 1000)
@@ -80,8 +78,8 @@ async def run_healthcheck(
         if applies_now or unexcused_count >= check.retries:
             excuse = found
         verdict = state.health, excuse if state.health == Health.HEALTH_UNHEALTHY else None
-        if verdict != told:
-            told = verdict
+        if verdict != reported:
+            reported = verdict
             report(_report_of(*verdict, message))
 
 

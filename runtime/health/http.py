@@ -1,4 +1,4 @@
-"""One GET over a connection that somebody else has made: bounded in bytes, by h11; RFC 9110 and 9112."""
+"""Sends a size-limited GET over an existing connection, using h11 (RFC 9110 and 9112)."""
 
 from __future__ import annotations
 
@@ -15,23 +15,25 @@ _READ_BYTES = 16 << 10
 
 
 class HttpFailure(RuntimeFailure):
-    """What answered does not speak HTTP, or says too much."""
+    """Raised when the exchange is not valid HTTP or the response is too large."""
 
 
 async def get(
     stream: trio.abc.Stream, host: str, path: str, headers: Sequence[tuple[str, str]] = (), body_bytes_max: int = 0
 ) -> tuple[int, bytes]:
-    """(status, body); with `body_bytes_max` 0 the body is not waited for. The connection is of no use afterwards.
+    """Returns the status and body, skipping the body if `body_bytes_max` is 0.
 
-    `headers` go before the usual ones of the same name. Raises HttpFailure, and trio.BrokenResourceError where the
-    connection breaks. Redirections are answers like others.
+    `headers` override the defaults. Redirects are not followed, and the connection cannot be reused. Raises
+    HttpFailure, or trio.BrokenResourceError if the connection breaks.
     """
-    said = {name.lower() for name, _ in headers}
-    usual = [("Host", host), ("User-Agent", "fairway"), ("Accept", "*/*"), ("Connection", "close")]
+    overridden = {name.lower() for name, _ in headers}
+    defaults = [("Host", host), ("User-Agent", "fairway"), ("Accept", "*/*"), ("Connection", "close")]
     connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
     try:
         request = h11.Request(
-            method="GET", target=path, headers=[*headers, *(each for each in usual if each[0].lower() not in said)]
+            method="GET",
+            target=path,
+            headers=[*headers, *(header for header in defaults if header[0].lower() not in overridden)],
         )
         await stream.send_all(connection.send(request) + connection.send(h11.EndOfMessage()))
         return await _answer(stream, connection, body_bytes_max)
@@ -63,7 +65,7 @@ async def _answer(stream: trio.abc.Stream, connection: h11.Connection, body_byte
 
 
 def secured(stream: trio.abc.Stream, protocols: Sequence[str] = ()) -> trio.SSLStream[trio.abc.Stream]:
-    """TLS over a connection. The certificate is not checked: a probe asks whether the task answers, not who it is."""
+    """Wraps the stream in TLS without verifying the certificate, since a probe tests health and not identity."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

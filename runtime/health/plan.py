@@ -1,6 +1,6 @@
-"""When to probe a container and what the results mean: Docker's rules for HEALTHCHECK. Pure.
+"""Implements Docker's HEALTHCHECK rules, without I/O.
 
-Times are milliseconds of any one clock, handed in.
+The caller passes times in milliseconds, all from the same clock.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ SHELL = ("/bin/sh", "-c")
 
 @dataclass(frozen=True)
 class Check:
-    """A check with all defaults filled in; lengths in milliseconds."""
+    """Describes a health check with all defaults filled in."""
 
     command: tuple[str, ...]
     interval_ms: int
@@ -35,14 +35,13 @@ class Check:
 class HealthState:
     started_ms: int
     health: objects_pb2.Health.ValueType = Health.HEALTH_STARTING
-    failures: int = 0  # in a row, those within the start period not counted
+    failures: int = 0  # consecutive, excluding the start period
 
 
 def effective(own: Healthcheck | None, image: Healthcheck | None) -> Check | None:
-    """The check to make: the service's own, else the image's; None where there is none, or ["NONE"].
+    """Merges the service's check over the image's. Returns None if there is no test or it is ["NONE"].
 
-    Raises InvalidRequest on a test that begins with none of CMD, CMD-SHELL and NONE. Own settings without
-    a test change those of the image's check.
+    Raises InvalidRequest unless the test begins with CMD, CMD-SHELL or NONE.
     """
     check = Healthcheck()
     for source in (image, own):
@@ -63,15 +62,15 @@ def effective(own: Healthcheck | None, image: Healthcheck | None) -> Check | Non
 
 
 def wait_ms(check: Check, state: HealthState, now_ms: int) -> int:
-    """How long to wait before the next probe, counted from the end of the one before."""
+    """Returns the delay between the end of one probe and the start of the next."""
     return check.start_interval_ms if _starting(check, state, now_ms) else check.interval_ms
 
 
 def after_probe(check: Check, state: HealthState, passed: bool, now_ms: int) -> HealthState:
-    """The state that a probe which ended now leads to.
+    """Returns the state after a probe.
 
-    One success makes it healthy, also within the start period, and ends that. `retries` failures in a row
-    make it unhealthy; within the start period they do not count.
+    One success makes the container healthy and ends the start period. After that period, `retries` consecutive failures
+    make it unhealthy.
     """
     if passed:
         return replace(state, health=Health.HEALTH_HEALTHY, failures=0)

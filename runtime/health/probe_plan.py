@@ -1,8 +1,7 @@
-"""When to probe a task and what the results mean: start, live, ready and primary probes. Pure.
+"""Schedules start, live, ready and primary probes and interprets their results, without I/O.
 
-Times are milliseconds of any one clock, handed in. A task that is ready again and again for a short while only has to
-pass its ready probe for longer each time before it gets traffic: twice as often in a row as the time before, up to
-HOLD_MS_MAX.
+The caller passes times in milliseconds, all from the same clock. Each time a task's readiness flaps again, it needs
+twice as many consecutive successes to get traffic, up to HOLD_MS_MAX.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ from dataclasses import dataclass, replace
 from proto.objects_pb2 import Probe
 
 TIMEOUT_MS_DEFAULT = 3_000
-EARLY_INTERVAL_MS = 1_000  # of a ready probe that has never passed: nobody waits for its interval
-STEADY_MS = 600_000  # a loss of readiness after so long is no flapping
+EARLY_INTERVAL_MS = 1_000  # used until a ready probe first passes, so that a long interval does not delay startup
+STEADY_MS = 600_000  # losing readiness after this long is not flapping
 HOLD_MS_MAX = 300_000
 FLAPS_MAX = 20
 
@@ -28,7 +27,7 @@ class Kind(enum.Enum):
 
 @dataclass(frozen=True)
 class Pace:
-    """How often, and how many in a row decide."""
+    """Holds a probe's timing and its thresholds of consecutive results."""
 
     interval_ms: int
     timeout_ms: int
@@ -55,31 +54,31 @@ class ProbeState:
 
 
 def pace_of(kind: Kind, probe: Probe) -> Pace:
-    """With the defaults of its kind for all that is not said."""
-    usual = PACES[kind]
+    """Returns the probe's settings, with the defaults of its kind filled in."""
+    defaults = PACES[kind]
     return Pace(
-        probe.interval_ms or usual.interval_ms,
-        probe.timeout_ms or usual.timeout_ms,
-        probe.failures or usual.failures,
-        probe.successes or usual.successes,
+        probe.interval_ms or defaults.interval_ms,
+        probe.timeout_ms or defaults.timeout_ms,
+        probe.failures or defaults.failures,
+        probe.successes or defaults.successes,
     )
 
 
 def wait_ms(kind: Kind, pace: Pace, state: ProbeState) -> int:
-    """How long to wait before the next probe, counted from the end of the one before."""
+    """Returns the delay between the end of one probe and the start of the next."""
     if kind is Kind.READY and state.verdict is None:
         return min(pace.interval_ms, EARLY_INTERVAL_MS)
     return pace.interval_ms
 
 
 def needed(pace: Pace, state: ProbeState) -> int:
-    """Successes in a row that make a failing probe pass."""
+    """Returns how many consecutive successes a failing probe needs to pass."""
     longest = max(pace.successes, HOLD_MS_MAX // pace.interval_ms if pace.holds else 0)
     return min(pace.successes << max(state.flaps - 1, 0), longest)
 
 
 def after_probe(kind: Kind, pace: Pace, state: ProbeState, passed: bool, now_ms: int) -> ProbeState:
-    """The state that a probe which ended now leads to. Of a start or live probe, False is for good."""
+    """Returns the state after a probe. For start and live probes, a False verdict is final."""
     if passed:
         successes = state.successes + 1
         after = replace(state, successes=successes, failures=0)
@@ -99,5 +98,5 @@ def after_probe(kind: Kind, pace: Pace, state: ProbeState, passed: bool, now_ms:
 
 
 def is_over(kind: Kind, state: ProbeState) -> bool:
-    """Whether no further probe is made: a start probe has decided, a live probe has failed."""
+    """Returns whether probing stops, because a start probe has a verdict or a live probe has failed."""
     return state.verdict is False if kind is Kind.LIVE else kind is Kind.START and state.verdict is not None

@@ -1,6 +1,6 @@
-"""Makes the probes of one task for as long as it runs.
+"""Probes a task for as long as it runs.
 
-What a probe takes is bounded: time, bytes, and how many are made at once on a host.
+Probes are limited in duration, response size and concurrency per host.
 """
 
 from __future__ import annotations
@@ -23,23 +23,24 @@ from spec.formatting import program_text
 
 log = logging.getLogger(__name__)
 
-AT_ONCE_MAX = 64  # probes of one host
+AT_ONCE_MAX = 64  # concurrent probes per host
 WORDS_CHARACTERS_MAX = 300
 STATUS_MIN, STATUS_MAX = 200, 399
 
-Connect = Callable[[int], Awaitable[trio.abc.Stream]]  # to a TCP port of the task, from within its network; OSError
+# connects to a port from within the task's network; raises OSError
+Connect = Callable[[int], Awaitable[trio.abc.Stream]]
 # (command, timeout_ms) -> (exit code, output); raises RuntimeFailure. See Runtime.run_check.
 Execute = Callable[[Sequence[str], int], Awaitable[tuple[int, bytes]]]
 
 
 @dataclass(frozen=True)
 class Way:
-    """How a task is reached: `address` is what it is called in requests."""
+    """Describes how to reach a task. `address` is the host name used in requests."""
 
     address: str
     connect: Connect
     execute: Execute
-    seats: trio.CapacityLimiter  # of the host
+    seats: trio.CapacityLimiter  # shared by all probes on the host
 
 
 async def run_probe(
@@ -50,51 +51,53 @@ async def run_probe(
     state: ProbeState | None = None,
     holds: bool = True,
 ) -> None:
-    """Notes the state after each probe, with what was wrong (empty: nothing). Ends with a start probe's verdict, a live
-    probe's failure, and the container; a containerd that does not answer says nothing about the task."""
+    """Probes repeatedly, passing each new state and failure message ("" on success) to `note`.
+
+    Returns when the verdict is final or the container is gone. Skips a probe if containerd is unavailable.
+    """
     pace = replace(probe_plan.pace_of(kind, probe), holds=holds)
     state = state or ProbeState()
     while True:
         try:
             async with way.seats:
-                wrong = await probe_once(probe, way, pace.timeout_ms)
+                failure = await probe_once(probe, way, pace.timeout_ms)
         except NotFound:
             return
         except Unavailable as error:
             log.debug("a probe is left out: %s", error)
         else:
-            state = probe_plan.after_probe(kind, pace, state, not wrong, int(trio.current_time() * 1000))
-            note(state, wrong)
+            state = probe_plan.after_probe(kind, pace, state, not failure, int(trio.current_time() * 1000))
+            note(state, failure)
             if probe_plan.is_over(kind, state):
                 return
         await trio.sleep(probe_plan.wait_ms(kind, pace, state) / 1000)
 
 
 async def probe_once(probe: Probe, way: Way, timeout_ms: int) -> str:
-    """What is wrong, in words; empty where it passes. Raises NotFound and Unavailable of containerd."""
-    words = f"no answer within {timeout_ms} ms"
-    # A command has its limit from who executes it, who knows whether it was its fault.
+    """Returns a failure message, or "" on success. Propagates containerd's NotFound and Unavailable."""
+    message = f"no answer within {timeout_ms} ms"
+    # `execute` applies its own timeout, because it can tell a slow command from a slow containerd.
     with trio.move_on_after(math.inf if probe.exec else timeout_ms / 1000):
         try:
-            words = await _probe(probe, way, timeout_ms)
+            message = await _probe(probe, way, timeout_ms)
         except (NotFound, Unavailable):
             raise
         except TimedOut:
             pass
         except (RuntimeFailure, ssl.SSLError) as error:
-            words = str(error)
+            message = str(error)
         except OSError as error:
-            words = (error.strerror or str(error)).lower()
+            message = (error.strerror or str(error)).lower()
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-            words = f"the connection broke: {error.__cause__ or error}"
-    return f"{_what(probe)}: {words}"[:WORDS_CHARACTERS_MAX] if words else ""
+            message = f"the connection broke: {error.__cause__ or error}"
+    return f"{_what(probe)}: {message}"[:WORDS_CHARACTERS_MAX] if message else ""
 
 
 async def _probe(probe: Probe, way: Way, timeout_ms: int) -> str:
     if probe.exec:
         code, output = await way.execute(probe.exec, timeout_ms)
-        words = output.decode(errors="replace").strip()
-        return f"exit code {code}{': ' if words else ''}{words}" if code else ""
+        text = output.decode(errors="replace").strip()
+        return f"exit code {code}{': ' if text else ''}{text}" if code else ""
     async with await way.connect(_port(probe)) as stream:
         if probe.HasField("http"):
             return await _http(probe, way, stream)
@@ -104,21 +107,21 @@ async def _probe(probe: Probe, way: Way, timeout_ms: int) -> str:
 
 
 async def _http(probe: Probe, way: Way, plain: trio.abc.Stream) -> str:
-    asked = probe.http
-    stream: trio.abc.Stream = http_get.secured(plain) if asked.tls else plain
-    headers = [(header.name, header.value) for header in asked.headers]
-    status, _ = await http_get.get(stream, f"{way.address}:{asked.port}", asked.path or "/", headers)
-    low = asked.status_min or STATUS_MIN
-    high = asked.status_max or asked.status_min or STATUS_MAX
+    settings = probe.http
+    stream: trio.abc.Stream = http_get.secured(plain) if settings.tls else plain
+    headers = [(header.name, header.value) for header in settings.headers]
+    status, _ = await http_get.get(stream, f"{way.address}:{settings.port}", settings.path or "/", headers)
+    low = settings.status_min or STATUS_MIN
+    high = settings.status_max or settings.status_min or STATUS_MAX
     return "" if low <= status <= high else f"HTTP {status}"
 
 
 async def _grpc(probe: Probe, way: Way, plain: trio.abc.Stream) -> str:
     from runtime.health import grpc as grpc_health  # h2 takes some megabytes, and few tasks need it
 
-    asked = probe.grpc
-    stream: trio.abc.Stream = http_get.secured(plain, ["h2"]) if asked.tls else plain
-    return await grpc_health.check(stream, f"{way.address}:{asked.port}", asked.service, asked.tls)
+    settings = probe.grpc
+    stream: trio.abc.Stream = http_get.secured(plain, ["h2"]) if settings.tls else plain
+    return await grpc_health.check(stream, f"{way.address}:{settings.port}", settings.service, settings.tls)
 
 
 def _port(probe: Probe) -> int:

@@ -1,1 +1,1 @@
-"""Images on this host: names, content, unpacking and archives."""
+"""Stores, verifies and unpacks this host's images."""

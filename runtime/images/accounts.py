@@ -1,4 +1,4 @@
-"""Users and groups as images name them, whose files are read once, and as running containers do."""
+"""Resolves users and groups from an image's files, which are cached, or from a running container's."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ class Accounts:
         self._reading = trio.Lock()
 
     async def added_gids(self, image_digest: str, groups: Sequence[str]) -> tuple[int, ...]:
-        """The numbers of `group_add`; raises InvalidRequest."""
+        """Resolves `group_add` to GIDs. Raises InvalidRequest."""
         if not groups:
             return ()
         accounts = await self._of_image(image_digest)
         return users.with_groups(ProcessUser(0, 0), groups, accounts[1]).additional_gids
 
     async def resolve(self, image_digest: str, text: str, groups: Sequence[str] = ()) -> ProcessUser:
-        """`text` and `groups` as in ContainerSpec; raises InvalidRequest where the image has no such user or group."""
+        """Resolves a ContainerSpec's user and groups. Raises InvalidRequest if the image lacks one."""
         accounts = await self._of_image(image_digest)
         return users.with_groups(users.resolve(text, *accounts), groups, accounts[1])
 
@@ -50,7 +50,7 @@ class Accounts:
         return accounts
 
     async def resolve_within(self, process_id: int, image_digest: str, text: str, groups: Sequence[str]) -> ProcessUser:
-        """As `resolve`, by the files of a running container: entrypoints often add or renumber users."""
+        """Resolves from a running container's files, since entrypoints often add or renumber users."""
         passwd, group = await trio.to_thread.run_sync(_read_within, process_id, abandon_on_cancel=True)
         if not passwd:
             return await self.resolve(image_digest, text, groups)
@@ -58,7 +58,7 @@ class Accounts:
 
 
 def _read_within(process_id: int) -> tuple[str, str]:
-    """Empty where the host cannot see the container's files, as in a virtual machine."""
+    """Reads passwd and group. Both are empty if the host cannot see them, as with a virtual machine."""
     with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
         stack.callback(os.close, root := os.open(f"/proc/{process_id}/root", os.O_PATH))
         if not os.path.samestat(os.fstat(root), Path("/").stat()):

@@ -14,12 +14,12 @@ from runtime.images.names import normalise_reference
 
 IMAGES_MAX = 1_000
 INDEX_DEPTH_MAX = 4
-# What writers of OCI layouts name an image by: containerd and Docker the first, all others the second.
+# The annotations that name an image. containerd and Docker write the first, and other tools the second.
 NAME_ANNOTATIONS = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
 
 
 class Members(Protocol):
-    """What this needs of an archive."""
+    """Gives access to an archive's members."""
 
     def has(self, name: str) -> bool: ...
     def document(self, name: str) -> bytes: ...
@@ -29,7 +29,7 @@ class Members(Protocol):
 
 @dataclass(frozen=True)
 class Found:
-    """One image: its name, its manifest, small blobs by digest, and the archive members of its layers."""
+    """Describes an image found in an archive."""
 
     name: str
     manifest: Manifest
@@ -38,7 +38,7 @@ class Found:
 
 
 def images(archive: Members, name: str | None, architecture: str) -> list[Found]:
-    """Raises InvalidImage, WrongArchitecture, or InvalidRequest on a name that does not fit.
+    """Returns the archive's images. Raises InvalidImage, WrongArchitecture, or InvalidRequest for a bad name.
 
     `name` replaces the archive's own, and then the archive may hold one image only.
     """
@@ -74,7 +74,7 @@ def _from_layout(archive: Members, architecture: str) -> list[Found]:
         entry = image_model.choose_platform(group, architecture)
         image = _of_entry(archive, entry, architecture, INDEX_DEPTH_MAX)
         names = [name] if name else tags.get(image.manifest.config.digest, [""])
-        found += [replace(image, name=each) for each in names]
+        found += [replace(image, name=tag) for tag in names]
     return found
 
 
@@ -85,7 +85,7 @@ def _name_in(entry: dict[str, Any]) -> str:
 
 
 def _docker_tags(archive: Members) -> dict[str, list[str]]:
-    """Configuration's digest -> names, from the manifest.json that Docker also puts in a layout."""
+    """Maps configuration digests to names, from the manifest.json that Docker adds to a layout."""
     if not archive.has("manifest.json"):
         return {}
     tags = {}
@@ -139,7 +139,7 @@ def _docker_entries(archive: Members) -> list[dict[str, Any]]:
 
 
 def _from_docker(archive: Members) -> list[Found]:
-    """`docker save` names layers by path; a manifest is made for them, as containerd needs one."""
+    """Reads a `docker save` archive, which lists layers by path, and builds the manifests that containerd needs."""
     found = []
     for entry in _docker_entries(archive):
         config_data = archive.document(str(entry.get("Config", "")))
@@ -163,7 +163,7 @@ def _from_docker(archive: Members) -> list[Found]:
 
 
 def _docker_layer(archive: Members, path: str, diff_id: str) -> Blob:
-    """A plain layer's digest is its diff id; a compressed one's is found by reading it."""
+    """Returns a layer's descriptor. The digest is the diff ID, unless the layer is compressed and must be hashed."""
     part = archive.part(path)
     first = next(iter(archive.chunks(part)), b"")
     if not first.startswith(b"\x1f\x8b"):

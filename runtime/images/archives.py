@@ -1,7 +1,7 @@
-"""Image archives: the OCI layout and `docker save`, plain or gzip'd, read without unpacking them.
+"""Reads OCI layout and `docker save` archives, plain or gzipped, without extracting them.
 
-Nothing of an archive is ever written under a name that it chooses. Everything is checked before anything
-is handed on: sizes, digests, platform. All but `opened` is blocking and runs in a thread.
+No file is ever written under a name from the archive. Sizes, digests and platform are verified before use. Everything
+except `opened` blocks and runs in a thread.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ ARCHIVE_BYTES_MAX = 64 * 1024**3
 
 @dataclass(frozen=True)
 class Part:
-    """Where in the (uncompressed) archive a member's bytes are."""
+    """Locates a member in the uncompressed archive."""
 
     offset_bytes: int
     size_bytes: int
 
 
 class Archive:
-    """The members of an opened archive by their cleaned names."""
+    """Reads an open archive's members by their normalised names."""
 
     def __init__(self, file: IO[bytes], parts: dict[str, Part]) -> None:
         self._file = file
@@ -48,21 +48,21 @@ class Archive:
         return name in self._parts
 
     def part(self, name: str) -> Part:
-        """Raises InvalidImage where the archive has no such member."""
+        """Locates a member. Raises InvalidImage if it is missing."""
         found = self._parts.get(posixpath.normpath(name))
         if found is None:
             raise InvalidImage(f"the archive lacks {name}; it is damaged or was not written completely")
         return found
 
     def document(self, name: str) -> bytes:
-        """A small member as a whole."""
+        """Reads a small member into memory."""
         part = self.part(name)
         if part.size_bytes > image_model.DOCUMENT_BYTES_MAX:
             raise InvalidImage(f"{name} has {part.size_bytes} bytes, more than a document may have")
         return b"".join(self.chunks(part))
 
     def chunks(self, part: Part) -> Iterator[bytes]:
-        """Raises InvalidImage where the archive ends before the member does."""
+        """Yields a member's bytes. Raises InvalidImage if the archive is truncated."""
         self._file.seek(part.offset_bytes)
         left = part.size_bytes
         while left > 0:
@@ -75,10 +75,9 @@ class Archive:
 
 @asynccontextmanager
 async def opened(path: Path, folder: Path, unpacked: Callable[[int], None] | None = None) -> AsyncIterator[Archive]:
-    """Opens an archive for reading by member. A gzip'd one is unpacked into a temporary file in `folder` first, and
-    `unpacked` is told its size so far, and may raise.
+    """Opens an archive, first decompressing a gzipped one to a temporary file in `folder`.
 
-    Raises InvalidImage where it is none, OSError on a full disk.
+    `unpacked` receives the size so far and may raise to abort. Raises InvalidImage, or OSError on a full disk.
     """
     with path.open("rb") as raw, tempfile.TemporaryFile(dir=_made(folder)) as spare:
         file: IO[bytes] = raw
@@ -94,7 +93,7 @@ async def opened(path: Path, folder: Path, unpacked: Callable[[int], None] | Non
 
 
 def check(archive: Archive, name: str | None, architecture: str) -> list[archive_layouts.Found]:
-    """The images in the archive that this host can run, with every blob verified."""
+    """Verifies every blob and returns the images that this host can run."""
     images = archive_layouts.images(archive, name, architecture)
     verified: set[tuple[str, Blob, str]] = set()
     for image in images:
@@ -127,7 +126,7 @@ def _read_unpacked(source: gzip.GzipFile) -> bytes:
 
 
 def _index(file: IO[bytes]) -> dict[str, Part]:
-    """Every regular file; links (as `docker save` makes them) stand for what they lead to."""
+    """Locates every regular file, and resolves the links that `docker save` writes."""
     file.seek(0)
     parts: dict[str, Part] = {}
     links: dict[str, str] = {}

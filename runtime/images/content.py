@@ -1,4 +1,4 @@
-"""containerd's content store: blobs by digest, written under a lease and verified."""
+"""Reads and writes blobs in containerd's content store. Writes are leased and verified."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from runtime.images import manifests as image_model
 from runtime.images.content_files import SIZE_BYTES_MIN, ContentFiles
 from runtime.images.manifests import Blob
 
-CHUNK_BYTES_MAX = 256 * 1024  # of one message; measured: a third faster than 1 MiB
+CHUNK_BYTES_MAX = 256 * 1024  # per message; measured to be a third faster than 1 MiB
 READ_AHEAD_MAX = 8  # chunks of the source that are held while containerd writes
-FILE_CHUNK_BYTES = 1 << 20  # of one read or write
+FILE_CHUNK_BYTES = 1 << 20  # per read or write
 ABORT_WAIT_MS = 5_000
 LOCKED_WAIT_MS_MAX = 10_000
 LOCKED_POLL_MS = 50
@@ -38,7 +38,7 @@ class ContentStore:
         return await self.labels(digest) is not None
 
     async def labels(self, digest: str) -> Mapping[str, str] | None:
-        """None where the blob is not here."""
+        """Returns the blob's labels, or None if it is missing."""
         request = api.ContentInfoRequest(digest=digest)
         try:
             reply = await self._connection.unary("content.v1.Content/Info", request, api.ContentInfoResponse)
@@ -47,7 +47,7 @@ class ContentStore:
         return reply.info.labels
 
     async def read(self, digest: str, offset_bytes: int = 0) -> AsyncGenerator[bytes, None]:
-        """The blob's bytes from an offset; raises NotFound."""
+        """Yields the blob's bytes from an offset. Raises NotFound."""
         file = await self._files.opened(digest)
         if file is not None and await self.has(digest):  # in our namespace as well
             with file:
@@ -62,7 +62,7 @@ class ContentStore:
                 yield reply.data
 
     async def read_document(self, digest: str) -> bytes:
-        """A small blob as a whole."""
+        """Reads a small blob into memory."""
         data = b""
         async with contextlib.aclosing(self.read(digest)) as chunks:
             async for chunk in chunks:
@@ -78,7 +78,7 @@ class ContentStore:
         lease: str,
         labels: Mapping[str, str] | None = None,
     ) -> None:
-        """Stores a blob unless it is there; raises InvalidImage where the bytes do not match it, NoSpace."""
+        """Stores a blob unless it exists. Raises NoSpace, or InvalidImage if the bytes do not match."""
         reference = _reference(blob)
         try:
             async with contextlib.aclosing(chunks):
@@ -88,14 +88,14 @@ class ContentStore:
                 else:
                     await self._write(reference, blob, chunks, lease, labels or {})
         except AlreadyExists:
-            return  # containerd has put what is there under the lease
+            return  # containerd has added the existing blob to the lease
         except BaseException:
             with trio.move_on_after(ABORT_WAIT_MS / 1000, shield=True):
                 await self._abort(reference)
             raise
 
     async def held(self, blob: Blob, lease: str) -> bool:
-        """True where the blob is there already; it is then under the lease too."""
+        """Returns whether the blob exists, and if so adds it to the lease."""
         reference = _reference(blob)
         try:
             await self._open(reference, blob, lease)
@@ -114,7 +114,7 @@ class ContentStore:
         await self._when_unlocked(begin)
 
     async def _when_unlocked(self, step: Callable[[], Awaitable[None]]) -> None:
-        """containerd lets a write go only some time after its stream has ended, and says UNAVAILABLE until then."""
+        """Retries `step` on UNAVAILABLE, since containerd keeps a write locked briefly after its stream ends."""
         deadline = trio.current_time() + LOCKED_WAIT_MS_MAX / 1000
         while True:
             try:
@@ -125,14 +125,14 @@ class ContentStore:
             await trio.sleep(LOCKED_POLL_MS / 1000)
 
     async def _begin(self, reference: str, blob: Blob, lease: str) -> BinaryIO | None:
-        """The file of a write, begun; None where it is to go by gRPC."""
+        """Starts a write and returns its file, or None if the data must go through gRPC."""
         if blob.size_bytes < SIZE_BYTES_MIN:
             return None
         await self._open(reference, blob, lease)
         return await self._files.begun(reference)
 
     async def _abort(self, reference: str) -> None:
-        # Where it fails nothing was begun, or the lease's end removes it.
+        # If this fails, the write never started or is removed with the lease.
         with contextlib.suppress(RuntimeFailure):
             await self._connection.do("content.v1.Content/Abort", api.AbortContentRequest(ref=reference))
 
@@ -151,8 +151,10 @@ class ContentStore:
         lease: str,
         labels: Mapping[str, str],
     ) -> None:
-        """As `_write`; containerd reads and verifies what is in the file when it commits it."""
-        offset, gathered, gathered_bytes = 0, list[bytes](), 0
+        """Writes the blob directly to containerd's file. containerd verifies it on commit."""
+        offset = 0
+        gathered = list[bytes]()
+        gathered_bytes = 0
         with file:
             async with _read_ahead(chunks) as ahead:
                 async for chunk in ahead:
@@ -186,7 +188,7 @@ class ContentStore:
                 view = memoryview(chunk)
                 for start in range(0, len(chunk), CHUNK_BYTES_MAX):
                     data = bytes(view[start : start + CHUNK_BYTES_MAX])
-                    # In lockstep: grpc.aio forgets why a stream ended where a write meets its end.
+                    # Wait for each reply, since grpc.aio loses the status if a write hits a closed stream.
                     await send(api.WriteContentRequest(action=_WRITE, offset=offset, data=data, **fields))
                     offset += len(data)
             _check_size(blob, offset, whole=True)
@@ -210,10 +212,10 @@ def _append(file: BinaryIO, chunks: list[bytes]) -> None:
             while left:
                 left = left[file.write(left) :]
     except OSError as error:
-        words = f"containerd's content cannot be written: {error.strerror}"
+        message = f"containerd's content cannot be written: {error.strerror}"
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise NoSpace(f"the disk is full: {words}") from error
-        raise RuntimeFailure(words) from error
+            raise NoSpace(f"the disk is full: {message}") from error
+        raise RuntimeFailure(message) from error
 
 
 def _check_size(blob: Blob, come_bytes: int, whole: bool = False) -> None:
@@ -224,7 +226,7 @@ def _check_size(blob: Blob, come_bytes: int, whole: bool = False) -> None:
 
 
 class _Ahead:
-    """Chunks that another task fetches; its error comes after what it fetched before."""
+    """Buffers chunks that another task fetches. A fetch error is raised after the buffered chunks."""
 
     def __init__(self) -> None:
         self.sending, self.receiving = trio.open_memory_channel[bytes](READ_AHEAD_MAX)
@@ -252,20 +254,20 @@ class _Ahead:
 
 @contextlib.asynccontextmanager
 async def _read_ahead(chunks: AsyncIterator[bytes]) -> AsyncIterator[_Ahead]:
-    """The same chunks, of which the next are fetched while one is used; errors of either side pass unchanged."""
+    """Prefetches chunks in the background. Errors from either side propagate unwrapped."""
     ahead = _Ahead()
-    own: Exception | None = None
+    consumer_error: Exception | None = None
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ahead.fetch, chunks)
         try:
             yield ahead
         except Exception as error:
-            own = error
+            consumer_error = error
         nursery.cancel_scope.cancel()
-    if own is not None:
-        raise own
+    if consumer_error is not None:
+        raise consumer_error
 
 
 def _reference(blob: Blob) -> str:
-    """Of one attempt to write: two at a time do not meet."""
+    """Returns a unique name for one write, so that concurrent writes do not collide."""
     return f"fairway-{random.getrandbits(64):016x}-{blob.digest}"

@@ -1,8 +1,8 @@
-"""containerd's content store as files: where they lie on this host, large blobs are read from them and written to them.
+"""Accesses large blobs directly in the files of containerd's content store.
 
-By gRPC two processes copy every byte several times, which took 18 ms of CPU a MiB written and 5 a MiB read; by files it
-is 4.5 and 0.4. containerd keeps the say: it begins each write, and reads, verifies and commits what was written. Where
-a file is not found as it should be, the same goes by gRPC. Layout: content/local/store.go of containerd 1.6 and 1.7.
+gRPC copies every byte several times, which took 18 ms of CPU per MiB written and 5 ms per MiB read, against 4.5 and 0.4
+for files. containerd still starts, verifies and commits each write. If a file is not as expected, callers fall back to
+gRPC. The layout is that of content/local/store.go in containerd 1.6 and 1.7.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _CONTENT_PLUGIN = "io.containerd.content.v1"
 
 
 class ContentFiles:
-    """Finds files; None wherever they are not to be used."""
+    """Opens the content store's files. Methods return None if the caller must use gRPC."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -30,14 +30,14 @@ class ContentFiles:
         self._root: Path | None = None
 
     async def opened(self, digest: str) -> BinaryIO | None:
-        """The file of a large blob that containerd has."""
+        """Opens a large blob for reading."""
         root = await self._folder()
         if root is None or not image_model.is_digest(digest):  # it becomes part of a path
             return None
         return await trio.to_thread.run_sync(_open, root / "blobs" / digest.replace(":", "/"))
 
     async def begun(self, reference: str) -> BinaryIO | None:
-        """The file that containerd keeps the bytes of a write in, which has begun under this reference of ours."""
+        """Opens the data file of the write that was started under `reference`."""
         root = await self._folder()
         return None if root is None else await trio.to_thread.run_sync(_open_begun, root / "ingest", reference)
 
@@ -66,16 +66,15 @@ def _open(path: Path) -> BinaryIO | None:
 
 
 def _open_begun(folder: Path, reference: str) -> BinaryIO | None:
-    """Folders are named by a hash of what only containerd knows: its number of the namespace, and the reference, which
-    is in a file in each."""
+    """Finds a write by its `ref` file, since folder names hash a namespace number that only containerd knows."""
     try:
-        for each in folder.iterdir():
+        for entry in folder.iterdir():
             try:
-                found = (each / "ref").read_text().endswith(f"/{reference}")
+                found = (entry / "ref").read_text().endswith(f"/{reference}")
             except OSError:  # it has just been removed
                 continue
-            if found and (each / "data").stat().st_size == 0:
-                return (each / "data").open("r+b", buffering=0)
+            if found and (entry / "data").stat().st_size == 0:
+                return (entry / "data").open("r+b", buffering=0)
     except OSError:
         pass
     return None

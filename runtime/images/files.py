@@ -1,4 +1,4 @@
-"""Reading an image's files without leaving a mount behind.
+"""Reads an image's files without leaving a mount behind.
 
 The view is mounted in the mount namespace of a thread that lives only for this (mount_namespaces(7)): when
 the thread ends, even by SIGKILL of the daemon, the kernel takes the mount with it.
@@ -28,7 +28,7 @@ LINKS_MAX = 16
 
 @dataclass(frozen=True)
 class ViewMount:
-    """As containerd gives it: an overlay of several folders, or a bind of one."""
+    """Describes a mount from containerd: an overlay of several folders, or a bind of one."""
 
     kind: str
     source: str
@@ -45,7 +45,7 @@ async def with_view(mounts: Sequence[ViewMount], work_folder: Path, function: Ca
 
 
 def read_text_in_root(root: Path, path: str) -> str:
-    """A small file of the image, "" where there is none; links are followed within the root only."""
+    """Reads a small file, or returns "" if it is missing. Symlinks resolve within the root."""
     folder: list[str] = []
     pending = [part for part in path.split("/") if part]
     links = 0
@@ -106,8 +106,8 @@ def _mount_privately(mounts: Sequence[ViewMount], root: Path) -> None:
     if view.kind == "bind":
         _check(library.mount(view.source.encode(), os.fsencode(root), None, MS_BIND, None), "the view")
         return
-    # One page holds all options: name the layers from the folder that they share. This thread has a
-    # working directory of its own since it left the others' mount namespace.
+    # Mount options must fit in one page, so use relative paths for the layers. After unshare, chdir affects only this
+    # thread.
     options, base = _shortened(view.options)
     os.chdir(base)
     data = ",".join(options).encode()
@@ -116,12 +116,12 @@ def _mount_privately(mounts: Sequence[ViewMount], root: Path) -> None:
 
 def _shortened(options: Sequence[str]) -> tuple[list[str], str]:
     kept = [option for option in options if option not in ("ro", "rw")]
-    for place, option in enumerate(kept):
+    for index, option in enumerate(kept):
         if option.startswith("lowerdir="):
             layers = option.removeprefix("lowerdir=").split(":")
             base = os.path.commonpath(layers)
             names = [os.path.relpath(layer, base) for layer in layers]
-            kept[place] = "lowerdir=" + ":".join(names)
+            kept[index] = "lowerdir=" + ":".join(names)
             return kept, base
     return kept, "/"
 

@@ -33,7 +33,8 @@ def verify_layer(chunks: Iterator[bytes], layer: Blob, diff_id: str) -> None:
         source = gzip.GzipFile(fileobj=source)
     elif start.startswith(_ZSTD_MAGIC):
         source = zstandard.ZstdDecompressor().stream_reader(source, read_across_frames=True)
-    unpacked, unpacked_bytes = hashlib.sha256(), 0
+    unpacked = hashlib.sha256()
+    unpacked_bytes = 0
     try:
         while data := source.read(CHUNK_BYTES):
             unpacked.update(data)

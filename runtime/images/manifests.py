@@ -1,4 +1,4 @@
-"""Manifests, indexes and configurations of images as JSON, checked. Pure.
+"""Parses and validates image manifests, indexes and configurations. Does no I/O.
 
 Formats: https://github.com/opencontainers/image-spec, and Docker's "v2 schema 2", which has other
 media types.
@@ -29,7 +29,7 @@ CONFIG_TYPE = f"{OCI}config.v1+json"
 LAYER_TAR = f"{OCI}layer.v1.tar"
 DOCUMENT_BYTES_MAX = 4 * 1024 * 1024
 LAYERS_MAX = 500
-PROJECT_FILES_LABEL = "fairway.project-files"  # of a blob in containerd: the manifest that it belongs to
+PROJECT_FILES_LABEL = "fairway.project-files"  # labels a blob with the manifest that it belongs to
 
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _ARCHITECTURES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
@@ -40,7 +40,7 @@ _NS_PER_MS = 1_000_000
 
 @dataclass(frozen=True)
 class Blob:
-    """A descriptor: what a document says of a blob that it refers to."""
+    """Represents an OCI descriptor, which refers to a blob."""
 
     digest: str
     size_bytes: int
@@ -61,7 +61,7 @@ class Manifest:
 
 
 def host_architecture() -> str:
-    """In OCI's words: amd64, arm64, ..."""
+    """Returns the host's architecture by its OCI name, such as amd64."""
     return _ARCHITECTURES.get(platform.machine(), platform.machine())
 
 
@@ -70,19 +70,19 @@ def digest_of(data: bytes) -> str:
 
 
 def is_digest(text: str) -> bool:
-    """Whether it is of the one form of digest that is understood."""
+    """Returns whether the text is a sha256 digest, the only supported kind."""
     return _DIGEST.fullmatch(text) is not None
 
 
 def checked_digest(text: object, where: str) -> str:
-    """A sha256 digest; it becomes part of file names, so nothing else passes."""
+    """Validates a sha256 digest strictly, because it becomes part of file names."""
     if not isinstance(text, str) or not _DIGEST.fullmatch(text):
         raise InvalidImage(f"{where} has the digest {text!r}; only sha256 digests are understood")
     return text
 
 
 def parse_document(data: bytes, where: str) -> dict[str, Any]:
-    """A JSON object; raises InvalidImage."""
+    """Parses a JSON object. Raises InvalidImage."""
     try:
         document = json.loads(data)
     except (ValueError, RecursionError) as error:
@@ -102,7 +102,7 @@ def parse_blob(entry: object, where: str) -> Blob:
 
 
 def parse_manifest(data: bytes, media_type: str = "") -> Manifest:
-    """A manifest of one platform; raises InvalidImage."""
+    """Parses a single-platform manifest. Raises InvalidImage."""
     document = parse_document(data, "the manifest")
     kind = str(document.get("mediaType") or media_type or MANIFEST_TYPES[0])
     layers = document.get("layers")
@@ -122,12 +122,15 @@ def parse_manifest(data: bytes, media_type: str = "") -> Manifest:
 
 
 def choose_platform(entries: Sequence[dict[str, Any]], architecture: str) -> dict[str, Any]:
-    """The index entry for Linux on `architecture` that the most processors run, since any host may get the image.
-    Entries without a platform come after those, and artifacts last. Raises WrongArchitecture."""
+    """Picks the most widely compatible Linux entry for `architecture`, since any host may get the image.
+
+    Entries without a platform rank next, and artifacts last. Raises WrongArchitecture.
+    """
     ranked: list[tuple[tuple[bool, bool, tuple[float, ...]], dict[str, Any]]] = []
     offered = set()
     for entry in entries:
-        wanted, artifact = entry.get("platform"), entry.get("artifactType") not in (None, "", *_CONFIG_TYPES)
+        wanted = entry.get("platform")
+        artifact = entry.get("artifactType") not in (None, "", *_CONFIG_TYPES)
         if not isinstance(wanted, dict):
             ranked.append(((artifact, True, (0.0,)), entry))
         elif (wanted.get("os"), _architecture(wanted)) == ("linux", architecture):
@@ -137,7 +140,7 @@ def choose_platform(entries: Sequence[dict[str, Any]], architecture: str) -> dic
     if not ranked:
         all_offered = ", ".join(sorted(offered)) or "nothing"
         raise WrongArchitecture(f"the image is for {all_offered}; this host needs linux/{architecture}")
-    return min(ranked, key=lambda each: each[0])[1]
+    return min(ranked, key=lambda candidate: candidate[0])[1]
 
 
 def _architecture(described: dict[str, Any]) -> str:
@@ -146,13 +149,13 @@ def _architecture(described: dict[str, Any]) -> str:
 
 
 def _level(variant: object, architecture: str) -> tuple[float, ...]:
-    """ "v8.2" -> (8, 2). No variant is the architecture's lowest; one that cannot be read is above all."""
+    """Parses "v8.2" as (8, 2). A missing variant means the baseline, and an invalid one sorts last."""
     found = re.fullmatch(r"v?(\d{1,3})(?:\.(\d{1,3}))?", str(variant or _BASELINES.get(architecture, "v0")))
     return (int(found[1]), int(found[2] or 0)) if found else (math.inf,)
 
 
 def parse_config(data: bytes) -> ImageConfig:
-    """Raises InvalidImage where it is no image configuration."""
+    """Parses an image configuration. Raises InvalidImage."""
     document = parse_document(data, "the image's configuration")
     settings = document.get("config") or {}
     layers = document.get("rootfs") or {}
@@ -176,7 +179,7 @@ def parse_config(data: bytes) -> ImageConfig:
 
 
 def check_platform(config: ImageConfig, architecture: str) -> None:
-    """Raises WrongArchitecture where this host cannot run the image. Files of projects are for every host."""
+    """Raises WrongArchitecture if this host cannot run the image. Project files suit every host."""
     if (config.operating_system, config.architecture) == (shipped_files.OPERATING_SYSTEM, shipped_files.ARCHITECTURE):
         return
     if (config.operating_system, config.architecture) != ("linux", architecture):
@@ -197,7 +200,7 @@ def check_layers(manifest: Manifest, config: ImageConfig) -> None:
 
 
 def chain_ids(diff_ids: Sequence[str]) -> tuple[str, ...]:
-    """Names of the snapshots, lowest first (image-spec, config.md, "Layer ChainID")."""
+    """Returns the snapshot names, lowest first (image-spec, config.md, "Layer ChainID")."""
     chain: list[str] = []
     for diff_id in diff_ids:
         chain.append(digest_of(f"{chain[-1]} {diff_id}".encode()) if chain else diff_id)
@@ -209,14 +212,14 @@ def descriptor(blob: Blob) -> api.Descriptor:
 
 
 def owner_labels(manifest: Manifest, config: ImageConfig) -> dict[str, str]:
-    """Mark a blob of a project's files, which not every host may read. Blobs of images have none."""
+    """Returns the labels that mark project files, which not every host may read. Ordinary images get none."""
     if config.operating_system != shipped_files.OPERATING_SYSTEM:
         return {}
     return {PROJECT_FILES_LABEL: manifest.digest}
 
 
 def references(manifest: Manifest) -> dict[str, str]:
-    """containerd's labels that keep the blobs of a manifest from being collected."""
+    """Returns the labels that protect a manifest's blobs from garbage collection."""
     labels = {"containerd.io/gc.ref.content.config": manifest.config.digest}
     for number, layer in enumerate(manifest.layers):
         labels[f"containerd.io/gc.ref.content.l.{number}"] = layer.digest

@@ -1,4 +1,4 @@
-"""Names of images as spec/references.py reads them; what is none is refused."""
+"""Wraps spec/references.py so that an invalid image name raises InvalidRequest."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ __all__ = ["DEFAULT_REGISTRY", "DEFAULT_TAG", "normalise_reference", "with_diges
 
 
 def normalise_reference(text: str) -> str:
-    """redis -> docker.io/library/redis:latest; raises InvalidRequest where it is no name of an image."""
+    """Expands "redis" to "docker.io/library/redis:latest". Raises InvalidRequest for an invalid name."""
     try:
         return references.normalise_reference(text)
     except ValueError as error:

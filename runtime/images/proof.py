@@ -19,7 +19,7 @@ from runtime.model import ImageConfig
 
 
 class Claim(NamedTuple):
-    """What an image says about one of its layers."""
+    """Records what an image declares about one of its layers."""
 
     digest: str
     size_bytes: int

@@ -1,4 +1,4 @@
-"""What containerd keeps for this host's images, in bytes, and the end of what nothing refers to.
+"""Measures the disk usage of images and removes unreferenced data.
 
 Only our own containerd namespace is looked at and touched: others (Docker, Kubernetes, ctr) may share the containerd.
 What a namespace's images, containers and leases refer to stays when it collects
@@ -20,12 +20,12 @@ from runtime.images.content import ContentStore
 from runtime.images.store import ImageStore
 from runtime.images.unpack import root_label
 
-COMMITTED = 3  # SnapshotInfo.kind of a layer; others are views, and what containers write to
+COMMITTED = 3  # SnapshotInfo.kind of an image layer, as opposed to a view or a writable layer
 SIZES_KEPT_MAX = 20_000
 
 
 def layer_part(snapshot: str) -> str:
-    """Among parts of images: the first layer's snapshot has the name of its blob, where that is not compressed."""
+    """Returns a snapshot's key, prefixed because an uncompressed first layer has the same name as its blob."""
     return f"layer/{snapshot}"
 
 
@@ -42,14 +42,14 @@ class HeldImage:
 class ImageSpace:
     images: Sequence[HeldImage]
     loose: Mapping[str, int]  # blobs and layers of no image and no container -> bytes
-    loose_since_unix_ms: int  # when the last of its blobs came; 0: there is none
-    containers: Mapping[str, int]  # layer_part of layers that containers stand on -> bytes
-    writing: bool  # an image is being loaded, pulled or unpacked: what is loose may be its
-    idle_leases: Sequence[str]  # of ours that nothing here holds any more
+    loose_since_unix_ms: int  # when the newest loose blob arrived, or 0
+    containers: Mapping[str, int]  # layer_part(name) -> bytes, for layers that containers use
+    writing: bool  # an image is being loaded, pulled or unpacked, and may own the loose data
+    idle_leases: Sequence[str]  # Fairway's leases that are no longer in use
 
 
 class ImageSpaces:
-    """All methods raise RuntimeFailure."""
+    """Measures and frees image storage. All methods may raise RuntimeFailure."""
 
     def __init__(self, connection: Connection, images: ImageStore, snapshotter: str) -> None:
         self._connection = connection
@@ -60,7 +60,7 @@ class ImageSpaces:
         self._folders: list[Path] = []
 
     async def folders(self) -> Sequence[Path]:
-        """Where containerd keeps blobs and layers; none where it does not say."""
+        """Returns the folders for blobs and layers, if containerd reports them."""
         if not self._folders:
             reply = await self._connection.unary(
                 "introspection.v1.Introspection/Plugins", api.PluginsRequest(), api.PluginsResponse
@@ -71,7 +71,7 @@ class ImageSpaces:
         return self._folders
 
     async def look(self) -> ImageSpace:
-        """Adds up what is here."""
+        """Measures the current disk usage."""
         blobs: dict[str, api.ContentInfo] = {}
         listing = self._connection.read("content.v1.Content/List", api.ListContentRequest(), api.ListContentResponse)
         async with aclosing(listing) as contents:
@@ -97,23 +97,26 @@ class ImageSpaces:
         )
 
     async def pack(self, manifest_digest: str) -> None:
-        """Removes what was unpacked of an image, as far as no container stands on it; `unpack` makes it again."""
-        manifest = next((each for _, each, _ in await self._images.described() if each.digest == manifest_digest), None)
+        """Removes an image's snapshots, except those that containers use. `unpack` recreates them."""
+        manifest = next(
+            (candidate for _, candidate, _ in await self._images.described() if candidate.digest == manifest_digest),
+            None,
+        )
         if manifest is None:
             raise NotFound(f"there is no image {manifest_digest} on this host")
         await self._content.label(manifest.config.digest, {root_label(self._snapshotter): ""})
         await self.collect()
 
     async def drop_loose(self) -> None:
-        """Removes what earlier pulls left for a next try, and what nothing refers to."""
+        """Removes partial pulls and unreferenced data."""
         for lease in await self._idle_leases():
             await self._connection.do("leases.v1.Leases/Delete", api.DeleteLeaseRequest(id=lease))
         await self.collect()
 
     async def collect(self) -> None:
-        """Has containerd collect what nothing refers to; returns when it has."""
+        """Runs containerd's garbage collection and waits for it."""
         async with self._connection.lease():
-            pass  # its end does it
+            pass  # deleting the lease triggers the collection
 
     async def _held(self, blobs: Mapping[str, api.ContentInfo], layers: Mapping[str, int]) -> list[HeldImage]:
         names: dict[str, list[str]] = {}
@@ -122,13 +125,13 @@ class ImageSpaces:
             names.setdefault(manifest.digest, []).append(name)
             parts = [manifest.digest, manifest.config.digest, *(layer.digest for layer in manifest.layers)]
             chain = image_model.chain_ids(config.diff_ids)
-            came = blobs[manifest.digest].created_at.ToMilliseconds() if manifest.digest in blobs else 0
+            created_ms = blobs[manifest.digest].created_at.ToMilliseconds() if manifest.digest in blobs else 0
             found[manifest.digest] = HeldImage(
                 digest=manifest.digest,
                 names=tuple(names[manifest.digest]),
                 blobs={digest: blobs[digest].size for digest in parts if digest in blobs},
                 snapshots={part: layers[part] for part in map(layer_part, chain) if part in layers},
-                came_unix_ms=came,
+                came_unix_ms=created_ms,
             )
         return list(found.values())
 
@@ -159,11 +162,11 @@ class ImageSpaces:
     async def _idle_leases(self) -> list[str]:
         reply = await self._connection.unary("leases.v1.Leases/List", api.ListLeasesRequest(), api.ListLeasesResponse)
         ours = [lease.id for lease in reply.leases if lease.id.startswith(LEASE_PREFIX)]
-        return [each for each in ours if each not in self._connection.leases]
+        return [lease_id for lease_id in ours if lease_id not in self._connection.leases]
 
 
 def _ancestors(snapshots: Mapping[str, api.SnapshotInfo]) -> set[str]:
-    """Layers below what containers write to and what is being looked at."""
+    """Returns the layers beneath writable snapshots and views."""
     found: set[str] = set()
     for info in snapshots.values():
         name = info.parent if info.kind != COMMITTED else ""

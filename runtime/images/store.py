@@ -1,4 +1,4 @@
-"""The images of this host, kept by containerd."""
+"""Manages this host's images in containerd."""
 
 from __future__ import annotations
 
@@ -45,13 +45,13 @@ KNOWN_IMAGES_MAX = 256
 class Gate:
     """Lets the caller refuse an archive, by raising, before anything of it is stored."""
 
-    unpacked: Callable[[int], None]  # the bytes so far of a gzip'd archive, which is unpacked next to itself
+    unpacked: Callable[[int], None]  # receives the size so far while a gzipped archive is decompressed in its folder
     admit: Callable[[Sequence[LoadedImage]], Awaitable[None]]
     by_digest: bool  # containerd knows the images only as NAME@DIGEST
 
 
 class ImageStore:
-    """All methods raise RuntimeFailure; digests are of manifests unless said otherwise."""
+    """Stores images. Methods may raise RuntimeFailure, and digests refer to manifests unless noted."""
 
     def __init__(self, connection: Connection, snapshotter: str, work_folder: Path) -> None:
         self._connection = connection
@@ -65,7 +65,7 @@ class ImageStore:
         self._naming = trio.Lock()
 
     async def load_archive(self, path: Path, name: str | None = None, gate: Gate | None = None) -> list[LoadedImage]:
-        """Loads an OCI layout or `docker save` archive, gzip'd or not; `name` instead of the archive's own.
+        """Loads an OCI layout or `docker save` archive, plain or gzipped. `name` overrides the image's name.
 
         All of it is verified before anything is stored. Raises InvalidImage, WrongArchitecture,
         InvalidRequest, NoSpace or what `gate` raises, and then nothing is left behind.
@@ -99,12 +99,15 @@ class ImageStore:
         unpack: bool = False,
         proof: Proof | None = None,
     ) -> LoadedImage:
-        """Takes an image from elsewhere: `fetch(digest)` gives a blob's bytes. Only what lacks is fetched, and what
-        `proof` demands; everything is verified. `in_turn` says in which order layers come; `on_layer` hears of each
-        that is here. Raises InvalidImage or WrongArchitecture, and then nothing is left behind; `keep_part`: where the
-        other side fails, whole layers stay until their lease's end, so that the next try finds them. `unpack`: each
-        layer is unpacked as soon as it and those below it are here; where that fails, `unpack` tries again and says
-        why."""
+        """Imports and verifies an image whose blobs come from `fetch(digest)`.
+
+        Fetches only missing blobs and those that `proof` demands. `in_turn` orders the layers, and `on_layer` is called
+        as each becomes available. With `unpack`, a layer is unpacked once it and those below it have arrived. A failure
+        to unpack is only logged; the `unpack` method retries and raises it.
+
+        Raises InvalidImage or WrongArchitecture, leaving nothing behind. With `keep_part`, if the source becomes
+        unavailable, complete layers stay for the next attempt until their lease expires.
+        """
         async with self._connection.lease(keep_on=Unavailable if keep_part else None) as lease:
             document = self._document if proof is None else _fetch_document
             data = await document(manifest_digest, fetch)
@@ -116,7 +119,7 @@ class ImageStore:
             labels = image_model.owner_labels(manifest, config)
             layers = list({layer.digest: layer for layer in manifest.layers}.values())
             turns = iter(layers) if in_turn is None else await in_turn(layers)
-            here = {layer.digest: trio.Event() for layer in layers}
+            arrived = {layer.digest: trio.Event() for layer in layers}
             unproven = claims_of(manifest, config).difference(proof.proven) if proof is not None else set()
 
             async def take(layer: Blob) -> None:
@@ -127,12 +130,12 @@ class ImageStore:
                     await _twice(partial(self._prove_layer, layer, claims, proof.folder, fetch, lease, labels))
                 if on_layer is not None:
                     on_layer(layer)
-                here[layer.digest].set()
+                arrived[layer.digest].set()
 
             unpacking = _Unpacking(self._unpacker, manifest, config) if unpack else None
             parts = [lambda: for_each(turns, layers_at_once, take)]
             if unpacking is not None:
-                parts.append(lambda: unpacking.run(lease, lambda layer: here[layer.digest].wait()))
+                parts.append(lambda: unpacking.run(lease, lambda layer: arrived[layer.digest].wait()))
             await for_each(iter(parts), len(parts), lambda part: part())
             documents = {manifest.digest: data, manifest.config.digest: config_data}
             await self._store_documents(manifest, documents, lease, labels)
@@ -142,7 +145,7 @@ class ImageStore:
         return _loaded(normalise_reference(name), manifest, config)
 
     async def claims(self, manifest_digests: Iterable[str]) -> set[Claim]:
-        """The layers of those of these images that are here."""
+        """Returns the layers of the given images, skipping images that this host lacks."""
         found: set[Claim] = set()
         for digest in manifest_digests:
             with suppress(NotFound, InvalidImage):
@@ -151,8 +154,7 @@ class ImageStore:
 
     @asynccontextmanager
     async def layers_ahead(self, fetch: Fetch) -> AsyncIterator[Callable[[Blob], Awaitable[None]]]:
-        """Gives a function that stores one layer of an image that is to be imported soon. Layers that no image has by
-        the end of the block are removed."""
+        """Yields a function that prefetches a layer. Layers that no image uses when the block ends are removed."""
         async with self._connection.lease() as lease:
             yield lambda layer: self._take_layer(layer, fetch, lease, {})
 
@@ -164,17 +166,17 @@ class ImageStore:
     async def _prove_layer(
         self, layer: Blob, claims: Sequence[Claim], folder: Path, fetch: Fetch, lease: str, labels: Mapping[str, str]
     ) -> None:
-        """Does not take the layer's lock, with which a slow registry would hold up the pulls of others."""
+        """Downloads and verifies a layer without its lock, so that a slow registry cannot block other pulls."""
         if claims or not await self._content.held(layer, lease):
             async with verified_download(as_generator(fetch(layer.digest)), layer, claims, folder) as chunks:
                 await self._content.write(layer, from_thread(iter(chunks)), lease, labels)
 
     async def list(self) -> Sequence[LoadedImage]:
-        """Every name; images that are incomplete or for other platforms are passed over."""
-        return [_loaded(*each) for each in await self.described()]
+        """Lists the images by name, skipping those whose manifest or configuration is missing or invalid."""
+        return [_loaded(*image) for image in await self.described()]
 
     async def described(self) -> Sequence[tuple[str, Manifest, ImageConfig]]:
-        """As `list`, with the manifest and the configuration."""
+        """Returns the name, manifest and configuration of each image in `list`."""
         images = []
         for entry in await self._names():
             try:
@@ -186,7 +188,7 @@ class ImageStore:
         return images
 
     async def remove(self, digest_or_name: str) -> Sequence[str]:
-        """Removes a name, or all names of a digest; returns them. Running containers go on."""
+        """Removes a name, or all names of a digest, and returns them. Running containers are unaffected."""
         if digest_or_name.startswith("sha256:"):
             names = [entry.name for entry in await self._names() if entry.target.digest == digest_or_name]
         else:
@@ -200,7 +202,7 @@ class ImageStore:
         return names
 
     async def has(self, manifest_digest: str) -> bool:
-        """True where the manifest, the configuration and every layer are here, and so is a name."""
+        """Returns whether the image has a name and all its blobs on this host."""
         if not any(entry.target.digest == manifest_digest for entry in await self._names()):
             return False
         try:
@@ -210,44 +212,42 @@ class ImageStore:
         return all([await self._content.has(layer.digest) for layer in manifest.layers])
 
     async def held(self, digests: Iterable[str]) -> Mapping[str, str]:
-        """Those of these blobs that are here, in whole. Each with the manifest digest of the project files that it is
-        part of, or "" where it is an image's."""
+        """Maps each blob that is present to the manifest digest of its project files, or to "" for an image's."""
         found = {digest: await self._content.labels(digest) for digest in digests}
         label = image_model.PROJECT_FILES_LABEL
         return {digest: labels.get(label, "") for digest, labels in found.items() if labels is not None}
 
     def unpacking(self, manifest_digest: str) -> LayerProgress | None:
-        """None where no layer of the image is being unpacked."""
+        """Returns the progress of unpacking, or None if no layer is being unpacked."""
         return self._unpacker.under_way.get(manifest_digest)
 
     async def unpack(self, manifest_digest: str) -> str:
-        """Makes the image's snapshots where they lack; returns the name of the top one. Repeatable."""
+        """Creates any missing snapshots and returns the name of the top one."""
         manifest, config = await self._read(manifest_digest)
         return await self._unpacker.unpack(manifest, config)
 
     async def top_snapshot(self, manifest_digest: str) -> str:
-        """The name that `unpack` returns, without a look whether the snapshot is there."""
+        """Returns the top snapshot's name without checking that it exists."""
         return image_model.chain_ids((await self._read(manifest_digest))[1].diff_ids)[-1]
 
     async def config(self, manifest_digest: str) -> ImageConfig:
         return (await self._read(manifest_digest))[1]
 
     async def blobs(self, manifest_digest: str) -> Sequence[str]:
-        """Digests of the manifest, the configuration and the layers. Raises NotFound."""
+        """Returns the digests of the manifest, configuration and layers. Raises NotFound."""
         manifest, _ = await self._read(manifest_digest)
         return list(
-            dict.fromkeys([manifest_digest, manifest.config.digest, *(each.digest for each in manifest.layers)])
+            dict.fromkeys([manifest_digest, manifest.config.digest, *(layer.digest for layer in manifest.layers)])
         )
 
     async def documents(self, manifest_digest: str) -> tuple[bytes, bytes]:
-        """Manifest and configuration as JSON. Raises NotFound."""
+        """Returns the manifest and configuration as JSON. Raises NotFound."""
         data = await self._content.read_document(manifest_digest)
         config = image_model.parse_manifest(data).config
         return data, await self._content.read_document(config.digest)
 
     def read_blob(self, digest: str, offset_bytes: int = 0) -> AsyncGenerator[bytes, None]:
-        """Any blob (manifest, configuration, layer) by its digest; close it (contextlib.aclosing) where
-        you may stop before its end."""
+        """Yields a blob's bytes. Use contextlib.aclosing if you may stop early."""
         return self._content.read(digest, offset_bytes)
 
     async def with_files(self, manifest_digest: str, function: Callable[[Path], T]) -> T:
@@ -291,9 +291,11 @@ class ImageStore:
                     await self._content.label(digest, {image_model.PROJECT_FILES_LABEL: ""})
 
     async def _name(self, name: str, manifest: Manifest, *, by_digest: bool = False) -> None:
-        """The name now means this manifest. What it meant before is kept as NAME@DIGEST until it is removed: tasks may
-        be made of it, and what has no name is collected with the end of the next lease. Such a name always gets the
-        manifest's own digest, so that no other content can displace it."""
+        """Points the name at this manifest.
+
+        The previous image is kept as NAME@DIGEST, because tasks may use it and unnamed images are garbage-collected.
+        Such a name always gets the manifest's own digest, so that no other content can displace it.
+        """
         if by_digest or "@" in name:
             name = with_digest(name, manifest.digest)
         blob = Blob(manifest.digest, manifest.size_bytes, manifest.media_type)
@@ -334,7 +336,7 @@ class ImageStore:
 
 
 class _Unpacking:
-    """Of an image that is still coming."""
+    """Unpacks an image while it is still downloading."""
 
     def __init__(self, unpacker: Unpacker, manifest: Manifest, config: ImageConfig) -> None:
         self._unpacker = unpacker

@@ -1,4 +1,4 @@
-"""The streams of bytes in which blobs arrive."""
+"""Adapts and consumes the byte streams in which blobs arrive."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 async def for_each(waiting: Iterator[T], at_once: int, do: Callable[[T], Awaitable[None]]) -> None:
-    """`do` for every item, a few at a time; the first failure ends the others and is raised as it is."""
+    """Runs `do` on `at_once` items at a time. The first failure cancels the rest and is raised unwrapped."""
     failures = []
 
     async def work(scope: trio.CancelScope) -> None:
@@ -39,7 +39,7 @@ async def from_thread(chunks: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
 
 
 async def as_generator(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
-    """Closing it also closes `chunks`, where that can be closed."""
+    """Wraps an iterator in a generator that closes it, if it can be closed."""
     try:
         async for chunk in chunks:
             yield chunk

@@ -1,4 +1,4 @@
-"""Layers to snapshots: each is applied once, whoever asks and however many at a time."""
+"""Unpacks layers into snapshots, once each even with concurrent callers."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ CLEAN_WAIT_MS = 5_000
 
 @dataclass(frozen=True)
 class LayerProgress:
-    """The layer of an image that is being unpacked; `number` counts from 1."""
+    """Identifies the layer being unpacked. `number` counts from 1."""
 
     number: int
     count: int
@@ -39,11 +39,11 @@ class Unpacker:
         self._connection = connection
         self._content = content
         self._snapshotter = snapshotter
-        self._locks: dict[str, trio.Lock] = {}  # chain id -> held by who applies it
+        self._locks: dict[str, trio.Lock] = {}  # by chain ID; held while the layer is applied
         self.under_way: dict[str, LayerProgress] = {}  # by manifest digest
 
     async def unpack(self, manifest: Manifest, config: ImageConfig) -> str:
-        """Makes the image's snapshots where they are lacking; returns the top one's name (chain id)."""
+        """Creates any missing snapshots and returns the top one's name (its chain ID)."""
         image_model.check_layers(manifest, config)
         top = image_model.chain_ids(config.diff_ids)[-1]
         if not await self.has(top):
@@ -59,7 +59,7 @@ class Unpacker:
         lease: str,
         ready: Callable[[Blob], Awaitable[None]] | None = None,
     ) -> None:
-        """Makes the snapshots that lack, under a lease; `ready` returns when a layer is here."""
+        """Creates the missing snapshots under a lease. `ready` waits for a layer to arrive."""
         parent = ""
         chain = image_model.chain_ids(config.diff_ids)
         for number, (layer, diff_id, name) in enumerate(zip(manifest.layers, config.diff_ids, chain, strict=True), 1):
@@ -73,7 +73,7 @@ class Unpacker:
             parent = name
 
     async def keep(self, manifest: Manifest, config: ImageConfig) -> None:
-        """The snapshots stay as long as the image, whose configuration must be here."""
+        """Protects the snapshots from garbage collection. The image's configuration must be stored already."""
         # The configuration refers to the snapshots, so they live as long as the image (containerd's rule).
         top = image_model.chain_ids(config.diff_ids)[-1]
         await self._content.label(manifest.config.digest, {root_label(self._snapshotter): top})
@@ -87,7 +87,7 @@ class Unpacker:
         return True
 
     async def remove(self, key: str) -> None:
-        """Removes an active snapshot or view; what is gone already is fine."""
+        """Removes an active snapshot or view, if it exists."""
         request = api.SnapshotKeyRequest(snapshotter=self._snapshotter, key=key)
         try:
             await self._connection.do("snapshots.v1.Snapshots/Remove", request)
@@ -137,12 +137,12 @@ class Unpacker:
 
 
 def root_label(snapshotter: str) -> str:
-    """Of an image's configuration: the name of its top snapshot, which stays as long as the label."""
+    """Returns the label by which an image's configuration keeps its top snapshot alive."""
     return f"containerd.io/gc.ref.snapshot.{snapshotter}"
 
 
 def _sync(folders: Iterable[Path]) -> None:
-    """containerd does not, and after a power cut it would take a layer with empty files for a whole one."""
+    """Syncs a layer to disk. containerd does not, and would trust a layer with empty files after a power cut."""
     try:
         for folder in filter(Path.exists, folders):  # containerd may have a mount namespace of its own
             durable.sync_tree(folder)
@@ -152,7 +152,7 @@ def _sync(folders: Iterable[Path]) -> None:
 
 
 def _written_folders(mounts: Iterable[api.Mount]) -> list[Path]:
-    """Where on the disk the layer that these mounts are for is written: a bind's source or an overlay's upperdir."""
+    """Returns the folders that receive writes: a bind's source or an overlay's upperdir."""
     folders = [mount.source for mount in mounts if mount.type == "bind"]
     options = [option for mount in mounts for option in mount.options]
     folders += [option.removeprefix("upperdir=") for option in options if option.startswith("upperdir=")]
@@ -160,7 +160,7 @@ def _written_folders(mounts: Iterable[api.Mount]) -> list[Path]:
 
 
 def _empty(folders: Iterable[Path]) -> None:
-    """Removes what is in them, as far as it goes."""
+    """Empties the folders, skipping entries that cannot be removed."""
     for folder in folders:
         for entry in folder.iterdir() if folder.is_dir() else ():
             if entry.is_dir() and not entry.is_symlink():

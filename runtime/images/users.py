@@ -1,4 +1,4 @@
-"""Who a process runs as: names resolved in the image's own /etc/passwd and /etc/group. Pure."""
+"""Resolves a process's user and groups against the image's /etc/passwd and /etc/group. Does no I/O."""
 
 from __future__ import annotations
 
@@ -20,11 +20,10 @@ class ProcessUser:
 
 
 def resolve(text: str, passwd: str, group: str) -> ProcessUser:
-    """`text` is "", "name", "uid", "name:group" or "uid:gid"; an empty user is root, an empty group none.
+    """Resolves "name", "uid", "name:group" or "uid:gid". An empty user means root.
 
-    `passwd` and `group` are the contents of the image's files, "" where it has none (passwd(5), group(5)).
-    A number need not be listed; a name must. Without a group the user's own one and all groups that list
-    the user apply; with one only that applies. Raises InvalidRequest.
+    `passwd` and `group` are the files' contents, or "" if missing. Names must be listed there; numbers need not be. An
+    explicit group replaces the user's primary and supplementary groups. Raises InvalidRequest.
     """
     user_text, _, group_text = text.partition(":")
     user_text = user_text or "0"
@@ -48,12 +47,12 @@ def resolve(text: str, passwd: str, group: str) -> ProcessUser:
             found = _checked(int(group_text), text)
         return ProcessUser(uid, found, (found,), home)
     gid = entry[2] if entry else 0
-    further = {row[1] for row in groups if entry is not None and entry[0] in row[2]}
-    return ProcessUser(uid, gid, tuple(sorted({gid} | further)), home)
+    supplementary = {row[1] for row in groups if entry is not None and entry[0] in row[2]}
+    return ProcessUser(uid, gid, tuple(sorted({gid} | supplementary)), home)
 
 
 def with_groups(user: ProcessUser, wanted: Iterable[str], group: str) -> ProcessUser:
-    """`user` with further groups, each a name in the image's /etc/group, or a number. Raises InvalidRequest."""
+    """Adds supplementary groups, by number or by name in the image's /etc/group. Raises InvalidRequest."""
     known = {row[0]: int(row[2]) for row in _rows(group, 4) if row[2].isdigit()}
     found = set(user.additional_gids)
     for text in wanted:

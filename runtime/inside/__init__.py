@@ -1,1 +1,1 @@
-"""What operators read from running containers: processes, usage and files."""
+"""Inspects the processes, resource usage and files of running containers."""

@@ -1,4 +1,4 @@
-"""Copies files out of and into running containers: archives as streams, with the work in threads of its own limit."""
+"""Streams archives into and out of running containers, using a separate thread limit."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _WORDS = {
 
 
 class Copying:
-    """Of one host. At most COPIES_MAX go on at once; further ones are refused."""
+    """Runs up to COPIES_MAX copies at once on a host, and refuses any more."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -40,7 +40,7 @@ class Copying:
         self._going_on = 0
 
     async def copy_from(self, request: CopyFromRequest, send: Callable[[CopyFromReply], Awaitable[None]]) -> None:
-        """Sends what it is, and then its archive. Raises RuntimeFailure."""
+        """Sends a description of the source, then its archive. Raises RuntimeFailure."""
 
         async def copy(files: ContainerFiles) -> None:
             source, chunks = await self._run(lambda: files.source(request.path, request.follow_link), request.path)
@@ -54,7 +54,10 @@ class Copying:
         await self._while_it_runs(request.task_id, copy)
 
     async def copy_to(self, target: CopyTarget, receive: Receive) -> CopyToReply:
-        """`receive` gives the archive's bytes, b"" at its end, None where it broke off. Raises RuntimeFailure."""
+        """Unpacks an archive into the container.
+
+        `receive` returns data, b"" at the end, or None if interrupted. Raises RuntimeFailure.
+        """
 
         async def copy(files: ContainerFiles) -> CopyToReply:
             done = await self._run(lambda: files.unpack(target, _FromTrio(receive)), target.path)
@@ -74,7 +77,7 @@ class Copying:
             process_id = await self._runtime.init_pid(task_id)
             try:
                 with files_of(process_id) as files:
-                    # The number may have gone to another process before its root was opened, and not since.
+                    # The PID may have been reused before its root was opened. Later reuse is harmless.
                     if await self._runtime.init_pid(task_id) != process_id:
                         raise NotFound("the task is no longer running")
                     return await self._or_its_end(task_id, lambda: work(files))
@@ -107,7 +110,7 @@ class Copying:
 
 
 class _FromTrio:
-    """What a thread reads of a stream that belongs to trio."""
+    """Lets a worker thread read a trio stream."""
 
     def __init__(self, receive: Receive) -> None:
         self._receive = receive
@@ -121,7 +124,7 @@ class _FromTrio:
 
 @contextmanager
 def _in_words(path: str) -> Iterator[None]:
-    """What went wrong with the files, as RuntimeFailure."""
+    """Converts file errors to RuntimeFailure."""
     try:
         yield
     except CopyRefused as error:
@@ -135,5 +138,5 @@ def _failure(error: OSError, path: str) -> RuntimeFailure:
     where = str(error.filename) if error.filename else path
     if number in (errno.ENOSPC, errno.EDQUOT):
         return NoSpace(f"{where}: no space is left there, in the volume or on the disk of the task's host")
-    words = f"{where}: {_WORDS.get(number, os.strerror(number))}"
-    return NotFound(words) if number == errno.ENOENT else NotPossible(words)
+    message = f"{where}: {_WORDS.get(number, os.strerror(number))}"
+    return NotFound(message) if number == errno.ENOENT else NotPossible(message)

@@ -1,4 +1,4 @@
-"""Who owns what a thread creates: setfsuid(2), with the rights of root all the same."""
+"""Sets the owner of the files that a thread creates (setfsuid(2)), while keeping root's capabilities."""
 
 from __future__ import annotations
 
@@ -21,29 +21,30 @@ class _Data(ctypes.Structure):
 
 @contextmanager
 def creating_as(user: int, group: int) -> Iterator[None]:
-    """For this thread. Through a mount that shifts owners only those that it shifts to can create anything, be it root
-    who asks. Raises OSError."""
+    """Makes this thread create files as the given user and group.
+
+    On an ID-mapped mount only mapped IDs can create files, even with root's rights. Raises OSError.
+    """
     if not user and not group:
         yield
         return
     _libc.setfsgid(ctypes.c_uint(group))
-    _libc.setfsuid(
-        ctypes.c_uint(user)
-    )  # and the thread may do less to files than root: credentials(7), capabilities(7)
+    _libc.setfsuid(ctypes.c_uint(user))  # also drops file capabilities; see capabilities(7)
     try:
         _take_all()
         yield
     finally:
-        _libc.setfsuid(ctypes.c_uint(0))  # which gives that back
+        _libc.setfsuid(ctypes.c_uint(0))  # restores the file capabilities
         _libc.setfsgid(ctypes.c_uint(0))
 
 
 def _take_all() -> None:
-    """What the thread may have, it has."""
-    header, data = _Header(_VERSION_3, 0), (_Data * 2)()
+    """Makes all of the thread's permitted capabilities effective."""
+    header = _Header(_VERSION_3, 0)
+    data = (_Data * 2)()
     if _libc.capget(ctypes.byref(header), data) == 0:
-        for each in data:
-            each.effective = each.permitted
+        for capability_set in data:
+            capability_set.effective = capability_set.permitted
         if _libc.capset(ctypes.byref(header), data) == 0:
             return
     number = ctypes.get_errno()

@@ -1,4 +1,4 @@
-"""The files of a running container, as it sees them and without leaving what it sees."""
+"""Accesses a running container's files without escaping its root."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from runtime.inside.file_owner import creating_as
 from runtime.oci.id_map import IdMap
 
 LINKS_MAX = 40  # path_resolution(7)
-# What the kernel makes up: of a folder that holds one it is left out, as `docker cp` does.
+# Virtual file systems, which are skipped when copying a folder, as in `docker cp`.
 _MADE_UP = frozenset({"proc", "sysfs", "cgroup", "cgroup2", "devpts", "mqueue", "securityfs", "debugfs", "tracefs"})
 
 
 @dataclass(frozen=True)
 class ContainerFiles:
-    """Blocking; `root` is an open descriptor of the container's root folder."""
+    """Packs and unpacks files under `root`, a descriptor of the container's root folder. Methods block."""
 
     root: int
     users: IdMap
@@ -34,7 +34,7 @@ class ContainerFiles:
     made_up: frozenset[int]  # st_dev of file systems that are left out of folders
 
     def source(self, path: str, follow_link: bool) -> tuple[CopySource, Generator[bytes, None, None]]:
-        """What is at `path`, and the chunks of its archive, which must be used up or closed. Raises OSError."""
+        """Returns a description of `path` and its archive, which must be exhausted or closed. Raises OSError."""
         absolute = _absolute(path)
         descriptor = open_in_root(self.root, absolute, os.O_PATH | (0 if follow_link else os.O_NOFOLLOW))
         info = os.fstat(descriptor)
@@ -47,7 +47,7 @@ class ContainerFiles:
         return CopySource(name=name, folder=kind == stat.S_IFDIR), packing.pack(descriptor, name)
 
     def unpack(self, target: CopyTarget, incoming: Incoming) -> Unpacking:
-        """What was done. Raises OSError, CopyRefused."""
+        """Unpacks an archive at the target and returns the totals. Raises OSError or CopyRefused."""
         goal = self._goal(target)
 
         def open_folder(parts: Sequence[str]) -> int:
@@ -75,7 +75,7 @@ class ContainerFiles:
         return goal_of(path, present, source.name, source.folder, target.contents)
 
     def _led_to(self, path: str) -> tuple[str, Present]:
-        """Where a path leads in the end if its last part is a link, and what is there."""
+        """Follows symlinks in the last component, and returns the final path and its file type."""
         for _ in range(LINKS_MAX):
             try:
                 descriptor = open_in_root(self.root, path, os.O_PATH | os.O_NOFOLLOW)
@@ -93,7 +93,7 @@ class ContainerFiles:
 
 @contextmanager
 def files_of(process_id: int) -> Iterator[ContainerFiles]:
-    """Those of the container whose first process this is. Raises OSError where it is gone."""
+    """Yields the files of the container with this main process. Raises OSError if it has exited."""
     proc = Path(f"/proc/{process_id}")
     root = os.open(proc / "root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -104,7 +104,7 @@ def files_of(process_id: int) -> Iterator[ContainerFiles]:
 
 
 def made_up_devices(mountinfo: str) -> frozenset[int]:
-    """st_dev of what the kernel makes up, from the content of /proc/PID/mountinfo (proc_pid_mountinfo(5))."""
+    """Returns the st_dev of each virtual file system in /proc/PID/mountinfo (proc_pid_mountinfo(5))."""
     found = set()
     for line in mountinfo.splitlines():
         before, _, after = line.partition(" - ")
@@ -115,7 +115,7 @@ def made_up_devices(mountinfo: str) -> frozenset[int]:
 
 
 def _absolute(path: str) -> str:
-    """Docker's rule: paths are relative to the root. A slash or /. at the end keeps its meaning."""
+    """Makes a path absolute from the root, as Docker does. Preserves a trailing "/" or "/."."""
     if "\0" in path:
         raise CopyRefused("a path has no NUL")
     return "/" + path.lstrip("/")

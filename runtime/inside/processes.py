@@ -62,7 +62,7 @@ async def processes_of(runtime: Runtime, container_id: str) -> ListProcessesRepl
 def _zombies_of(parents: Container[int]) -> list[int]:
     """Returns the children that have ended and were not waited for. They count against the cgroup's limit, but it
     does not list them. Not every kernel has the `children` files, so this reads all processes."""
-    pids = (int(each.name) for each in PROC.iterdir() if each.name.isdecimal())
+    pids = (int(entry.name) for entry in PROC.iterdir() if entry.name.isdecimal())
     others = ((pid, stat_fields(pid)) for pid in pids if pid not in parents)
     return [pid for pid, fields in others if fields and fields[_STATE] == _ZOMBIE and int(fields[_PPID]) in parents]
 

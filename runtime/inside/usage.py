@@ -1,4 +1,4 @@
-"""What a container uses, from its control groups and its network namespace.
+"""Reads a container's resource usage from its cgroups and network namespace.
 
 Sources: the kernel's Documentation/admin-guide/cgroup-v2.rst, accounting/psi.rst, scheduler/sched-bwc.rst and
 cgroup-v1/{cpuacct,memory,pids,blkio-controller}.rst; proc_pid_net(5) for the interfaces' counters.
@@ -17,11 +17,11 @@ from proto.hands_pb2 import TaskUsage
 from runtime.cgroups import Groups, Read, kernel_text
 from runtime.runtime import Runtime
 
-UNLIMITED_BYTES_MIN = 1 << 60  # version 1 says a number near 2^63 where there is no limit
+UNLIMITED_BYTES_MIN = 1 << 60  # cgroup v1 reports no limit as a number near 2^63
 
 
 class Traffic(NamedTuple):
-    """Counters of network interfaces."""
+    """Holds the counters of network interfaces."""
 
     received_bytes: int = 0
     received_packets: int = 0
@@ -34,7 +34,7 @@ class Traffic(NamedTuple):
 
 
 class Pressure(NamedTuple):
-    """Seconds for which at least one process waited for the resource."""
+    """Holds the seconds for which at least one process waited for each resource."""
 
     cpu: float
     memory: float
@@ -43,7 +43,7 @@ class Pressure(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Counters:
-    """Totals since the container was created, and what it holds now. A limit of 0 is none."""
+    """Holds a container's cumulative and current usage. A limit of 0 means unlimited."""
 
     cpu_s: float = 0.0
     cpu_periods: int = 0  # in which it wanted to run; counted only with a CPU limit
@@ -63,14 +63,20 @@ class Counters:
 
 
 async def usage_of(runtime: Runtime, container_ids: Collection[str]) -> list[TaskUsage]:
-    """Of those that run. Raises RuntimeFailure."""
-    running = [each for each in await runtime.list() if each.id in container_ids and each.state == "running"]
+    """Returns the usage of those containers that are running. Raises RuntimeFailure."""
+    running = [
+        container
+        for container in await runtime.list()
+        if container.id in container_ids and container.state == "running"
+    ]
     groups = runtime.cgroups
-    return await trio.to_thread.run_sync(lambda: [read_usage(groups, each.id, each.pid) for each in running])
+    return await trio.to_thread.run_sync(
+        lambda: [read_usage(groups, container.id, container.pid) for container in running]
+    )
 
 
 def read_usage(groups: Groups, container_id: str, process_id: int) -> TaskUsage:
-    """Of a running container whose first process is `process_id`; what the kernel does not tell is 0."""
+    """Returns the usage of the container whose main process is `process_id`. Unknown values are 0."""
     counters = read_counters(groups, container_id, process_id) or Counters()
     network = counters.network or Traffic()
     return TaskUsage(
@@ -88,9 +94,12 @@ def read_usage(groups: Groups, container_id: str, process_id: int) -> TaskUsage:
 
 
 def read_counters(groups: Groups, container_id: str, process_id: int) -> Counters | None:
-    """None where its groups are gone, also halfway: a counter must never fall to 0. Without the network where
-    `process_id` is 0."""
-    read, v2 = groups.reader(container_id), groups.host.version == "v2"
+    """Reads the counters, omitting the network if `process_id` is 0.
+
+    Returns None if the cgroups are gone or vanish during the read, because a counter must never fall to 0.
+    """
+    read = groups.reader(container_id)
+    v2 = groups.host.version == "v2"
     cpu, memory = read("cpu.stat"), read("memory.stat")
     limit = _number(read("memory.max" if v2 else "memory.limit_in_bytes"))
     read_bytes, written_bytes = _disk_v2(read) if v2 else _disk_v1(read)
@@ -118,7 +127,7 @@ def read_counters(groups: Groups, container_id: str, process_id: int) -> Counter
 
 
 def cpu_ns(groups: Groups, container_id: str) -> int:
-    """CPU time that the container has used since it was made; 0: not known."""
+    """Returns the container's cumulative CPU time, or 0 if unknown."""
     read = groups.reader(container_id)
     if groups.host.version == "v2":
         return _field(read("cpu.stat"), "usage_usec") * 1000
@@ -126,13 +135,13 @@ def cpu_ns(groups: Groups, container_id: str) -> int:
 
 
 def memory_bytes(groups: Groups, container_id: str) -> int:
-    """Without file pages that were not used lately, which the kernel can drop at once; 0: not known."""
+    """Returns memory usage without inactive file pages, which the kernel can drop at once, or 0 if unknown."""
     read = groups.reader(container_id)
     return _working_set(read, read("memory.stat"), groups.host.version == "v2")
 
 
 def interfaces_of(text: str) -> Iterator[tuple[str, Traffic]]:
-    """From the content of /proc/PID/net/dev."""
+    """Parses /proc/PID/net/dev."""
     for line in text.splitlines()[2:]:
         name, _, numbers = line.rpartition(":")
         fields = numbers.split()
@@ -141,7 +150,7 @@ def interfaces_of(text: str) -> Iterator[tuple[str, Traffic]]:
 
 
 def pressure_of(cpu: str, memory: str, io: str) -> Pressure | None:
-    """From the three files of a group or of /proc/pressure, whose first line is "some ... total=MICROSECONDS"."""
+    """Parses three pressure files, each of which begins with "some ... total=MICROSECONDS"."""
     totals = [text.partition("\n")[0].partition("total=")[2] for text in (cpu, memory, io)]
     return Pressure(*(int(total) / 1e6 for total in totals)) if all(map(str.isdigit, totals)) else None
 
@@ -169,11 +178,11 @@ def _disk_v1(read: Read) -> tuple[int, int]:
 
 
 def _field(text: str, name: str) -> int:
-    """Of a file with lines of NAME NUMBER."""
+    """Returns a value from lines of the form NAME NUMBER."""
     return _number(f"\n{text}".partition(f"\n{name} ")[2].partition("\n")[0])
 
 
 def _number(text: str) -> int:
-    """0 for "max", and for what is not there."""
+    """Parses a number, treating "max" and empty text as 0."""
     word = text.strip()
     return int(word) if word.isdigit() else 0

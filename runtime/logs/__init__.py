@@ -1,1 +1,1 @@
-"""Logs of containers: intake, files, reading and shipping."""
+"""Collects, stores, reads and ships container logs."""

@@ -1,8 +1,7 @@
-"""A log file that is not written to any more, compressed so that it can be read from any place. Blocking.
+"""Compresses rotated log files in a seekable format. Blocks.
 
-A gzip file (RFC 1952) of many members, which `zcat` reads. Each holds whole records and says in an extra field, "FW",
-how long it is compressed and plain: whoever wants what stands at a place of the plain file finds the member by its
-head alone.
+The result is a multi-member gzip file (RFC 1952), which `zcat` can read. Each member holds whole records and has its
+compressed and uncompressed lengths in the extra field "FW", so a reader can seek by headers alone.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from typing import BinaryIO
 
 from proto.process import durable
 
-MEMBER_BYTES_MAX = 256 * 1024  # plain; one that has a longer record is as long as that
+MEMBER_BYTES_MAX = 256 * 1024  # uncompressed
 LEVEL = 3  # lines of text shrink to a tenth or less with it, at a third of the time of the usual 6
 # ID1 ID2 CM FLG(FEXTRA) MTIME XFL OS XLEN, then SI1 SI2 LEN and the two lengths.
 _HEAD = struct.Struct("<4BIBBH2sHII")
@@ -27,7 +26,7 @@ _EXTRA_BYTES = 12
 
 @dataclass(frozen=True)
 class Member:
-    """Where a member begins in the file, how long it is there, and where in the plain file what it holds begins."""
+    """Locates a gzip member in the compressed and the uncompressed file."""
 
     offset_bytes: int
     length_bytes: int
@@ -36,11 +35,13 @@ class Member:
 
 
 def compress(source: Path, target: Path, going: Callable[[], None] = lambda: None) -> None:
-    """Makes `target` of `source`, whole or not at all, with its time; `going` is asked before each member and ends it
-    by raising. Raises OSError."""
-    fresh = target.with_name(f"{target.name}.new")
+    """Compresses `source` to `target` atomically, preserving its timestamps.
+
+    `going` is called before each member and may raise to abort. Raises OSError.
+    """
+    temporary = target.with_name(f"{target.name}.new")
     try:
-        with source.open("rb") as plain, open(fresh, "wb", opener=_private) as file:
+        with source.open("rb") as plain, open(temporary, "wb", opener=_private) as file:
             while data := plain.read(MEMBER_BYTES_MAX):
                 going()
                 end = data.rfind(b"\n") + 1
@@ -48,16 +49,16 @@ def compress(source: Path, target: Path, going: Callable[[], None] = lambda: Non
                     plain.seek(end - len(data), os.SEEK_CUR)
                     data = data[:end]
                 file.write(_member(data))
-            seen = os.fstat(plain.fileno())
-        os.utime(fresh, ns=(seen.st_atime_ns, seen.st_mtime_ns))
-        durable.replace(fresh, target)
+            info = os.fstat(plain.fileno())
+        os.utime(temporary, ns=(info.st_atime_ns, info.st_mtime_ns))
+        durable.replace(temporary, target)
     except BaseException:
-        fresh.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise
 
 
 def members(file: BinaryIO) -> Iterator[Member]:
-    """By their heads; ends at what is no member of ours, such as a torn one."""
+    """Yields the members, stopping at the first truncated or foreign header."""
     offset = plain_offset = 0
     while True:
         file.seek(offset)
@@ -73,7 +74,7 @@ def members(file: BinaryIO) -> Iterator[Member]:
 
 
 def content(file: BinaryIO, member: Member) -> bytes:
-    """What a member holds. Raises OSError where it is torn."""
+    """Decompresses a member. Raises OSError if it is damaged."""
     file.seek(member.offset_bytes)
     packed = file.read(member.length_bytes)
     try:
@@ -84,7 +85,7 @@ def content(file: BinaryIO, member: Member) -> bytes:
 
 
 def read_from(file: BinaryIO, plain_offset_bytes: int) -> bytes:
-    """What follows a place of the plain file, to the end of its member; empty at the end."""
+    """Reads from an uncompressed offset to the end of its member. Returns b"" at EOF."""
     for member in members(file):
         within = plain_offset_bytes - member.plain_offset_bytes
         if within < member.plain_length_bytes:

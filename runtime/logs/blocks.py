@@ -1,7 +1,7 @@
-"""A task's log in blocks of whole lines, forwards or backwards. Blocking.
+"""Reads a task's log in blocks of whole lines, forwards or backwards, with blocking I/O.
 
-A line that the files hold in several records is one record here, where its last part was. Records are not parsed
-otherwise, so that a search can pass over a block at the speed of memory.
+A line split over several records is joined at the position of its last part. Records are not otherwise parsed, so that
+a search can skip a block quickly.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ HELD_BYTES_MAX = 2 * JOINED_BYTES_MAX  # while the rest of a line is looked for
 
 @dataclass(frozen=True)
 class Block:
-    """Reading forwards from `start`, with `lead` in front, gives the same lines."""
+    """Holds a run of records. Reading forwards from `start`, with `lead` prepended, gives the same lines."""
 
     records: bytes
     start: Position
@@ -46,7 +46,10 @@ class ForwardJoiner:
 
 
 def newest_first(folder: Path, snapshot: Snapshot, since_unix_ms: int) -> Iterator[Block]:
-    """To be `joined`. Parts of one line with more than a block of the other stream between them count as two lines."""
+    """Yields blocks for `joined`, newest first.
+
+    A line counts as two if more than a block of the other stream separates its parts.
+    """
     held: Block | None = None
     for earlier in _whole_records(folder, snapshot, since_unix_ms):
         if held is None:
@@ -64,7 +67,7 @@ def newest_first(folder: Path, snapshot: Snapshot, since_unix_ms: int) -> Iterat
 
 
 def joined(records: bytes) -> bytes:
-    """With one record for each line."""
+    """Joins split lines, so that each line is one record."""
     if not may_have_parts(records):
         return records
     begun: dict[bytes, bytearray] = {}  # by stream
@@ -99,7 +102,7 @@ def _whole_records(folder: Path, snapshot: Snapshot, since_unix_ms: int) -> Iter
 
 
 def _split_unfinished(records: bytes) -> tuple[bytes, bytes]:
-    """The records of lines that end here, and those of lines that do not."""
+    """Splits the records into those of complete lines and those of unfinished lines."""
     if not may_have_parts(records):
         return records, b""
     whole: list[bytes] = []
@@ -115,11 +118,11 @@ def _split_unfinished(records: bytes) -> tuple[bytes, bytes]:
 
 
 def may_have_parts(records: bytes) -> bool:
-    """Whether a record is as long as a part is. Looks at one line in 16 KiB."""
-    place = 0
-    while len(records) - place > LINE_BYTES_MAX:
-        place = records.rfind(b"\n", place, place + LINE_BYTES_MAX) + 1
-        if not place:
+    """Returns whether any record is long enough to be part of a split line. Checks one line per 16 KiB."""
+    offset = 0
+    while len(records) - offset > LINE_BYTES_MAX:
+        offset = records.rfind(b"\n", offset, offset + LINE_BYTES_MAX) + 1
+        if not offset:
             return True
     return False
 

@@ -1,4 +1,4 @@
-"""Which records of a log are asked for. Pure."""
+"""Filters log records by time and stream. Does no I/O."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ _TAGS = {"stdout": b"out", "stderr": b"err"}
 
 @dataclass(frozen=True)
 class LogChoice:
-    """All that is left out: all records, to the end."""
+    """Describes which records to read. The defaults select all of them."""
 
-    tail_lines: int = -1  # only the last ones of those that are chosen otherwise; -1: all
+    tail_lines: int = -1  # keep only this many of the last matching lines; -1 keeps all
     since_unix_ms: int = 0
-    until_unix_ms: int = 0  # this moment included; 0: no end
+    until_unix_ms: int = 0  # inclusive; 0 means no end
     stream: str = ""  # "stdout" or "stderr"; empty: both
     share: str = ""  # see read_pace.py
 
     @property
     def counts_all(self) -> bool:
-        """Whether `tail_lines` counts all records that there are."""
+        """Returns whether every record counts towards `tail_lines`."""
         return not self.stream and not self.until_unix_ms
 
     def has_record(self, record: bytes) -> bool:
-        """Whether a record, without its line end, is one of those that `tail_lines` counts."""
+        """Returns whether a record, given without its newline, counts towards `tail_lines`."""
         if len(record) < STREAM_AT + 3:
             return False
         if self.stream and record[STREAM_AT : STREAM_AT + 3] != _TAGS[self.stream]:
@@ -37,7 +37,7 @@ class LogChoice:
         return self.side_of(record[: log_format.STAMP_LENGTH]) <= 0
 
     def has_whole_record(self, record: bytes) -> bool:
-        """Like `has`, without parsing."""
+        """Applies the same test as `has` to an unparsed record."""
         if len(record) < STREAM_AT + 4:
             return False
         if self.stream and (record[STREAM_AT : STREAM_AT + 3] == b"out") != (self.stream == "stdout"):
@@ -45,8 +45,10 @@ class LogChoice:
         return self.side_of(record[: log_format.STAMP_LENGTH]) == 0
 
     def side_of(self, stamp: bytes) -> int:
-        """-1: before the time that is asked for; 1: after it. Stamps have one length and one zone: their order is that
-        of their bytes."""
+        """Returns -1, 0 or 1 for a timestamp before, within or after the requested period.
+
+        Timestamps have a fixed length and time zone, so they compare correctly as bytes.
+        """
         if self.until_unix_ms and stamp > self._stamps[1]:
             return 1
         return -1 if self.since_unix_ms and stamp < self._stamps[0] else 0

@@ -1,4 +1,4 @@
-"""Lines of a task's log as receivers want them. Pure.
+"""Encodes log lines for external receivers. Does no I/O.
 
 journald: the native protocol (systemd.io/JOURNAL_NATIVE_PROTOCOL). syslog: RFC 5424, with the octet counting of RFC
 6587 and 5425 on streams. fluentd: the forward protocol, version 1, with acknowledgements. OTLP: opentelemetry-proto.
@@ -20,7 +20,7 @@ _EVENT_TIME = 0  # the extension type of the forward protocol
 
 
 def journald(line: LogLine, tag: str, words: Mapping[str, str]) -> bytes:
-    """One datagram; a value with a line end in it is sent with its length."""
+    """Encodes one journald datagram. A value that contains a newline is prefixed with its length."""
     fields = {
         "MESSAGE": line.text,
         "PRIORITY": str(_ERROR if line.standard_error else _INFORMATION).encode(),
@@ -42,7 +42,7 @@ def journald(line: LogLine, tag: str, words: Mapping[str, str]) -> bytes:
 
 
 def syslog(line: LogLine, tag: str, words: Mapping[str, str], facility: str = "") -> bytes:
-    """One message of RFC 5424; `facility`: by name or number, daemon where it is empty."""
+    """Encodes an RFC 5424 message. `facility` is a name or number, and defaults to daemon."""
     seconds, nanoseconds = divmod(line.unix_ns, 1_000_000_000)
     moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds)) + f".{nanoseconds // 1000:06d}Z"
     names = f"{_printable(words['DaemonName'], 255)} {_printable(tag, 48)} {_printable(words['ID'], 128)}"
@@ -50,7 +50,7 @@ def syslog(line: LogLine, tag: str, words: Mapping[str, str], facility: str = ""
 
 
 def syslog_local(line: LogLine, tag: str, words: Mapping[str, str], facility: str = "") -> bytes:
-    """One message as syslog(3) writes it to /dev/log, where receivers read no other form: RFC 3164, without a host."""
+    """Encodes an RFC 3164 message without a host, like syslog(3). Readers of /dev/log accept no other form."""
     moment = time.localtime(line.unix_ns // 1_000_000_000)
     month = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"][moment.tm_mon - 1]
     head = f"<{_priority(line, facility)}>{month} {moment.tm_mday:2d} {time.strftime('%H:%M:%S', moment)}"
@@ -67,7 +67,7 @@ def octet_counted(message: bytes) -> bytes:
 
 
 def forward(lines: Sequence[LogLine], tag: str, words: Mapping[str, str], chunk: str) -> bytes:
-    """One message in forward mode, whose receiver is to acknowledge `chunk`."""
+    """Encodes a Fluentd forward-mode message that asks the receiver to acknowledge `chunk`."""
     entries = []
     for line in lines:
         seconds, nanoseconds = divmod(line.unix_ns, 1_000_000_000)
@@ -87,7 +87,7 @@ def forward(lines: Sequence[LogLine], tag: str, words: Mapping[str, str], chunk:
 
 
 def acknowledges(answer: bytes, chunk: str) -> bool:
-    """Whether an answer of the forward protocol, {"ack": chunk}, is whole and right."""
+    """Returns whether a Fluentd response is exactly {"ack": chunk}."""
     return answer == _map({"ack": chunk})
 
 
@@ -96,7 +96,7 @@ def acknowledgement_bytes(chunk: str) -> int:
 
 
 def otlp_request(lines: Sequence[LogLine], words: Mapping[str, str]) -> bytes:
-    """The body of one export by HTTP."""
+    """Encodes the body of an OTLP/HTTP export request."""
     resource = {
         "service.name": words["Service"],
         "service.namespace": words["App"],
@@ -132,12 +132,12 @@ def _attribute(name: str, value: str) -> otlp.KeyValue:
 
 
 def _printable(text: str, length: int) -> str:
-    """PRINTUSASCII of RFC 5424; "-" where nothing is left."""
+    """Restricts the text to RFC 5424's PRINTUSASCII. Empty text becomes "-"."""
     return "".join(letter if "!" <= letter <= "~" else "_" for letter in text)[:length] or "-"
 
 
 def _text(value: str) -> bytes:
-    """A str of MessagePack."""
+    """Encodes a MessagePack string."""
     data = value.encode()
     if len(data) < 32:
         return bytes([0xA0 | len(data)]) + data
@@ -149,7 +149,7 @@ def _text(value: str) -> bytes:
 
 
 def _map(value: Mapping[str, str]) -> bytes:
-    """A map of at most 15 pairs."""
+    """Encodes a MessagePack map of at most 15 pairs."""
     return bytes([0x80 | len(value)]) + b"".join(_text(name) + _text(text) for name, text in value.items())
 
 

@@ -1,7 +1,7 @@
-"""The rotated files of one task's log: folder/000001.log, 000002.log, ...; the highest is written to.
+"""Writes and rotates a task's log files: 000001.log, 000002.log and so on. The highest is the current one.
 
-A reader keeps (number, offset): rotation only ever adds a number and removes the lowest. One that is not written to may
-have been compressed, to 000001.log.gz (archive.py); offsets are those of the plain file then too.
+A reader's (number, offset) stays valid, since rotation only adds a number and removes the lowest. Older files may be
+compressed to 000001.log.gz (archive.py), but offsets always refer to the uncompressed data.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ RECORD_BYTES_MAX = log_format.LINE_BYTES_MAX + 64
 
 
 def numbers(folder: Path) -> list[int]:
-    """Of the files that there are, oldest first; empty where the folder is gone."""
+    """Returns the file numbers, oldest first, or [] if the folder is gone."""
     try:
         names = [path.name for path in folder.iterdir()]
     except OSError:
@@ -37,7 +37,7 @@ def archive_of(folder: Path, number: int) -> Path:
 
 
 def changed_unix_ms(folder: Path, number: int) -> float:
-    """When it was last written to. Raises OSError."""
+    """Returns the file's modification time. Raises OSError."""
     try:
         return path_of(folder, number).stat().st_mtime * 1000
     except FileNotFoundError:
@@ -45,8 +45,7 @@ def changed_unix_ms(folder: Path, number: int) -> float:
 
 
 def archive(folder: Path, going: Callable[[], None]) -> None:
-    """Compresses what is not written to any more; one that is removed meanwhile is passed over. `going` ends it by
-    raising. Raises OSError."""
+    """Compresses rotated files, skipping any that vanish. `going` may raise to abort. Raises OSError."""
     for number in numbers(folder)[:-1]:
         plain = path_of(folder, number)
         if not plain.exists():
@@ -57,7 +56,7 @@ def archive(folder: Path, going: Callable[[], None]) -> None:
             continue
         if plain.exists():
             plain.unlink(missing_ok=True)
-        else:  # rotation has removed it, and this with it
+        else:  # rotation removed the original meanwhile
             archive_of(folder, number).unlink(missing_ok=True)
 
 
@@ -69,18 +68,18 @@ class LogFiles:
         self._size_bytes_max = size_bytes_max
         self._files_max = max(1, files_max)
         self._age_s_max = age_s_max  # 0: no bound
-        self.rotated = False  # since somebody set it back
+        self.rotated = False  # set on rotation and cleared by the caller
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._number = (numbers(folder) or [1])[-1]
         self._open()
 
     @property
     def end(self) -> tuple[int, int]:
-        """Number of the file that is written to, and its size in bytes."""
+        """Returns the current file's number and its size in bytes."""
         return self._number, self._size_bytes
 
     def append(self, records: bytes) -> None:
-        """Blocking; raises OSError where the disk refuses. A batch is not split over files."""
+        """Appends a batch to a single file, rotating first if necessary. Blocks, and raises OSError."""
         rotates = self._size_bytes and (self._size_bytes + len(records) > self._size_bytes_max or self._is_old())
         if rotates:
             os.close(self._file)
@@ -93,7 +92,7 @@ class LogFiles:
             while written < len(records):
                 written += os.write(self._file, records[written:])
         except OSError:
-            os.ftruncate(self._file, self._size_bytes)  # no record is there in part
+            os.ftruncate(self._file, self._size_bytes)  # leave no partial record
             raise
         finally:
             if rotates and self._files_max == 1:
@@ -124,8 +123,7 @@ class LogFiles:
             return log_format.unix_s_of(file.read(log_format.STAMP_LENGTH))
 
     def _cut_torn_record(self, path: Path) -> None:
-        """After a kill in the midst of a write the last record may lack its end: it is written again
-        (intake.py)."""
+        """Removes a partial last record left by a crash. intake.py writes it again."""
         with path.open("rb") as file:
             start = max(0, self._size_bytes - RECORD_BYTES_MAX)
             file.seek(start)

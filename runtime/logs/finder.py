@@ -1,4 +1,4 @@
-"""Finds the hits of a search in a block of records, and parses only those that may be one. Pure."""
+"""Searches a block of records, parsing only likely matches. Does no I/O."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from proto.rules.log_fields import Filter
 from proto.rules.log_pattern import LogPattern
 from runtime.logs import format as log_format
 
-MISSES_MAX = 8  # in a block, by the quick expression; then the one that knows the framing takes over
+MISSES_MAX = 8  # false positives per block before switching to the regex that skips record headers
 LITERAL_LENGTH_MIN = 3
 SELECTIVE_LENGTH = 8
 FINDERS_KEPT = 4  # the tasks of one search share theirs
@@ -26,7 +26,7 @@ _REPEAT = re.compile(r"[*+?]|\{\d.*")
 
 
 class Finder:
-    """May be shared between threads."""
+    """Finds the matches of one search. Is thread-safe."""
 
     def __init__(self, search: log_search.Search) -> None:
         self.search = search
@@ -39,7 +39,7 @@ class Finder:
             self._sieve_with_escapes = Sieve(LogPattern(rf"{self._value}|\\u|\x00"))
 
     def hits(self, records: bytes) -> list[tuple[bytes, LogLine]]:
-        """Each with its record, in the order of the block, which has one record for each line."""
+        """Returns each matching record with its parsed line, in order. Split lines must be joined already."""
         found: list[tuple[bytes, LogLine]] = []
 
         def is_hit(record: bytes) -> bool:
@@ -90,21 +90,21 @@ class Sieve:
         if self._names_notes:
             shown = shown.replace(b"Z note ", b"Z err " + log_format.NOTE_PREFIX)
         originals = None if shown is records else records.split(b"\n")
-        place = index = misses = 0
-        while match := (self._framed if misses > MISSES_MAX else self._quick).search(shown, place):
+        offset = index = misses = 0
+        while match := (self._framed if misses > MISSES_MAX else self._quick).search(shown, offset):
             start, end = shown.rfind(b"\n", 0, match.start()) + 1, shown.find(b"\n", match.start())
             if end < 0:
                 return
             if originals is None:
                 misses += not is_hit(records[start:end])
             else:
-                index += shown.count(b"\n", place, start) + 1
+                index += shown.count(b"\n", offset, start) + 1
                 misses += not is_hit(originals[index - 1])
-            place = end + 1
+            offset = end + 1
 
 
 def finder_of(search: LogSearch, *, follow: bool) -> Finder:
-    """Raises ValueError."""
+    """Returns a cached Finder. Raises ValueError if the search is invalid."""
     return _finder_of(search.SerializeToString(), follow)
 
 
@@ -114,14 +114,14 @@ def _finder_of(search: bytes, follow: bool) -> Finder:
 
 
 def _relaxed(tokens: Sequence[str], beginning: str) -> str:
-    """The pattern for a text of many lines, with `beginning` in place of ^."""
+    """Adapts the pattern to multi-line text, with `beginning` in place of ^."""
     anchors = {"^": beginning, r"\A": beginning, "$": "(?m:$)", r"\z": "(?m:$)"}
     closed = (part.removesuffix(r"\E") + r"\E" if part.startswith(r"\Q") else part for part in tokens)
     return "".join(anchors.get(part, part) for part in closed)
 
 
 def _required_literal(tokens: Sequence[str]) -> str:
-    """A long text that every match contains, as a pattern; RE2 finds that several times as fast. Empty: none known."""
+    """Returns a pattern for a literal that every match contains, or "". RE2 finds it several times faster."""
     runs: list[list[str]] = [[]]
     depth = 0
     for index, part in enumerate(tokens):
@@ -144,8 +144,15 @@ def _required_literal(tokens: Sequence[str]) -> str:
 
 
 def _required_value(filters: Sequence[Filter]) -> str:
-    """What a line must contain to pass the filters: a value that JSON can write in one way only, but for \\u and
-    UTF-16. Floats are compared as Python prints them, so they have no such way."""
-    values = [each.value for each in filters if each.wanted and re.fullmatch(r"[\w -]{1,200}", each.value, re.ASCII)]
+    """Returns text that a line must contain to pass the filters, or "".
+
+    The value must have only one JSON spelling, apart from \\u escapes and UTF-16. That excludes floats, which are
+    compared as Python prints them.
+    """
+    values = [
+        condition.value
+        for condition in filters
+        if condition.wanted and re.fullmatch(r"[\w -]{1,200}", condition.value, re.ASCII)
+    ]
     values = [value for value in values if not re.fullmatch(r"0|-?Infinity|-?\de-\d+", value)]
     return max(values, key=len, default="")

@@ -1,9 +1,8 @@
-"""Lines of a task's log as they stand in its files, and back. Pure.
+"""Encodes and parses the records in log files. Does no I/O.
 
-One record a line: `2026-11-21T21:51:19.123456789Z out text`. The time is UTC, when the daemon read the
-line; the second word is `out` or `err`, with a `+` where the line was longer than LINE_BYTES_MAX and goes on
-in the next record of that stream. The text is as the process wrote it, byte for byte. A record of `note` is
-Fairway's own, about the log.
+A record is one line: `2026-11-21T21:51:19.123456789Z out text`. The timestamp is when the daemon read it, in UTC. The
+tag is `out` or `err`, with a `+` if the line exceeded LINE_BYTES_MAX and continues in that stream's next record. The
+text is stored byte for byte. The tag `note` marks Fairway's own messages about the log.
 """
 
 from __future__ import annotations
@@ -27,15 +26,15 @@ class LineSplitter:
     def __init__(self, stream: str) -> None:
         self._tag = stream.encode()
         self._rest = b""
-        self._skips = False  # to the end of a line whose beginning is lost
+        self._skips = False  # discarding the rest of a line whose start was lost
 
     @property
     def unfinished(self) -> bytes:
-        """The line that has not ended; at most LINE_BYTES_MAX bytes."""
+        """Returns the unterminated last line, which has at most LINE_BYTES_MAX bytes."""
         return self._rest
 
     def feed(self, data: bytes, unix_ns: int) -> bytes:
-        """Records of all lines that `data` ended, and of what is too long to wait for its end."""
+        """Returns records for the lines that `data` completes, and for the full parts of an overlong line."""
         if self._skips:
             _, ended, data = data.partition(b"\n")
             self._skips = not ended
@@ -54,12 +53,12 @@ class LineSplitter:
         return b"\n".join(records) + b"\n" if records else b""
 
     def give_up(self, data: bytes) -> None:
-        """`data` is lost, and with it every line of which it has a part."""
+        """Discards `data` and every line that it overlaps."""
         self._rest = b""
         self._skips = not data.endswith(b"\n")
 
     def finish(self, unix_ns: int) -> bytes:
-        """The stream is at its end: the record of the unfinished line, if there is one."""
+        """Returns a record for the unterminated last line, if any, at the end of the stream."""
         if not self._rest:
             return b""
         rest, self._rest = self._rest, b""
@@ -67,14 +66,16 @@ class LineSplitter:
 
 
 class LineJoiner:
-    """The lines of a log from its records, of which a long line has several."""
+    """Reassembles long lines from their records."""
 
     def __init__(self) -> None:
         self._begun: dict[bool, tuple[LogLine, bytearray]] = {}  # by stream: its first record, and all text so far
 
     def feed(self, record: bytes) -> list[LogLine]:
-        """The line that ends with this record, with the time of its first one. What is longer than JOINED_BYTES_MAX
-        comes in parts, and so does what a note about lost lines cuts."""
+        """Returns the lines that this record completes, each with the time of its first record.
+
+        A line is split if it exceeds JOINED_BYTES_MAX or a note interrupts it.
+        """
         line = parse(record)
         if line is None:
             return []
@@ -88,7 +89,7 @@ class LineJoiner:
         return [] if goes_on(record) and len(text) < JOINED_BYTES_MAX else [self._take(stream)]
 
     def rest(self) -> list[LogLine]:
-        """Of lines whose end is not there."""
+        """Flushes the unfinished lines."""
         return [self._take(stream) for stream in list(self._begun)]
 
     def _take(self, stream: bool) -> LogLine:
@@ -98,12 +99,12 @@ class LineJoiner:
 
 
 def goes_on(record: bytes) -> bool:
-    """Whether its line has a further record."""
+    """Returns whether the record's line continues in another record."""
     return record[STAMP_LENGTH + 4 : STAMP_LENGTH + 5] == b"+"
 
 
 def note(words: str, unix_ns: int) -> bytes:
-    """A record about the log itself."""
+    """Returns a record with a message about the log itself."""
     return stamp(unix_ns) + b" note " + words.encode() + b"\n"
 
 
@@ -113,7 +114,7 @@ def stamp(unix_ns: int) -> bytes:
 
 
 def parse(record: bytes) -> LogLine | None:
-    """The line of one record without its line end; None where it is none (a torn write)."""
+    """Parses a record without its newline. Returns None if it is malformed, as after a torn write."""
     if len(record) < STAMP_LENGTH + 4 or record[STAMP_LENGTH - 1 : STAMP_LENGTH] != b"Z":
         return None
     tag, space, text = record[STAMP_LENGTH + 1 :].partition(b" ")
@@ -129,7 +130,7 @@ def parse(record: bytes) -> LogLine | None:
 
 
 def unix_s_of(record: bytes) -> int | None:
-    """Of the beginning of a record; None where it is none."""
+    """Returns the record's Unix time, or None if it is malformed."""
     try:
         return _unix_s(record[:19])
     except ValueError:
@@ -138,5 +139,5 @@ def unix_s_of(record: bytes) -> int | None:
 
 @functools.lru_cache(maxsize=16)
 def _unix_s(text: bytes) -> int:
-    """Many lines are of one second, and reading a time takes longer than the rest of a line. Raises ValueError."""
+    """Parses a time, or raises ValueError. Cached, since parsing is slow and many lines share a second."""
     return calendar.timegm(time.strptime(text.decode(), "%Y-%m-%dT%H:%M:%S"))

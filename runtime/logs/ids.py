@@ -1,16 +1,16 @@
-"""Which log a container writes to: its own, or, of one that belongs to a task, the task's. Pure.
+"""Maps container ids to the task whose log they write to.
 
-Ids of tasks have no dot, and containerd allows one.
+A dot is the separator, because containerd allows it and task ids never contain one.
 """
 
 from __future__ import annotations
 
 
 def of_init(task_id: str, number: int) -> str:
-    """The id of the container of a task's init task."""
+    """Returns the container id for one of a task's init tasks."""
     return f"{task_id}.init.{number}"
 
 
 def task_of(container_id: str) -> str:
-    """The task that a container belongs to; itself where it is that of the task."""
+    """Returns the id of the container's task. A task's main container has the same id."""
     return container_id.partition(".")[0]

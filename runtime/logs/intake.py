@@ -1,10 +1,9 @@
-"""What came out of a task's FIFO and is not in its log yet, kept so that `kill -9` of the daemon neither loses nor
-doubles a byte of it.
+"""Journals a task's output, so that killing the daemon neither loses nor duplicates a byte.
 
-folder/out.pending and err.pending: HEAD, then bytes as they came. The kernel moves them there out of the FIFO
-(splice(2)), so that they never are in this process's memory alone. What stands from START on is not in the log yet,
-except what the log has of the stream behind NUMBER OFFSET: that was appended, and only this file did not learn of it.
-Every change is one write of a few bytes, which a signal does not cut. Blocking; called in threads.
+out.pending and err.pending hold a header followed by raw output. splice(2) moves data there from the FIFO, so it never
+exists only in the daemon's memory. Bytes from START onwards are pending, except those that the log has after NUMBER and
+OFFSET: they were appended before the header could be updated. Each header update is one small write, which a signal
+cannot interrupt. Methods block and run in threads.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from runtime.logs import reader as log_reader
 from runtime.logs.reader import Position
 
 TAKE_BYTES_MAX = 64 * 1024
-SHORTEN_BYTES = 512 * 1024  # of what is in the log already, before it is cut away
+SHORTEN_BYTES = 512 * 1024  # the file is compacted once this much of it has been logged
 _HEAD = struct.Struct("<8sQQQ")  # MAGIC, NUMBER and OFFSET of the log's end, START
 _MAGIC = b"fwlog 1\n"
 
@@ -29,24 +28,24 @@ def path_of(folder: Path, stream: str) -> Path:
 
 
 def remaining(pending: bytes, appended: Iterable[tuple[bytes, bool]]) -> bytes:
-    """What of `pending` is not in the log, which has `appended` of it: texts, and whether their line goes on. Pure.
+    """Returns the part of `pending` that has not been logged.
 
-    Lines may be missing there, where a task wrote more than it may.
+    `appended` has each logged record's text and whether its line continues. Rate limiting may have dropped some lines.
     """
-    place = 0
+    offset = 0
     for text, goes_on in appended:
-        found = place
+        found = offset
         while found >= 0:
             end = found + len(text)
             if pending.startswith(text, found) and (goes_on or pending[end : end + 1] in (b"\n", b"")):
-                place = min(end + (not goes_on), len(pending))
+                offset = min(end + (not goes_on), len(pending))
                 break
             found = pending.find(b"\n", found) + 1 or -1
-    return pending[place:]
+    return pending[offset:]
 
 
 class Intake:
-    """Of one stream ("out" or "err") of one task; touches the disk only once there is something to keep."""
+    """Journals one stream ("out" or "err") of a task. The file is created on first use."""
 
     def __init__(self, folder: Path, stream: str) -> None:
         self._folder = folder
@@ -56,7 +55,7 @@ class Intake:
         self._start = self._size = _HEAD.size
 
     def load(self, end: Position) -> bytes:
-        """What an earlier daemon left; `end` is where the log ends. Raises OSError."""
+        """Returns the output that an earlier daemon left unlogged. `end` is the log's end. Raises OSError."""
         try:
             content = self._path.read_bytes()
         except FileNotFoundError:
@@ -71,8 +70,11 @@ class Intake:
         return rest
 
     def take(self, fifo: int, end: Position) -> bytes:
-        """What the FIFO holds, at most TAKE_BYTES_MAX; empty once every writer has closed. Raises BlockingIOError where
-        it holds nothing, and OSError, such as a full disk: then it still holds what it held."""
+        """Moves up to TAKE_BYTES_MAX from the FIFO to the journal and returns it, or b"" at EOF.
+
+        Raises BlockingIOError if the FIFO is empty. On another OSError, such as a full disk, the data stays in the
+        FIFO.
+        """
         if self._file < 0:
             self._file = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._say(end)
@@ -82,7 +84,7 @@ class Intake:
         return data
 
     def settle(self, rest: bytes, end: Position) -> None:
-        """The log, which ends at `end`, has what was taken but for its last bytes, `rest`. Raises OSError."""
+        """Records that all but the trailing `rest` is in the log, which now ends at `end`. Raises OSError."""
         if self._file < 0:
             return
         self._start = self._size - len(rest)
@@ -92,7 +94,7 @@ class Intake:
         if rest:
             self._rewrite(rest, end)
         else:
-            os.ftruncate(self._file, _HEAD.size)  # START lies behind the end then: there is nothing
+            os.ftruncate(self._file, _HEAD.size)  # START is now past EOF, which means that nothing is pending
             self._start = self._size = _HEAD.size
 
     def close(self) -> None:
@@ -107,12 +109,12 @@ class Intake:
         os.pwrite(self._file, _HEAD.pack(_MAGIC, end.number, end.offset_bytes, self._start), 0)
 
     def _rewrite(self, rest: bytes, end: Position) -> None:
-        """The same in a new file; the old one is whole until it takes its place."""
-        fresh = self._path.with_name(f"{self._path.name}.new")
-        file = os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        """Atomically replaces the journal with one that holds only `rest`."""
+        temporary = self._path.with_name(f"{self._path.name}.new")
+        file = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
             os.pwrite(file, _HEAD.pack(_MAGIC, end.number, end.offset_bytes, _HEAD.size) + rest, 0)
-            fresh.replace(self._path)
+            temporary.replace(self._path)
         except BaseException:
             os.close(file)
             raise

@@ -1,4 +1,4 @@
-"""The lines of one task's log for one reader, who may follow it."""
+"""Reads, and optionally follows, one task's log."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from runtime.logs.reader import LogReader
 
 
 class LogLines:
-    """An async iterator that may be let go of at any time: its open files are closed with it."""
+    """Iterates over log lines. It can be dropped at any time, which closes its files."""
 
     def __init__(
         self, folder: Path, follow: bool, choice: LogChoice, change: Callable[[], trio.Event | None], pace: ReadPace
     ) -> None:
-        """`change`: gives an event that is set when the log grows or ends; None where it has ended."""
+        """Prepares to read. `change` returns an event for the log's next change, or None if the log has ended."""
         self.folder = folder
         self.follow = follow
         self.choice = choice
@@ -36,7 +36,7 @@ class LogLines:
 
     @property
     def more_at_hand(self) -> bool:
-        """Whether the next line comes without waiting."""
+        """Returns whether the next line is already buffered."""
         return bool(self._pending)
 
     @property
@@ -51,7 +51,7 @@ class LogLines:
         return self._pending.popleft()
 
     async def _advance(self) -> bool:
-        """Reads on; False at the end."""
+        """Reads the next batch. Returns False at the end."""
         if self._reader is None:
             self._reader = await trio.to_thread.run_sync(LogReader, self.folder, self.choice, self.follow)
         changed = self.change()  # before reading: no change goes unseen
@@ -69,7 +69,7 @@ class LogLines:
         await self._pace.wait(self.choice.share, lines, busy_s)
 
     async def more_comes(self, changed: trio.Event | None) -> bool:
-        """Waits for it; False where the log has ended, or what comes from now on is not asked for."""
+        """Waits for a change. Returns False if not following, or if the log or the requested period has ended."""
         if not self.follow or changed is None:
             return False
         left_s = self.choice.until_unix_ms / 1000 - clock.unix_s() if self.choice.until_unix_ms else math.inf

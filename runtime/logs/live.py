@@ -1,4 +1,4 @@
-"""One container's log while its FIFOs are read. Blocking parts are called in threads, under `lock`."""
+"""Writes a running container's output to its log. Blocking methods run in threads, under `lock`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Output = trio.MemoryReceiveChannel[tuple[str, bytes]]
 
 
 class _Stream:
-    """Of what one FIFO gives: what is taken, cut into lines, and not in the log yet."""
+    """Holds the output of one FIFO that has been read but not yet logged."""
 
     def __init__(self, folder: Path, name: str) -> None:
         self.intake = Intake(folder, name)
@@ -36,7 +36,7 @@ class _Stream:
 
 
 class LiveLog:
-    """`writers` False: nobody opens the FIFOs any more. Raises OSError, such as a full disk."""
+    """Logs a container's FIFOs. `writers` is False if no writer will open them again. Raises OSError."""
 
     def __init__(
         self, folder: Path, readers: Mapping[str, fifo.FifoReader], policy: LogPolicy, *, writers: bool
@@ -45,15 +45,14 @@ class LiveLog:
         self.writers = writers
         self.compress = policy.compress
         self.archiving = False
-        self.to_archive = False  # files have become older since the last look
-        self.taps: dict[
-            Output, tuple[trio.MemorySendChannel[tuple[str, bytes]], float]
-        ] = {}  # and how long they may stall
+        self.to_archive = False  # there may be rotated files to compress
+        # Each attached reader's channel, and the seconds for which it may stall.
+        self.taps: dict[Output, tuple[trio.MemorySendChannel[tuple[str, bytes]], float]] = {}
         self.scope = trio.CancelScope()
         self.lock = trio.Lock()
         self.changed = Signal()
         self.ended = trio.Event()
-        self.lost_bytes = 0  # that the disk did not take, since it last took some
+        self.lost_bytes = 0  # since the last successful write
         self.files: LogFiles | None = None  # None: nothing is kept
         if policy.kept:
             self.files = LogFiles(folder, policy.size_bytes_max, policy.files_max, policy.age_s_max)
@@ -62,16 +61,17 @@ class LiveLog:
         self._streams = {stream: _Stream(folder, stream) for stream in STREAMS}
 
     def load(self, stream: str) -> bool:
-        """Takes up what an earlier daemon left of a stream; whether it added to the log. Blocking; raises OSError."""
+        """Logs what an earlier daemon left pending, and returns whether the log grew. Blocks; raises OSError."""
         if self.files is None:
             return False
         left = self._streams[stream].intake.load(self._end)
         return self._append(stream, left) if left else False
 
     def take(self, stream: str) -> bytes:
-        """Moves what a stream's FIFO holds into the log, at most TAKE_BYTES_MAX; what it was, empty at its end.
+        """Logs up to TAKE_BYTES_MAX from the FIFO and returns the data, or b"" at EOF.
 
-        Blocking. Raises BlockingIOError where it holds nothing. What the disk refuses is lost: the task goes on.
+        Blocks. Raises BlockingIOError if the FIFO is empty. On a disk error it drops the data, so the task keeps
+        running.
         """
         source = self.readers[stream].file
         if self.files is None:
@@ -94,7 +94,7 @@ class LiveLog:
         return data
 
     def finish(self, stream: str) -> bool:
-        """A stream is at its end, and with it its last line; whether it added to the log. Blocking; raises OSError."""
+        """Flushes a stream's last line at EOF, and returns whether the log grew. Blocks; raises OSError."""
         if self.files is None:
             return False
         part = self._streams[stream]
@@ -106,7 +106,7 @@ class LiveLog:
         return bool(records)
 
     def note(self, words: str) -> bool:
-        """Adds Fairway's own words to the log; whether that was possible. Blocking; raises OSError."""
+        """Appends a message from Fairway, and returns whether it could. Blocks; raises OSError."""
         if self.files is None or self.ended.is_set():
             return False
         self.files.append(log_format.note(words, time.time_ns()))

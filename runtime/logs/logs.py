@@ -1,9 +1,8 @@
-"""The logs of this host's tasks: read from FIFOs, kept in rotated files, followed by whoever asks.
+"""Collects the output of this host's tasks from FIFOs into rotated files, and serves it to readers.
 
-The shim holds both ends of each FIFO for as long as the process has its own end open, so a restart of the daemon
-neither breaks the writing process nor loses what is in the pipe; `attach` after it goes on where the last reader
-stopped. Of a process that ends while there is no daemon, what the pipe still holds goes with the shim's ends, unless
-somebody keeps it open (runtime/containerd/fifos.py).
+The shim holds both ends of each FIFO while the process has it open. A daemon restart therefore neither breaks the
+writer nor loses buffered output, and `attach` resumes where reading stopped. If a process exits while the daemon is
+down, buffered output is lost unless a FifoKeeper holds the FIFO open (runtime/containerd/fifos.py).
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ VISITOR_STALL_S_MAX = 2.0
 
 
 class TaskLogs:
-    """Runs in `nursery`, which outlives every container that is attached."""
+    """Manages all task logs. `nursery` must outlive every attached container."""
 
     def __init__(self, settings: RuntimeSettings, nursery: trio.Nursery, keeper: FifoKeeper | None = None) -> None:
         self._settings = settings
@@ -51,7 +50,7 @@ class TaskLogs:
         self._nursery = nursery
         self._live: dict[str, LiveLog] = {}
         self._held: dict[str, trio.Event] = {}  # by task, set when a container of it begins to write
-        self._complete: set[str] = set()  # nothing more can come of these
+        self._complete: set[str] = set()  # containers whose output has ended
         self._limiter = trio.CapacityLimiter(WRITER_THREADS_MAX)
         self._archivers = trio.CapacityLimiter(1)
         self._left_out_lines = 0  # of logs that have ended
@@ -63,14 +62,14 @@ class TaskLogs:
 
     @property
     def left_out_lines(self) -> int:
-        """Since this daemon began: what tasks wrote beyond their bounds."""
+        """Returns how many lines rate limits have dropped since the daemon started."""
         return self._left_out_lines + sum(live.left_out_lines for live in self._live.values())
 
     def folder(self, task_id: str) -> Path:
         return self._settings.log_folder / log_ids.task_of(task_id)
 
     def hold(self, task_id: str) -> None:
-        """More comes of the task, though nothing writes at the moment: who follows its log goes on waiting."""
+        """Keeps followers waiting while the task is between containers."""
         self._held.setdefault(task_id, trio.Event())
 
     def release(self, task_id: str) -> None:
@@ -79,23 +78,26 @@ class TaskLogs:
             held.set()
 
     def fifo_paths(self, task_id: str, tty: bool) -> tuple[Path, Path | None]:
-        """Of standard output and standard error; a terminal has the first only."""
+        """Returns the FIFOs for standard output and standard error. A terminal has only the first."""
         base = self._settings.run_folder / "io" / task_id
         return base / "out", None if tty else base / "err"
 
     def stdin_path(self, task_id: str) -> Path:
-        """Of standard input, where the task has one."""
+        """Returns the path of the FIFO for standard input, which may not exist."""
         return self._settings.run_folder / "io" / task_id / "in"
 
     def make_stdin(self, task_id: str) -> str:
-        """A FIFO for standard input that stays open and silent: the shim holds its writing end."""
+        """Creates the FIFO for standard input. It stays open because the shim holds its writing end."""
         path = self.stdin_path(task_id)
         fifo.make(path)
         return str(path)
 
     def tap(self, task_id: str, stall_s_max: float = TAP_STALL_S_MAX) -> Output:
-        """What the task writes from now on, as it comes; it waits while nobody reads here, so long at most: then there
-        is no more of it here. Raises NotFound where nothing writes. To be given to `untap`."""
+        """Returns a channel of the task's live output, to be released with `untap`.
+
+        A slow reader holds up the task for at most `stall_s_max` and is then disconnected. Raises NotFound if the task
+        is not attached.
+        """
         live = self._live.get(task_id)
         if live is None:
             raise NotFound(f"task {task_id} writes nothing")
@@ -104,24 +106,23 @@ class TaskLogs:
         return receive
 
     def untap(self, task_id: str, output: Output) -> None:
-        """Safe to repeat."""
+        """Closes a channel returned by `tap`. Is idempotent."""
         output.close()
         live = self._live.get(task_id)
         if live is not None and (tap := live.taps.pop(output, None)) is not None:
             tap[0].close()
 
     def attach(self, task_id: str, *, running: bool, tty: bool = False, policy: LogPolicy | None = None) -> None:
-        """Makes the FIFOs where they are lacking and reads them until every writer has closed.
+        """Starts reading the container's FIFOs until EOF, unless they are being read already.
 
-        `running` False: the container has yet to start, so a writer is waited for; with `tty` it has only one
-        stream. `policy`: what is kept; None: the host's own bounds. Does nothing where the FIFOs are read already.
-        Raises OSError, such as a full disk.
+        If it is not `running` yet, creates them (only one with `tty`) and waits for a writer. `policy` defaults to the
+        host's limits. Raises OSError, as on a full disk.
         """
         if task_id not in self._live:
             self._open(task_id, () if running else ("out",) if tty else STREAMS, policy, writers=True)
 
     def ship(self, request: ContainerRequest) -> None:
-        """The log of a container that is attached is sent where its spec says, too. Raises OSError."""
+        """Starts sending an attached container's log to the receiver in its spec, if any. Raises OSError."""
         task_id = log_ids.task_of(request.id)
         if (receiver := log_receiver.of(request, task_id, socket.gethostname())) is not None:
             log_receiver.keep(self.folder(task_id), receiver)
@@ -136,9 +137,9 @@ class TaskLogs:
         return log_receiver.kept(self.folder(task_id)) is not None
 
     def recover(self, task_id: str, policy: LogPolicy | None = None) -> None:
-        """The task had ended when this daemon first saw it: takes what is left of its output, once.
+        """Collects, once, the remaining output of a task that exited before this daemon saw it.
 
-        That is the line it had begun, and what the shim could not get rid of because the pipe was full.
+        That is its unfinished last line, and whatever the shim could not write because the pipe was full.
         """
         if task_id in self._live:
             self.expect_end(task_id)
@@ -150,7 +151,7 @@ class TaskLogs:
                 self._complete.add(task_id)
 
     def _open(self, task_id: str, made: Sequence[str], policy: LogPolicy | None, *, writers: bool) -> None:
-        """`made`: the streams whose FIFOs are made; of the others those are read that there are."""
+        """Creates the FIFOs for the streams in `made`, and starts reading all that exist."""
         policy = policy or usual(self._settings)
         readers: dict[str, fifo.FifoReader] = {}
         base = self._settings.run_folder / "io" / task_id
@@ -173,20 +174,21 @@ class TaskLogs:
             held.set()
             self._held[log_ids.task_of(task_id)] = trio.Event()
         self.shipping.look(log_ids.task_of(task_id), self.folder(task_id))
-        self._archive_soon(task_id, live)  # what an earlier daemon had no time for
+        self._archive_soon(task_id, live)  # an earlier daemon may have left uncompressed files
         self._nursery.start_soon(self._read_all, task_id, live)
 
     def expect_end(self, task_id: str) -> None:
-        """The task has ended: what its FIFOs hold is read (bounded wait), and then its log ends, even
-        where the shim closed them before anybody opened them here."""
+        """Sets a deadline for draining an exited task's FIFOs.
+
+        The log then ends even if the shim closed them before the daemon opened them.
+        """
         live = self._live.get(task_id)
         if live is not None:
             deadline = trio.current_time() + DRAIN_WAIT_MS_MAX / 1000
             live.scope.deadline = min(live.scope.deadline, deadline)
 
     def settle(self, task_ids: Container[str]) -> None:
-        """There are no other containers: what is kept of others is let go of, and what an earlier daemon had not sent
-        of their logs is sent."""
+        """Releases the FIFOs of containers not in `task_ids`, and resumes an earlier daemon's log shipping."""
         for name in list(self._keeper.kept()):
             task_id = name.rpartition(".")[0]
             if task_id not in task_ids and task_id not in self._live:
@@ -200,7 +202,7 @@ class TaskLogs:
             self.shipping.look(task_id, self.folder(task_id))
 
     async def detach(self, task_id: str, *, drain: bool = True) -> None:
-        """Stops reading and removes the FIFOs; `drain`: first waits (bounded) for every writer to close."""
+        """Stops reading and removes the FIFOs. With `drain`, first waits briefly for EOF."""
         live = self._live.get(task_id)
         if live is not None:
             if drain:
@@ -220,7 +222,7 @@ class TaskLogs:
                 await live.ended.wait()
 
     def read(self, task_id: str, follow: bool, choice: LogChoice = ALL) -> LogLines:
-        """Lines in the order they were read; `follow` goes on until the task has ended.
+        """Returns the log's lines in order. With `follow`, they continue until the task ends.
 
         Raises NotFound where the task has no log on this host.
         """
@@ -229,7 +231,7 @@ class TaskLogs:
         return LogLines(self.folder(task_id), follow, choice, lambda: self.change_of(task_id), self.read_pace)
 
     def change_of(self, task_id: str) -> trio.Event | None:
-        """Set when the log grows or ends; None where it has ended."""
+        """Returns an event that is set when the log grows or ends, or None if it has ended."""
         live = self._live.get(task_id)
         if live is None and (held := self._held.get(task_id)) is not None:
             parts = (part for container_id, part in self._live.items() if log_ids.task_of(container_id) == task_id)
@@ -237,11 +239,11 @@ class TaskLogs:
         return live.changed.next if live else None
 
     async def ids(self) -> Sequence[str]:
-        """Tasks that have a log."""
+        """Returns the ids of the tasks that have a log."""
         return await trio.to_thread.run_sync(_folders, self._settings.log_folder, limiter=self._limiter)
 
     async def remove(self, task_id: str) -> None:
-        """Removes the files; harmless where there are none."""
+        """Removes the task's log, if it exists."""
         self.shipping.stop(task_id)
         await self.detach(task_id, drain=False)
         await trio.to_thread.run_sync(shutil.rmtree, self.folder(task_id), True, limiter=self._limiter)
@@ -273,7 +275,7 @@ class TaskLogs:
                 await self._read_fifo(task_id, live, stream, reader)
             ended = True
         finally:
-            # What is left in the FIFO when the daemon goes is the next one's.
+            # On shutdown, unread data stays in the FIFO for the next daemon.
             with trio.CancelScope(shield=True):
                 if live.scope.cancel_called and reader is not None:
                     for _ in range(fifo.PIPE_SIZE_BYTES // TAKE_BYTES_MAX + 1):
@@ -286,7 +288,7 @@ class TaskLogs:
                     reader.close()
 
     async def _read_fifo(self, task_id: str, live: LiveLog, stream: str, reader: fifo.FifoReader) -> None:
-        waits = live.writers  # for a writer first, where reading would take none for the end
+        waits = live.writers  # reading before a writer connects would look like EOF
         first = True
         while True:
             if waits and live.taps:
@@ -294,15 +296,16 @@ class TaskLogs:
             elif waits and (last := await self._rounds.carry(live, stream, lambda: self._grown(task_id, live))):
                 await _tell(live, stream, last)
             data = await self._take(task_id, live, stream)
-            if data == b"" or (data is None and first and not live.writers):  # other hands hold it, and nobody writes
+            if data == b"" or (data is None and first and not live.writers):  # held open but not written to
                 return
-            # One that was opened without a writer tells no end.
-            waits, first = data is None or (live.writers and len(data) < TAKE_BYTES_MAX), False
+            # A FIFO opened without a writer never signals EOF to poll.
+            waits = data is None or (live.writers and len(data) < TAKE_BYTES_MAX)
+            first = False
             if data:
                 await _tell(live, stream, data)
 
     async def _take(self, task_id: str, live: LiveLog, stream: str) -> bytes | None:
-        """What the FIFO held, which is in the log now; empty at its end, None where it holds nothing."""
+        """Logs and returns the FIFO's next data. Returns b"" at EOF, and None if the FIFO is empty."""
         try:
             async with live.lock:
                 data = await trio.to_thread.run_sync(live.take, stream, limiter=self._limiter)
@@ -323,7 +326,7 @@ class TaskLogs:
                 self._grown(task_id, live)
 
     def _note(self, task_id: str, words: str) -> None:
-        """Soon, where something writes to the log."""
+        """Schedules a note for the task's log, if the log is still open."""
         for container_id, live in self._live.items():
             if log_ids.task_of(container_id) == task_id:
                 self._nursery.start_soon(self._write, container_id, live, live.note, words)
@@ -342,7 +345,7 @@ class TaskLogs:
             self._nursery.start_soon(self._archive, task_id, live)
 
     async def _archive(self, task_id: str, live: LiveLog) -> None:
-        """Apart from the writing, which it must not hold up; what fails is tried again at the next rotation."""
+        """Compresses rotated files without blocking writes. A failure is retried at the next rotation."""
         try:
             while live.to_archive:
                 live.to_archive = False
@@ -356,7 +359,7 @@ class TaskLogs:
 
 
 async def _tell(live: LiveLog, stream: str, data: bytes) -> None:
-    """Who does not take it within a while is left behind: the task must not wait for ever for a dead client."""
+    """Sends data to the taps, dropping any that stall so that a dead client cannot block the task."""
     for output, (send, stall_s_max) in list(live.taps.items()):
         with trio.move_on_after(stall_s_max) as waiting:
             try:

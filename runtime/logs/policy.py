@@ -1,6 +1,6 @@
-"""What is kept of a task's log: the host's own bounds, or those that the task's spec says. Pure.
+"""Derives a task's log limits from its spec and the host's defaults. Does no I/O.
 
-A container carries it as a label, since a daemon that comes back to it reads on with nothing but containerd's word.
+The limits are stored in a container label, because a restarted daemon resumes logging from containerd's data alone.
 """
 
 from __future__ import annotations
@@ -17,38 +17,39 @@ _NOTHING = "none"
 
 @dataclass(frozen=True)
 class LogPolicy:
-    """`kept` False: the process's output is read and thrown away."""
+    """Holds a log's limits. If `kept` is False, output is read and discarded."""
 
-    size_bytes_max: int  # of one file
-    files_max: int  # of one task
-    compress: bool = False  # what is not written to any more
+    size_bytes_max: int  # per file
+    files_max: int  # per task
+    compress: bool = False  # applies to rotated files
     kept: bool = True
-    age_s_max: int = 0  # of one file; 0: no bound
-    lines_per_s_max: int = 0  # of one task; 0: no bound
-    bytes_per_s_max: int = 0  # the same
+    age_s_max: int = 0  # per file; 0 means unlimited
+    lines_per_s_max: int = 0  # per task; 0 means unlimited
+    bytes_per_s_max: int = 0  # per task; 0 means unlimited
 
 
 def usual(settings: RuntimeSettings) -> LogPolicy:
-    """Where nothing is said."""
+    """Returns the host's default policy."""
     return LogPolicy(settings.log_size_bytes_max, settings.log_files_max)
 
 
 def policy_of(spec: objects_pb2.ContainerSpec, settings: RuntimeSettings) -> LogPolicy:
-    """The task's own, with the host's in place of what it does not say."""
-    said, host = spec.logging, usual(settings)
+    """Returns the task's policy, with the host's defaults filled in."""
+    requested = spec.logging
+    host = usual(settings)
     return LogPolicy(
-        said.size_bytes_max or host.size_bytes_max,
-        said.files_max or host.files_max,
-        said.compress,
-        said.driver != objects_pb2.Logging.DRIVER_NONE,
-        said.age_s_max,
-        said.lines_per_s_max,
-        said.bytes_per_s_max,
+        requested.size_bytes_max or host.size_bytes_max,
+        requested.files_max or host.files_max,
+        requested.compress,
+        requested.driver != objects_pb2.Logging.DRIVER_NONE,
+        requested.age_s_max,
+        requested.lines_per_s_max,
+        requested.bytes_per_s_max,
     )
 
 
 def labels(spec: objects_pb2.ContainerSpec, settings: RuntimeSettings) -> dict[str, str]:
-    """What the container of this spec is to carry; nothing where the host's bounds hold, which may change."""
+    """Encodes the policy as labels. A task without logging settings gets none, since the defaults may change."""
     if not spec.HasField("logging"):
         return {}
     policy = policy_of(spec, settings)
@@ -61,8 +62,9 @@ def labels(spec: objects_pb2.ContainerSpec, settings: RuntimeSettings) -> dict[s
 
 
 def from_labels(found: Mapping[str, str], settings: RuntimeSettings) -> LogPolicy:
-    """The other way; the host's where a label says nothing that can be read."""
-    text, host = found.get(LABEL, ""), usual(settings)
+    """Decodes the policy, falling back to the host's if the label is missing or invalid."""
+    text = found.get(LABEL, "")
+    host = usual(settings)
     if text == _NOTHING:
         return LogPolicy(host.size_bytes_max, host.files_max, kept=False)
     try:

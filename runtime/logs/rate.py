@@ -1,32 +1,33 @@
-"""How much a task may write to its log: lines and bytes a second, by two buckets. Pure.
+"""Limits a task's log lines and bytes per second with two token buckets. Does no I/O.
 
-What is more is left out, and a record of its own says from time to time how much that was.
+Excess lines are dropped, and a periodic note in the log says how many.
 """
 
 from __future__ import annotations
 
 from runtime.logs.format import STAMP_LENGTH, note
 
-BURST_S = 5  # of what is allowed, that may come at once
+BURST_S = 5  # bucket size, in seconds at the full rate
 NOTE_INTERVAL_S = 10.0  # while lines are left out all the time
 
 
 class LineRate:
-    """0: no bound."""
+    """Applies the rate limits to one log. A rate of 0 means unlimited."""
 
     def __init__(self, lines_per_s: int, bytes_per_s: int) -> None:
         self.left_out_lines = 0  # since the start
         self._rates = (lines_per_s, bytes_per_s)
         self._left = [float(lines_per_s * BURST_S), float(bytes_per_s * BURST_S)]
         self._seen_s = self._noted_s = 0.0
-        self._missing = (0, 0)  # lines and bytes that no note has told of
+        self._missing = (0, 0)  # dropped lines and bytes not yet reported
 
     def admit(self, records: bytes, unix_ns: int) -> bytes:
-        """Of whole records, those that may be kept, and a note behind them where one is due."""
+        """Returns the records within the limits, followed by a note about dropped lines if one is due."""
         if not any(self._rates) or not records:
             return records
         self._fill(unix_ns / 1e9)
-        kept, before = [], self._missing
+        kept = []
+        before = self._missing
         for record in records[:-1].split(b"\n"):
             size = len(record) - STAMP_LENGTH
             if all(not rate or left >= 1 for rate, left in zip(self._rates, self._left, strict=True)):
@@ -40,11 +41,12 @@ class LineRate:
         return b"".join(kept) + (self.finish(unix_ns) if due else b"")
 
     def finish(self, unix_ns: int) -> bytes:
-        """The note of what none has told of; empty where that is nothing."""
+        """Returns a note about dropped lines not yet reported, or b"" if there are none."""
         lines, size = self._missing
         if not lines:
             return b""
-        self._missing, self._noted_s = (0, 0), unix_ns / 1e9
+        self._missing = (0, 0)
+        self._noted_s = unix_ns / 1e9
         bounds = zip(self._rates, ("lines", "bytes"), strict=True)
         bound = " or ".join(f"{rate} {unit} a second" for rate, unit in bounds if rate)
         return note(f"{lines} lines ({size} bytes) were left out: the task may write {bound}", unix_ns)

@@ -17,13 +17,13 @@ BURST_S = 5.0
 
 
 class ReadPace:
-    """Readers that wait get more lines with each read, and lose none."""
+    """Throttles readers. A delayed reader gets larger batches and loses no lines."""
 
     def __init__(self) -> None:
         self._buckets: dict[str, LeakyBucket] = {}
 
     async def wait(self, share: str, lines: int = 0, busy_s: float = 0.0) -> None:
-        """After a read. `share`: whose reads count together; empty: no limit. `busy_s`: CPU time of a search."""
+        """Charges a read to the budget `share`, if any, and waits as needed. `busy_s` is a search's CPU time."""
         if not share:
             return
         if share not in self._buckets:

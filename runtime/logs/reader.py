@@ -1,4 +1,4 @@
-"""Where in a task's log files to begin, and what comes next. Blocking; called in threads."""
+"""Seeks in and reads a task's log files. Functions block and run in threads."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from runtime.logs.snapshot import Opened, Snapshot, open_by_name
 
 BATCH_BYTES_MAX = 256 * 1024
 USUAL_RECORD_BYTES = 1024
-LOOKED_AT_MAX = 10_000  # of more lines, those that are several records count as several
+LOOKED_AT_MAX = 10_000  # a longer tail counts records instead of joined lines
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ class LogReader:
         snapshot: Snapshot | None = None,
         start: Position | None = None,
     ) -> None:
-        """`start`: in place of where the choice begins."""
+        """Opens the log at `start`, or else where `choice` begins."""
         self.gap_count = 0  # times that files were deleted before they were read
         self._folder = folder
         self._snapshot = snapshot = snapshot or Snapshot(folder)
@@ -47,13 +47,13 @@ class LogReader:
         self._end = None if follow else Position(max(snapshot.numbers, default=0), snapshot.size_bytes)
 
     def read(self) -> list[LogLine] | None:
-        """The next lines, which may be none; None: there is no more yet."""
+        """Returns the next batch of lines, which may be empty, or None at the current end."""
         if (records := self.read_records()) is None:
             return None
         return [line for record in records.split(b"\n") for line in self._joiner.feed(record)]
 
     def read_records(self) -> bytes | None:
-        """The same as they are in the files."""
+        """Returns the next batch as raw records, or None at the current end."""
         records, after = _next_records(self._folder, self._position, self._end, self._snapshot)
         if after == self._position:
             if self._end is not None or not self._was_truncated():
@@ -65,14 +65,14 @@ class LogReader:
         return records
 
     def _was_truncated(self) -> bool:
-        """By another program, such as logrotate."""
+        """Returns whether another program, such as logrotate, has truncated the file."""
         try:
             return log_files.path_of(self._folder, self._position.number).stat().st_size < self._position.offset_bytes
         except FileNotFoundError:
             return False
 
     def rest(self) -> list[LogLine]:
-        """Lines whose end is not in the log."""
+        """Flushes the unfinished lines."""
         return self._joiner.rest()
 
 
@@ -85,7 +85,7 @@ def is_gap(folder: Path, before: Position, after: Position, has_read: bool) -> b
 
 
 def _beginning(folder: Path, snapshot: Snapshot, choice: LogChoice) -> Position:
-    """Before the last records that are asked for, and after files that ended before."""
+    """Returns where to start reading, according to `tail_lines` or `since_unix_ms`."""
     present = snapshot.numbers
     if choice.tail_lines > 0 and (not choice.counts_all or choice.tail_lines <= LOOKED_AT_MAX):
         return _before_last_chosen(snapshot, choice)
@@ -102,14 +102,14 @@ def _beginning(folder: Path, snapshot: Snapshot, choice: LogChoice) -> Position:
 
 
 def read_batch(folder: Path, position: Position) -> tuple[list[LogLine], Position]:
-    """The next whole records and the position after them; an unmoved position: there is no more yet."""
+    """Returns the next records and the position after them, which is unchanged at the current end."""
     records, after = _next_records(folder, position)
     parsed = map(log_format.parse, records.split(b"\n"))
     return [line for line in parsed if line is not None], after
 
 
 def texts_after(folder: Path, position: Position, stream: str) -> Iterator[tuple[bytes, bool]]:
-    """What the log has of a stream from there on: each record's text, and whether its line goes on in the next."""
+    """Yields the text of a stream's records from `position` on, and whether each line continues."""
     while True:
         records, after = _next_records(folder, position)
         for record in records.split(b"\n"):
@@ -146,7 +146,7 @@ def _next_records(
     if end == 0 and len(data) < log_files.RECORD_BYTES_MAX:
         later = [number for number in present if number > position.number]
         return b"", Position(later[0], 0) if later else position
-    # Without a line end: no record is that long, so these are foreign bytes, passed over.
+    # No record is this long, so data without a newline is garbage and is skipped.
     return data[:end], Position(position.number, position.offset_bytes + (end or len(data)))
 
 
@@ -160,7 +160,7 @@ def _data_at(opened: Opened, offset_bytes: int) -> bytes:
 
 
 def backwards(snapshot: Snapshot, number: int) -> Iterator[tuple[int, bytes]]:
-    """(offset, whole records) of the blocks of a file, the last one first. Raises OSError."""
+    """Yields (offset, whole records) for each block of a file, last first. Raises OSError."""
     file, compressed = snapshot.open(number)
     with file:
         if compressed:
@@ -179,7 +179,7 @@ def backwards(snapshot: Snapshot, number: int) -> Iterator[tuple[int, bytes]]:
 
 
 def _to_next_record(file: int, offset_bytes: int) -> int:
-    """In bytes; 0 among foreign bytes. Reading twice costs less than copying the block without its first bytes."""
+    """Returns the distance to the next record, or 0 in garbage. An extra read is cheaper than slicing a block."""
     short = os.pread(file, USUAL_RECORD_BYTES, offset_bytes).find(b"\n") + 1
     return short or os.pread(file, log_files.RECORD_BYTES_MAX, offset_bytes).find(b"\n") + 1
 
@@ -195,10 +195,10 @@ def _before_last(snapshot: Snapshot, lines: int) -> Position:
             for start, data in backwards(snapshot, number):
                 count = data.count(b"\n")
                 if count >= wanted:
-                    place = len(data)
+                    offset = len(data)
                     for _ in range(wanted):
-                        place = data.rfind(b"\n", 0, place)
-                    return Position(number, start + place + 1)
+                        offset = data.rfind(b"\n", 0, offset)
+                    return Position(number, start + offset + 1)
                 wanted -= count
         except FileNotFoundError:
             break
@@ -206,8 +206,10 @@ def _before_last(snapshot: Snapshot, lines: int) -> Position:
 
 
 def _before_last_chosen(snapshot: Snapshot, choice: LogChoice) -> Position:
-    """The same for some records only, or where lines may be several records: each has to be looked at."""
-    present, wanted, found = snapshot.numbers, choice.tail_lines, Position(0, 0)
+    """Works like `_before_last`, but examines each record, to apply filters and count split lines once."""
+    present = snapshot.numbers
+    wanted = choice.tail_lines
+    found = Position(0, 0)
     for number in reversed(present):
         try:
             for start, data in backwards(snapshot, number):

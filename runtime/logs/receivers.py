@@ -1,6 +1,7 @@
-"""Where one task's log is sent besides its files, kept in the log's own folder until all of it was sent.
+"""Stores a log's receiver and shipping progress in the log's folder.
 
-folder/receiver.json says where to, folder/sent how far: `NUMBER OFFSET` of the log. Blocking; called in threads.
+receiver.json describes the receiver until everything is sent, and `sent` holds the position as `NUMBER OFFSET`.
+Functions block.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ _PLACE = "sent"
 class Receiver:
     driver: str  # of log_receivers.DRIVERS
     options: Mapping[str, str]
-    words: Mapping[str, str]  # what a tag may speak of, by log_receivers.TAG_WORDS
-    own: bool = True  # it may be on this host
+    words: Mapping[str, str]  # values for the tag template, keyed by log_receivers.TAG_WORDS
+    own: bool = True  # whether the receiver may be on this host
     closed: tuple[str, ...] = ()  # further CIDRs that count as this host
 
     @functools.cached_property
@@ -45,9 +46,9 @@ class Receiver:
 
 
 def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
-    """What a container's spec asks for; None where its log stays on the host."""
-    said = request.spec.logging
-    driver = log_receivers.driver_name(said.driver)
+    """Returns the receiver in a container's spec, or None if the log stays on the host."""
+    settings = request.spec.logging
+    driver = log_receivers.driver_name(settings.driver)
     if not driver:
         return None
     labels = {name.rpartition(".")[2]: value for name, value in request.labels.items()}
@@ -62,21 +63,21 @@ def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
         "Service": service,
         "DaemonName": node,
     }
-    options = dict(said.options)
+    options = dict(settings.options)
     if driver == "syslog" and request.isolated:  # the other drivers have a field for the tenant
         options["tag"] = options.get("tag") or "{{.Tenant}}.{{.Name}}"
     return Receiver(driver, options, words, request.own_log_receiver, request.closed_to_logs)
 
 
 def keep(folder: Path, receiver: Receiver) -> None:
-    """Raises OSError."""
-    fresh = folder / f"{_DESCRIPTION}.new"
-    fresh.write_text(json.dumps(dataclasses.asdict(receiver)))
-    fresh.replace(folder / _DESCRIPTION)
+    """Saves the receiver atomically. Raises OSError."""
+    temporary = folder / f"{_DESCRIPTION}.new"
+    temporary.write_text(json.dumps(dataclasses.asdict(receiver)))
+    temporary.replace(folder / _DESCRIPTION)
 
 
 def kept(folder: Path) -> Receiver | None:
-    """None where there is none, or all was sent."""
+    """Loads the receiver. Returns None if there is none or everything has been sent."""
     try:
         found = json.loads((folder / _DESCRIPTION).read_bytes())
         receiver = Receiver(
@@ -89,13 +90,13 @@ def kept(folder: Path) -> Receiver | None:
 
 
 def forget(folder: Path) -> None:
-    """All was sent. What is added later, by another container of the task, is sent from there on."""
+    """Removes the receiver once everything is sent. The position stays for the task's next container."""
     with contextlib.suppress(OSError):
         (folder / _DESCRIPTION).unlink()
 
 
 class Place:
-    """How far a log was sent."""
+    """Tracks how much of a log has been sent."""
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / _PLACE
@@ -106,7 +107,7 @@ class Place:
             self.position = Position(0, 0)
 
     def move(self, position: Position) -> None:
-        """Raises OSError. A torn one could not be told from another: so it is written in one piece."""
+        """Saves the position in a single write, since a partial one would look valid. Raises OSError."""
         self.position = position
         content = b"%-10d %-20d\n" % (position.number, position.offset_bytes)
         file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)

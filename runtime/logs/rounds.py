@@ -34,7 +34,7 @@ class _Carried:
 
 
 class Rounds:
-    """`run` does the work."""
+    """Drains the registered FIFOs in batches while `run` is running."""
 
     def __init__(self, threads: trio.CapacityLimiter) -> None:
         self._threads = threads
@@ -64,7 +64,7 @@ class Rounds:
         return carried.taken
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Runs rounds until cancelled."""
         while True:
             if ready := self._epoll.poll(0):
                 await self._round(ready)
@@ -81,7 +81,8 @@ class Rounds:
             if live.taps or (live not in locked and live.lock.locked()):
                 carried.given_back.set()
                 continue
-            due[file], carried.ending = carried, events != select.EPOLLIN
+            due[file] = carried
+            carried.ending = events != select.EPOLLIN
             if live not in locked:
                 live.lock.acquire_nowait()
                 locked.add(live)

@@ -1,4 +1,4 @@
-"""One search through the files of one task, in short steps. Blocking; called in threads."""
+"""Searches one task's log files in short steps. Methods block and run in threads."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from runtime.logs.reader import LogReader, Position
 from runtime.logs.selection import Selection
 from runtime.logs.snapshot import Snapshot
 
-STEP_S = 0.03  # of CPU; then others have their turn, and the client may have gone
+STEP_S = 0.03  # CPU time before yielding to other searches and to cancellation
 STEP_LINES = 500
 
 Groups = list[list[LogLine]]
@@ -27,21 +27,26 @@ Groups = list[list[LogLine]]
 class Step:
     groups: Groups = field(default_factory=list)
     scanned_unix_ns: int = 0  # 0: not known yet
-    at_end: bool = False  # of what there is now
+    at_end: bool = False  # the log may still grow
     busy_s: float = 0.0
 
 
 class Scan:
     def __init__(self, folder: Path, choice: LogChoice, finder: Finder, follow: bool) -> None:
-        self._folder, self._choice, self._finder, self._follow = folder, choice, finder, follow
+        self._folder = folder
+        self._choice = choice
+        self._finder = finder
+        self._follow = follow
         self._selection = Selection(finder, choice)
         self._joiner = blocks.ForwardJoiner()
         self._scanned_unix_ns = 0
         self._work = self._backwards() if finder.search.newest_first else self._forwards()
 
     def step(self) -> Step:
-        """Raises OSError."""
-        step, began_s, lines = Step(), time.thread_time(), 0
+        """Searches until it reaches STEP_S, STEP_LINES or the end. Raises OSError."""
+        step = Step()
+        began_s = time.thread_time()
+        lines = 0
         while step.busy_s < STEP_S and lines < STEP_LINES and not step.at_end:
             groups = next(self._work, None)
             step.at_end = groups is None
@@ -52,7 +57,7 @@ class Scan:
         return step
 
     def rest(self) -> Groups:
-        """Of lines whose end is not in the log."""
+        """Flushes the remaining results, including those in unfinished lines."""
         return self._selection.feed(self._joiner.rest()) + self._selection.rest()
 
     def close(self) -> None:
@@ -70,8 +75,9 @@ class Scan:
             yield self._selection.feed(records)
 
     def _forwards(self) -> Generator[Groups | None, None, None]:
-        """None: there is no more yet."""
-        snapshot, start = Snapshot(self._folder), None
+        """Yields the results of each batch, or None at the log's current end."""
+        snapshot = Snapshot(self._folder)
+        start = None
         if self._finder.search.pattern is not None and self._choice.tail_lines >= 0:
             start = Position(0, 0)
             for start in self._before_last_hits(snapshot):  # noqa: B007
@@ -104,7 +110,7 @@ class Scan:
         self._selection = Selection(self._finder, self._choice, skipped=max(0, hits - self._choice.tail_lines))
 
     def _in_time(self, records: bytes) -> bytes:
-        """Nothing, where the first and the last record are both before or both after the time that is asked for."""
+        """Returns the block, or b"" if it lies entirely outside the requested period."""
         if not (self._choice.since_unix_ms or self._choice.until_unix_ms):
             return records
         last = records.rfind(b"\n", 0, -1) + 1
@@ -112,6 +118,6 @@ class Scan:
         return b"" if sides in ({-1}, {1}) and not blocks.may_have_parts(records) else records
 
     def _note_time(self, records: bytes) -> None:
-        """That of the first one."""
+        """Records the first record's time as the search's progress."""
         if (line := log_format.parse(records[: log_format.STREAM_AT + 5])) is not None:
             self._scanned_unix_ns = line.unix_ns

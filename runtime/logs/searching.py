@@ -1,4 +1,4 @@
-"""Runs the searches of a host beside its event loop, in turns that are fair between tenants."""
+"""Runs log searches in threads that tenants share fairly."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Searches:
         self._slots = FairSlots(THREADS_MAX)
 
     async def run(self, log: LogLines, search: LogSearch, found: Callable[[Step], Awaitable[None]]) -> None:
-        """Searches what `log` would read. Raises ValueError where the search is wrong, OSError."""
+        """Searches what `log` would read. Raises OSError, or ValueError for an invalid search."""
         share = log.choice.share
         finder = await self._in_turn(share, lambda: finder_of(search, follow=log.follow))
         with contextlib.closing(Scan(log.folder, log.choice, finder, log.follow)) as scan:

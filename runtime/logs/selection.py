@@ -1,4 +1,4 @@
-"""Chooses the lines that a search answers with: its hits and their context, up to a count. Pure."""
+"""Selects a search's matches and their context lines, up to a limit. Does no I/O."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from runtime.logs import format as log_format
 from runtime.logs.choice import LogChoice
 from runtime.logs.finder import Finder
 
-CONTEXT_BYTES_MAX = 4 << 20  # of the lines that wait for a hit
+CONTEXT_BYTES_MAX = 4 << 20  # of lines buffered as context for the next match
 GROUP_BYTES_MAX = 1 << 20  # newest first: a longer run of adjacent lines comes as several groups
 
 
 class Selection:
-    """Is fed blocks in the order of the search. Answers with groups, whose lines are in the order of the log and must
-    stay together."""
+    """Turns blocks, fed in search order, into groups of lines. A group is in log order and must stay together."""
 
     def __init__(self, finder: Finder, choice: LogChoice, *, skipped: int = 0, wanted: float = math.inf) -> None:
-        """`skipped`: so many first hits do not count as hits; `wanted`: nor do those after so many."""
-        self._finder, self._choice = finder, choice
+        """Prepares to skip the first `skipped` matches and select the next `wanted`."""
+        self._finder = finder
+        self._choice = choice
         self._skipped, self._wanted = skipped, wanted
         self._context_lines = finder.search.context_lines
         self._backwards = finder.search.newest_first
@@ -80,7 +80,7 @@ class Selection:
         return self._wanted >= 0
 
     def _records(self, records: bytes, *, only_last: bool) -> list[bytes]:
-        """Those that are asked for, in the order of the search. `only_last`: one more than the context is enough."""
+        """Returns the requested records in search order. With `only_last`, the context plus one line suffices."""
         if only_last:
             count = self._context_lines + 1
             edge = records.split(b"\n", count)[:-1] if self._backwards else records.rsplit(b"\n", count + 1)[1:-1]

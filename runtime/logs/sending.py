@@ -1,7 +1,7 @@
-"""Brings lines of a log to their receiver: sockets, TLS and HTTP around encoders.py.
+"""Sends encoded log lines to a receiver over sockets, TLS or HTTP.
 
-A sender is one task's. `send` returns when the receiver has the lines, as far as its protocol tells: fluentd
-acknowledges, OTLP and journald answer, syslog says nothing. It raises OSError where they are to be sent again.
+Each task has its own sender. `send` returns once the lines are delivered, as far as the protocol can tell: Fluentd and
+OTLP acknowledge them, journald's local socket accepts them, and syslog confirms nothing. OSError means retry.
 """
 
 from __future__ import annotations
@@ -54,13 +54,16 @@ def sender_to(receiver: Receiver, http_limiter: trio.CapacityLimiter) -> Sender:
 
 
 async def _hosts(receiver: Receiver) -> list[str]:
-    """What to connect to. Where the receiver must not be on this host, these are the addresses that were checked: its
-    name could resolve to others a moment later. Raises OSError."""
+    """Returns the hosts to connect to.
+
+    If the receiver must not be on this host, returns the checked addresses, since the name could resolve differently a
+    moment later. Raises OSError.
+    """
     address = receiver.address
     if receiver.own:
         return [address.host]
     found = await trio.socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    hosts = [str(each[4][0]) for each in found]
+    hosts = [str(info[4][0]) for info in found]
     for host in hosts:
         if is_metadata(host) or is_in(host, receiver.closed) or reaches_this_host(host):
             raise OSError(
@@ -84,7 +87,7 @@ def _syslog(receiver: Receiver, line: LogLine) -> bytes:
 
 
 class _Datagrams:
-    """journald, and syslog over UDP or a socket in the file system."""
+    """Sends to journald, or to syslog over UDP or a Unix socket."""
 
     def __init__(self, receiver: Receiver) -> None:
         self._receiver = receiver
@@ -128,7 +131,7 @@ class _Datagrams:
         return channel
 
     async def _send_file(self, data: bytes) -> None:
-        """What a datagram does not hold goes to journald as a sealed file of its own."""
+        """Passes an entry that is too large for a datagram to journald as a sealed memfd."""
         assert self._socket is not None
         file = os.memfd_create("fairway-log", os.MFD_ALLOW_SEALING | os.MFD_CLOEXEC)
         try:
@@ -143,7 +146,7 @@ class _Datagrams:
 
 
 class _Stream:
-    """A connection that is made when it is needed."""
+    """Connects to the receiver on first use."""
 
     def __init__(self, receiver: Receiver) -> None:
         self._receiver = receiver
@@ -188,7 +191,7 @@ class _SyslogStream(_Stream):
         await self._write(b"".join(log_encoders.octet_counted(_syslog(self._receiver, line)) for line in lines))
 
     async def _look_for_end(self) -> None:
-        """A receiver says nothing but that it is gone: what is written after that would be lost."""
+        """Drops a connection that the receiver has closed, since syslog would lose further lines silently."""
         if self._stream is None:
             return
         ended = False
@@ -232,7 +235,7 @@ class _Otlp:
         await _first_that_works(self._receiver, post)
 
     async def close(self) -> None:
-        """Each request has a connection of its own."""
+        """Does nothing, since each request has its own connection."""
 
     def _post(self, body: bytes, host: str) -> None:
         address, options = self._receiver.address, self._receiver.options
@@ -251,22 +254,22 @@ class _Otlp:
                 connection.sock = context.wrap_socket(connection.sock, server_hostname=address.host)
             connection.request("POST", urllib.parse.quote(address.path), body, headers)
             response = connection.getresponse()
-            said = response.read(ANSWER_BYTES_MAX)
+            text = response.read(ANSWER_BYTES_MAX)
         except http.client.HTTPException as error:
             raise OSError(f"{address} does not speak HTTP: {error!r}") from error
         finally:
             connection.close()
         if response.status >= 300:
-            words = f"{address} answered {response.status} {response.reason}: {said[:200].decode(errors='replace')}"
-            raise OSError(words) if response.status in _RETRIED else Rejected(words)
+            cause = f"{address} answered {response.status} {response.reason}: {text[:200].decode(errors='replace')}"
+            raise OSError(cause) if response.status in _RETRIED else Rejected(cause)
 
 
 class Rejected(Exception):
-    """The receiver will never take these lines: they are not sent again."""
+    """Raised when the receiver rejects lines permanently, so they are not retried."""
 
 
 def _tls(options: Mapping[str, str]) -> ssl.SSLContext:
-    """Raises OSError where a file is missing or wrong (ssl.SSLError is one)."""
+    """Builds the TLS context for syslog. Raises OSError, including ssl.SSLError, for a missing or invalid file."""
     context = client_context(ca_file=options.get("syslog-tls-ca-cert", ""))
     if certificate := options.get("syslog-tls-cert"):
         context.load_cert_chain(certificate, options.get("syslog-tls-key") or None)

@@ -1,7 +1,7 @@
-"""Sends logs of tasks to their receivers, out of the files that are kept anyhow: what a receiver does not take waits
-there, within the bounds of the log, and goes on from the same line after a restart of the daemon.
+"""Ships task logs to their receivers, using the log files as the queue.
 
-Every line is sent at least once, in order; again where it is not known whether it came.
+Unsent lines wait there, within the log's limits, and shipping resumes at the same position after a restart. Lines are
+sent in order and at least once: they are repeated if delivery is uncertain.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ log = logging.getLogger(__name__)
 
 SEND_S_MAX = 15.0
 RETRY_S_MIN, RETRY_S_MAX = 0.5, 30.0
-GATHER_S = 0.2  # lines that are sent together
-LINES_MAX = 1_000  # of one message
+GATHER_S = 0.2  # delay that lets lines accumulate into a batch
+LINES_MAX = 1_000  # per message
 READER_THREADS_MAX = 2
-SAY_S = 3.0  # without a receiver, before the log says so
+SAY_S = 3.0  # how long sending must fail before the log gets a note
 LOSSES_MAX = 200  # services whose newest loss is remembered
 
 
@@ -40,13 +40,13 @@ class Loss(NamedTuple):
 
 
 class Shipment:
-    """What became of one log: numbers since this daemon began."""
+    """Tracks one log's delivery failures since the daemon started."""
 
     def __init__(self, receiver: Receiver) -> None:
         self.receiver = receiver
         self.failures = 0  # attempts
-        self.error = ""  # why nothing goes out at the moment
-        self.failing_since_s = 0.0  # trio's clock; 0: it goes out
+        self.error = ""  # why sending currently fails
+        self.failing_since_s = 0.0  # by trio's clock; 0 while sending works
 
     def failed(self, error: str) -> None:
         self.failures += 1
@@ -54,11 +54,15 @@ class Shipment:
         self.failing_since_s = self.failing_since_s or trio.current_time()
 
     def worked(self) -> None:
-        self.error, self.failing_since_s = "", 0.0
+        self.error = ""
+        self.failing_since_s = 0.0
 
 
 class LogShipping:
-    """`change_of`: of a task's log, an event of its growth; None where it has ended. `note`: adds words to it."""
+    """Ships the logs of all tasks.
+
+    `change_of` returns an event for a log's next change, or None if it has ended. `note` adds a message to a log.
+    """
 
     def __init__(
         self,
@@ -79,15 +83,16 @@ class LogShipping:
         return [shipment for shipment, _ in self._shipments.values()]
 
     def look(self, task_id: str, folder: Path) -> None:
-        """Begins to send a log that is to be sent and is not yet."""
+        """Starts shipping a log if it has a receiver and is not being shipped already."""
         if task_id in self._shipments or (receiver := log_receiver.kept(folder)) is None:
             return
-        shipment, scope = Shipment(receiver), trio.CancelScope()
+        shipment = Shipment(receiver)
+        scope = trio.CancelScope()
         self._shipments[task_id] = shipment, scope
         self._nursery.start_soon(self._run, task_id, folder, shipment, scope)
 
     def stop(self, task_id: str) -> None:
-        """The log is removed."""
+        """Stops shipping a log that is being removed, and records the loss."""
         if task_id in self._shipments:
             shipment, scope = self._shipments[task_id]
             self._lose(task_id, shipment, "the log was removed before its last lines were sent")
@@ -134,8 +139,9 @@ class LogShipping:
             place.move(after)
 
     async def _bring(self, task_id: str, lines: Sequence[LogLine], shipment: Shipment, sender: Sender) -> None:
-        """Until they are there, with longer and longer rests."""
-        backoff, said = Backoff(RETRY_S_MIN, RETRY_S_MAX), False
+        """Sends the lines, retrying with backoff until they are delivered or rejected."""
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
+        reported = False
         while True:
             try:
                 with trio.fail_after(SEND_S_MAX):
@@ -147,12 +153,12 @@ class LogShipping:
             except (OSError, trio.TooSlowError) as error:
                 await sender.close()
                 shipment.failed(str(error) or f"no answer within {SEND_S_MAX:.0f} s")
-                if not said and trio.current_time() - shipment.failing_since_s >= SAY_S:
-                    said = True
+                if not reported and trio.current_time() - shipment.failing_since_s >= SAY_S:
+                    reported = True
                     self._say(task_id, f"{_name(shipment)} takes nothing: {shipment.error}; lines wait here")
                 await trio.sleep(backoff.next())
             else:
-                if said:
+                if reported:
                     self._say(task_id, f"{_name(shipment)} takes lines again")
                 break
         shipment.worked()

@@ -1,4 +1,4 @@
-"""A task's log files as they are at one moment, kept open so that rotation does not take them away. Blocking."""
+"""Holds a task's log files open, so that rotation cannot take them from a reader. Blocks."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from typing import BinaryIO
 from runtime.logs import files as log_files
 
 FILES_OPEN_MAX = 4  # the newest ones; older files are read by name
-TRIES_MAX = 100  # to open the file that is being written before the next one is begun
+TRIES_MAX = 100  # attempts to open the current file before it is rotated
 
 Opened = tuple[BinaryIO, bool]  # and whether it is compressed
 
 
 def open_by_name(folder: Path, number: int) -> Opened:
-    """Raises FileNotFoundError."""
+    """Opens a log file or its compressed version. Raises FileNotFoundError."""
     try:
         return log_files.path_of(folder, number).open("rb"), False
     except FileNotFoundError:
@@ -24,7 +24,7 @@ def open_by_name(folder: Path, number: int) -> Opened:
 
 
 class Snapshot:
-    """`numbers`: of the files, oldest first; `size_bytes`: of the last one. The files are closed when it is dropped."""
+    """Captures the file `numbers`, oldest first, and the last file's `size_bytes`. Dropping it closes the files."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -51,17 +51,17 @@ class Snapshot:
         return not compressed
 
     def open(self, number: int) -> Opened:
-        """For the caller to close. Raises FileNotFoundError."""
+        """Opens a file, which the caller must close. Raises FileNotFoundError."""
         if number not in self._held:
             return open_by_name(self._folder, number)
         file, compressed = self._held[number]
         return os.fdopen(os.dup(file.fileno()), "rb"), compressed
 
     def release_before(self, number: int) -> None:
-        """A reader that follows the log must not keep removed files on the disk."""
-        for each in [each for each in self._held if each < number]:
-            self._held.pop(each)[0].close()
-        self.numbers = [each for each in self.numbers if each >= number]
+        """Closes older files, so that a follower does not keep deleted ones on the disk."""
+        for file_number in [file_number for file_number in self._held if file_number < number]:
+            self._held.pop(file_number)[0].close()
+        self.numbers = [file_number for file_number in self.numbers if file_number >= number]
 
 
 def _close(held: dict[int, Opened]) -> None:

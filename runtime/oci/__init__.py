@@ -1,1 +1,1 @@
-"""The OCI specification of a container: mounts, limits, devices, seccomp, user namespaces."""
+"""Builds a container's OCI specification: mounts, limits, devices, seccomp and user namespaces."""

@@ -1,4 +1,4 @@
-"""The AppArmor profile of containers that name none, as far as the kernel has AppArmor.
+"""Defines and loads the default AppArmor profile for containers.
 
 It bounds what a container's root can still do to the host with the capabilities that the container was given.
 Language: apparmor.d(5).
@@ -51,7 +51,7 @@ LOADED = Path("/sys/kernel/security/apparmor/profiles")  # a line each: "NAME (M
 
 
 def load() -> str:
-    """Gives the profile to a kernel that has AppArmor; its name, empty where that fails. Blocking."""
+    """Loads the profile into the kernel and returns its name, or "" on failure. Blocks."""
     parser = shutil.which(PARSER, path=FOLDERS)
     if parser is None:
         problem = f"the program {PARSER} is not installed (Debian package: apparmor)"
@@ -76,7 +76,7 @@ def _is_loaded() -> bool:
 
 
 def confines(process_id: int) -> bool:
-    """Whether a process runs under the profile."""
+    """Returns whether a process runs under the profile."""
     for place in ("apparmor/current", "current"):
         try:
             return Path(f"/proc/{process_id}/attr/{place}").read_text().startswith((f"{PROFILE} (", f"{PROFILE}//&"))

@@ -1,4 +1,4 @@
-"""Builds the OCI runtime specification that Docker's users expect of a container. Pure.
+"""Builds a container's OCI runtime specification with Docker's defaults. Does no I/O.
 
 Format: https://github.com/opencontainers/runtime-spec, version 1.0.2.
 """
@@ -29,7 +29,7 @@ SHIM_GROUP_ANNOTATION = "io.containerd.runc.v2.group"
 
 @dataclass(frozen=True)
 class HostFacts:
-    """What of the host the specification depends on."""
+    """Holds the host's properties that affect the specification."""
 
     architecture: str  # "amd64" or "arm64"
     cgroup: CgroupHost
@@ -37,15 +37,15 @@ class HostFacts:
     capabilities: tuple[str, ...] = capabilities.ALL  # that the kernel lets the daemon give
     seccomp: bool = True
     apparmor: bool = False
-    apparmor_default: str = ""  # name of the profile of containers that are confined and name none
-    recursive_read_only: bool = False  # of a mount with all that is mounted below it
+    apparmor_default: str = ""  # the profile for confined containers that name none
+    recursive_read_only: bool = False  # whether submounts can be made read-only too
     init_path: Path | None = None
     oom_score_adj_min: int = 0
     ulimits_max: Mapping[str, int] = field(default_factory=dict)  # "nofile" -> the hard limit that it can give
 
 
 def build(request: ContainerRequest, image: ImageConfig, user: ProcessUser, host: HostFacts) -> dict[str, Any]:
-    """The whole specification; raises InvalidRequest where the request cannot be met."""
+    """Returns the complete specification. Raises InvalidRequest if the request cannot be met."""
     spec = request.spec
     hostname = request.hostname or request.id[:12]
     kept = capabilities.effective(["ALL"] if spec.privileged else spec.cap_add, spec.cap_drop, host.capabilities)
@@ -94,13 +94,13 @@ def _mounts(request: ContainerRequest, host: HostFacts, init: Path | None) -> li
     base = oci_mounts.base_mounts(
         host.cgroup.version, spec.shm_size_bytes, privileged=spec.privileged, host_ipc=spec.host_ipc
     )
-    if any(each["destination"] == oci_mounts.SHM for each in own):
-        base = [each for each in base if each["destination"] != oci_mounts.SHM]
+    if any(mount["destination"] == oci_mounts.SHM for mount in own):
+        base = [mount for mount in base if mount["destination"] != oci_mounts.SHM]
     return base + own
 
 
 def _seccomp(spec: objects_pb2.ContainerSpec, host: HostFacts, kept: Iterable[str]) -> dict[str, Any] | None:
-    """The filter of system calls; None: none. Raises InvalidRequest."""
+    """Returns the seccomp filter, or None if unconfined. Raises InvalidRequest."""
     if spec.seccomp_profile == UNCONFINED or (spec.privileged and not spec.seccomp_profile):
         return None
     if not spec.seccomp_profile:
@@ -111,8 +111,11 @@ def _seccomp(spec: objects_pb2.ContainerSpec, host: HostFacts, kept: Iterable[st
 
 
 def arguments(spec: objects_pb2.ContainerSpec, image: ImageConfig) -> list[str]:
-    """Entrypoint and command: one given in the spec replaces the image's, and an entrypoint given drops
-    the image's command, which goes with the image's entrypoint. Raises InvalidRequest if both are empty."""
+    """Returns the entrypoint followed by the command.
+
+    The spec overrides the image, and overriding the entrypoint also drops the image's command. Raises InvalidRequest if
+    both are empty.
+    """
     entrypoint = list(spec.entrypoint.values) if spec.HasField("entrypoint") else list(image.entrypoint)
     if entrypoint == [""]:  # Docker's way to clear it
         entrypoint = []
@@ -134,7 +137,7 @@ def environment(
     hostname: str,
     tty: bool,
 ) -> list[str]:
-    """ "NAME=value" lines; later sources win: defaults, image, what the host adds, the service's own."""
+    """Returns "NAME=value" entries from the defaults, the image, `extra` and `own`. Later sources win."""
     merged = {"PATH": DEFAULT_PATH, "HOSTNAME": hostname}
     if tty:
         merged["TERM"] = "xterm"
@@ -148,14 +151,14 @@ def environment(
 
 
 def stop_signal(spec: objects_pb2.ContainerSpec, image: ImageConfig) -> int:
-    """The number of the signal that asks the container to end."""
+    """Returns the number of the signal that asks the container to stop."""
     return signals.number_of(spec.stop_signal or image.stop_signal or "SIGTERM")
 
 
 def resources(
     wanted: objects_pb2.Resources, host: CgroupHost, shares: objects_pb2.KernelShares | None = None
 ) -> dict[str, Any]:
-    """`linux.resources`; raises InvalidRequest on limits that contradict each other or are too small."""
+    """Builds `linux.resources`. Raises InvalidRequest if limits conflict or are too small."""
     shares = shares or objects_pb2.KernelShares()
     result: dict[str, Any] = {"devices": oci_mounts.device_rules()}
     if memory := kernel_shares.memory(wanted, shares, host):
@@ -196,7 +199,7 @@ def _process(
     spec = request.spec
     arguments_ = arguments(spec, image)
     if spec.init:
-        # Where it is not number 1, those whose parents have gone come to it only if it asks for them (tini's -s).
+        # Unless tini is PID 1, it adopts orphans only as a subreaper (-s).
         first = not spec.host_processes and (request.joined is None or "pid" not in request.joined.kinds)
         arguments_ = [oci_mounts.INIT_TARGET, *([] if first else ["-s"]), "--", *arguments_]
     process: dict[str, Any] = {
@@ -220,7 +223,7 @@ def _process(
 
 
 def _apparmor(request: ContainerRequest, host: HostFacts) -> str:
-    """The name of the AppArmor profile; empty: none. Raises InvalidRequest."""
+    """Returns the AppArmor profile's name, or "" for none. Raises InvalidRequest."""
     wanted = request.spec.apparmor_profile
     if wanted and wanted != UNCONFINED and not host.apparmor:
         raise InvalidRequest(f"security_opt apparmor:{wanted}: this host has no AppArmor")
@@ -234,7 +237,7 @@ def user_entry(user: ProcessUser) -> dict[str, Any]:
 
 
 def capability_sets(kept: Iterable[str], uid: int) -> dict[str, list[str]]:
-    """Root has them; another user may only gain them through a program that root owns and marked so."""
+    """Grants root the capabilities. Other users can gain them only through setuid or file capabilities."""
     names = list(kept)
     if uid == 0:
         return {"bounding": names, "effective": names, "permitted": names}
@@ -242,7 +245,7 @@ def capability_sets(kept: Iterable[str], uid: int) -> dict[str, list[str]]:
 
 
 def working_dir(text: str) -> str:
-    """The process's folder; raises InvalidRequest where it is not absolute."""
+    """Returns the working directory, "/" by default. Raises InvalidRequest if it is relative."""
     if not text:
         return "/"
     if not text.startswith("/"):

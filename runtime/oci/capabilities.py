@@ -1,4 +1,4 @@
-"""Which capabilities a container's processes have."""
+"""Computes the capabilities of a container's processes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def _named(*lines: str) -> tuple[str, ...]:
 
 
 ALL = _named(KERNEL_CAPABILITIES)
-# What Docker's users have by default.
+# Docker's default set.
 DEFAULT = _named(
     "CHOWN DAC_OVERRIDE FSETID FOWNER MKNOD NET_RAW SETGID SETUID SETFCAP SETPCAP NET_BIND_SERVICE",
     "SYS_CHROOT KILL AUDIT_WRITE",
@@ -21,7 +21,7 @@ DEFAULT = _named(
 
 
 def effective(add: Iterable[str], drop: Iterable[str], supported: Iterable[str] = ALL) -> tuple[str, ...]:
-    """The capabilities that remain, in the kernel's order; raises InvalidRequest on an unknown name.
+    """Returns the resulting capabilities in the kernel's order. Raises InvalidRequest for an unknown name.
 
     As in Docker: drop ALL starts from none and adds what `add` names; add ALL starts from all and takes
     away what `drop` names; a name in both without ALL is kept. `supported`: those of this kernel.
@@ -42,7 +42,7 @@ def effective(add: Iterable[str], drop: Iterable[str], supported: Iterable[str] 
 
 
 def normalise(name: str) -> str:
-    """net_admin, NET_ADMIN or CAP_NET_ADMIN -> CAP_NET_ADMIN; ALL stays."""
+    """Converts a name such as net_admin to CAP_NET_ADMIN. Keeps ALL."""
     upper = name.strip().upper()
     if upper in ("ALL", "CAP_ALL"):
         return "ALL"
@@ -53,5 +53,5 @@ def normalise(name: str) -> str:
 
 
 def from_mask(mask: int) -> tuple[str, ...]:
-    """The capabilities of a bit mask as in CapBnd of /proc/PID/status."""
+    """Decodes a bit mask, such as CapBnd in /proc/PID/status."""
     return tuple(name for number, name in enumerate(ALL) if mask >> number & 1)

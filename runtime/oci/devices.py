@@ -1,4 +1,4 @@
-"""Devices of the host for a container: which ones its configuration allows, and what the kernel knows them by."""
+"""Checks that a container may use host devices, and looks up their numbers."""
 
 from __future__ import annotations
 
@@ -14,14 +14,16 @@ from runtime.errors import InvalidRequest
 from runtime.model import Device
 
 CONFIGURATION_KEY = "resources.allowed_devices"
-DEVICES_MAX = 256  # of one container
-HOST_DEVICES_MAX = 8192  # of a privileged one
+DEVICES_MAX = 256  # per container
+HOST_DEVICES_MAX = 8192  # per privileged container
 _OWN = {"pts", "shm", "mqueue", "fd", "console", "ptmx", "null", "zero", "full", "random", "urandom", "tty"}
 
 
 def resolve(mappings: Iterable[objects_pb2.DeviceMapping], allowed: Sequence[Path]) -> tuple[Device, ...]:
-    """The devices that are meant; a folder stands for all devices in it. `allowed`: devices and folders that tasks
-    of this host may have. Raises InvalidRequest where one is not allowed or is none. Does I/O."""
+    """Resolves the mappings to devices, expanding folders.
+
+    Blocks. Raises InvalidRequest if a source is not a device or is outside the `allowed` devices and folders.
+    """
     found: dict[str, Device] = {}
     for mapping in mappings:
         permissions = mapping.permissions or "rwm"
@@ -42,7 +44,7 @@ def resolve(mappings: Iterable[objects_pb2.DeviceMapping], allowed: Sequence[Pat
 
 
 def of_host() -> tuple[Device, ...]:
-    """All of /dev, for a privileged container, less what each container has of its own. Does I/O."""
+    """Returns the devices in /dev for a privileged container, except those that every container has. Blocks."""
     found = []
     for folder, folders, names in os.walk("/dev"):
         if folder == "/dev":
@@ -68,7 +70,7 @@ def _check_allowed(source: str, resolved: Path, allowed: Sequence[Path]) -> None
 
 
 def _nodes(mapping: objects_pb2.DeviceMapping, resolved: Path) -> list[tuple[Path, str]]:
-    """(path on the host, path in the container) of the device, or of everything below the folder."""
+    """Returns (host path, container path) for the device, or for each file under a folder."""
     if not resolved.is_dir():
         return [(resolved, mapping.target)]
     target = mapping.target.rstrip("/")
@@ -79,7 +81,7 @@ def _nodes(mapping: objects_pb2.DeviceMapping, resolved: Path) -> list[tuple[Pat
 
 
 def _device(path: Path, target: str, permissions: str) -> Device | None:
-    """None where it is no device."""
+    """Describes the device at `path`, or returns None if there is none."""
     try:
         info = path.stat(follow_symlinks=False)
     except OSError:

@@ -1,22 +1,22 @@
-"""Numbers of users and groups inside and outside of a user namespace (user_namespaces(7))."""
+"""Translates user and group IDs between a user namespace and the host (user_namespaces(7))."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
 
-NOBODY = 65_534  # what the kernel says of those that are not mapped
+NOBODY = 65_534  # the ID that the kernel reports for unmapped owners
 
 
 @dataclass(frozen=True)
 class IdMap:
-    """Rows of (first inside, first outside, count)."""
+    """Holds ranges as (first inside, first outside, count)."""
 
     rows: tuple[tuple[int, int, int], ...]
 
     @classmethod
     def of_process(cls, process_id: int, kind: str) -> IdMap:
-        """`kind` is "uid" or "gid". Raises OSError where the process is gone."""
+        """Reads a process's "uid" or "gid" map. Raises OSError if the process is gone."""
         lines = Path(f"/proc/{process_id}/{kind}_map").read_text().splitlines()
         rows = [tuple(int(word) for word in line.split()) for line in lines]
         return cls(tuple((row[0], row[1], row[2]) for row in rows if len(row) == 3))

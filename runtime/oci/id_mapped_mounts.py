@@ -1,4 +1,4 @@
-"""Mounts that show files with other owners: mount_setattr(2) with MOUNT_ATTR_IDMAP."""
+"""Creates ID-mapped mounts, which show files with other owners (mount_setattr(2), MOUNT_ATTR_IDMAP)."""
 
 from __future__ import annotations
 
@@ -22,8 +22,10 @@ class _MountAttributes(ctypes.Structure):
 
 
 def mount_mapped(source: Path, target: Path, user_namespace: int) -> None:
-    """Mounts `source` and what is mounted below it once more at `target`, which is there: an owner's number n becomes
-    what n within the user namespace (a descriptor) is outside. Raises OSError, where a file system cannot do that, too.
+    """Bind-mounts `source` recursively on the existing `target`, with its owners mapped.
+
+    Owner n appears as the host ID of n in `user_namespace`, a descriptor. Raises OSError, also if the file system does
+    not support this.
     """
     tree = trees.clone(source, recursive=True)
     try:
@@ -34,7 +36,7 @@ def mount_mapped(source: Path, target: Path, user_namespace: int) -> None:
 
 
 def probe(folder: Path, user_namespace: int) -> None:
-    """Raises OSError if the file system of `folder` cannot be mounted that way. Writes and mounts nothing."""
+    """Raises OSError if the folder's file system lacks ID-mapped mounts. Writes and mounts nothing."""
     tree = trees.clone(folder, recursive=False)
     try:
         _map(tree, folder, user_namespace)

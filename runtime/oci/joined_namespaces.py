@@ -1,8 +1,7 @@
-"""Has a container share namespaces of a process that runs: in a specification, and with what holds them meanwhile.
+"""Lets a container join the namespaces of a running one.
 
-A namespace is named by a descriptor that is open, not by the number of a process, which is another's once that has
-ended. What a container has in /dev/shm goes with its IPC: that is mounted once more, and taken from within the
-container's own mount namespace, since nobody else may (mount_namespaces(7)).
+Namespaces are referenced by open descriptors, because PIDs can be reused. Sharing IPC includes /dev/shm, whose mount
+can be cloned only from within the other container's mount namespace (mount_namespaces(7)).
 """
 
 from __future__ import annotations
@@ -37,9 +36,11 @@ _SHM_OPTIONS = ["bind", "private", "rw", "nosuid", "noexec", "nodev"]
 async def held(
     request: ContainerRequest, folder: Path, init_pid: Callable[[str], Awaitable[int]]
 ) -> AsyncIterator[Joined]:
-    """What a container joins, until it has done so. `folder` is that of user_namespaces.Staging, which clears it of
-    what a daemon has left; `init_pid`, of a container by its id, raises NotFound where that does not run. Raises
-    NotFound, CannotStart."""
+    """Holds the namespaces open while the new container joins them.
+
+    `folder` is that of user_namespaces.Staging, which removes leftovers after a crash. Raises CannotStart, or NotFound
+    from `init_pid` if the other container is not running.
+    """
     if request.joined is None:
         yield Joined((), folder)
         return
@@ -56,8 +57,11 @@ async def held(
 async def network_maker(
     container_id: str, init_pid: Callable[[str], Awaitable[int]]
 ) -> AsyncIterator[Callable[[Path], None]]:
-    """What makes a network namespace for a container that joins the user namespace of another one: it belongs to that,
-    or the container would have no say in it. Raises NotFound, CannotStart."""
+    """Yields a function that creates a network namespace owned by the container's user namespace.
+
+    A container that joins the user namespace would otherwise have no privileges over its network. Raises NotFound or
+    CannotStart.
+    """
     joined = Joined((USERS,), None)
     try:
         await joined.hold(container_id, init_pid)
@@ -67,8 +71,7 @@ async def network_maker(
 
 
 class Joined:
-    """Namespaces of the first process of a container, `kinds` of ALL and USERS, held until `release`. `folder` is for
-    its /dev/shm."""
+    """Holds a container's namespaces open until `release`, and mounts its /dev/shm on `folder`."""
 
     def __init__(self, kinds: Sequence[str], folder: Path | None) -> None:
         self._kinds = kinds
@@ -77,11 +80,11 @@ class Joined:
         self._shm = False
 
     async def hold(self, container_id: str, init_pid: Callable[[str], Awaitable[int]]) -> None:
-        """Raises NotFound where the container does not run, CannotStart."""
+        """Opens the namespaces. Raises CannotStart, or NotFound if the container is not running."""
         process_id = await init_pid(container_id)
         try:
             await trio.to_thread.run_sync(self._open, process_id)
-            if await init_pid(container_id) != process_id:  # the number was its own all the time, if it is now
+            if await init_pid(container_id) != process_id:  # guards against PID reuse
                 raise CannotStart("the container whose namespaces it is to share has ended")
             if IPC in self._kinds:
                 await trio.to_thread.run_sync(self._take_shm)
@@ -89,23 +92,22 @@ class Joined:
             raise CannotStart(f"namespaces of container {container_id} cannot be shared: {error}") from error
 
     def applied(self, oci: dict[str, Any]) -> dict[str, Any]:
-        """The specification, made for namespaces of its own, with these in it. Where the network is shared, settings of
-        the kernel stay the other container's."""
+        """Puts the shared namespaces into `oci`. With a shared network, the other container's sysctls apply."""
         if not self._kinds:
             return oci
         linux = oci["linux"]
-        others = [each for each in linux["namespaces"] if each["type"] not in self._kinds]
+        others = [namespace for namespace in linux["namespaces"] if namespace["type"] not in self._kinds]
         shared = [{"type": kind, "path": self.path(kind)} for kind in self._kinds]
         linux["namespaces"] = [*others, *shared]
         if NETWORK in self._kinds:
             linux["sysctl"] = {}
         if self._shm:
             mount = {"destination": SHM, "type": "bind", "source": str(self._folder), "options": list(_SHM_OPTIONS)}
-            oci["mounts"] = [mount if each["destination"] == SHM else each for each in oci["mounts"]]
+            oci["mounts"] = [mount if entry["destination"] == SHM else entry for entry in oci["mounts"]]
         return oci
 
     def checked(self, request: ContainerRequest) -> ContainerRequest:
-        """The request, with what else is to be compared once the container is made (mount_checks.py)."""
+        """Adds the shared /dev/shm to the request, so that mount_checks.py verifies it too."""
         if not self._shm or self._folder is None:
             return request
         info = self._folder.stat()
@@ -113,11 +115,11 @@ class Joined:
         return dataclasses.replace(request, mounts=(*request.mounts, shm))
 
     def path(self, kind: str) -> str:
-        """Of a namespace, for any process of the host."""
+        """Returns a path by which other host processes can open the namespace."""
         return path_for_runtime(self._descriptors[kind])
 
     def release(self) -> None:
-        """Blocking; safe to repeat. Who has joined keeps what it has joined."""
+        """Releases the namespaces without affecting containers that joined them. Blocks, and is idempotent."""
         while self._descriptors:
             os.close(self._descriptors.popitem()[1])
         try:
@@ -147,8 +149,7 @@ class Joined:
 
 
 def _tree_within(mount_namespace: int, path: str) -> int:
-    """What is mounted at a path of that mount namespace, once more, as a descriptor; that of the namespace is closed.
-    By a thread that does nothing else and ends."""
+    """Clones a mount from another namespace in a throwaway thread, and closes `mount_namespace`."""
     found: list[int] = []
     errors: list[OSError] = []
 

@@ -1,4 +1,4 @@
-"""How the kernel treats a container beside others, as `linux.resources` has it: cores, CPU time, memory. Pure.
+"""Builds the CPU and memory settings of `linux.resources`. Does no I/O.
 
 Format: https://github.com/opencontainers/runtime-spec/blob/v1.0.2/config-linux.md#control-groups
 """
@@ -22,7 +22,7 @@ MEMORY_BYTES_MIN = 6 * 1024 * 1024  # runc itself does not start in less
 
 
 def cpu(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, int | str]:
-    """`cpu`; raises InvalidRequest where the host lacks the cores."""
+    """Builds the `cpu` section. Raises InvalidRequest if the host lacks the cores."""
     found: dict[str, int | str] = {}
     if wanted.cpu_limit_millis > 0:
         period_us = shares.cpu_period_us or CPU_PERIOD_US
@@ -41,8 +41,11 @@ def cpu(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: C
 
 
 def unified(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, str]:
-    """`unified`: files of cgroup v2. The weight is set here because crun and runc before 1.3.2 turn the default of
-    1,024 shares into a weight of 39, while a container without shares has 100."""
+    """Builds the `unified` section, which sets cgroup v2 files directly.
+
+    The weight is set here because crun and runc before 1.3.2 turn the default of 1,024 shares into a weight of 39,
+    while a container without shares has 100.
+    """
     count = _cpu_shares(wanted, shares)
     if host.version != "v2" or count == SHARES_DEFAULT:
         return {}
@@ -50,14 +53,17 @@ def unified(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, hos
 
 
 def _cpu_shares(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares) -> int:
-    """A reservation adds to the default. So it never gets a task less CPU than no reservation, tasks without one do
-    not starve, and `cpu_shares` stays relative to 1,024 as in Docker."""
+    """Returns `cpu_shares` if set, or else the default plus the reservation.
+
+    Adding them means that a reservation never gives less CPU, tasks without one do not starve, and `cpu_shares` stays
+    relative to 1,024 as in Docker.
+    """
     reserved = max(wanted.cpu_reserved_millis, 0) * SHARES_PER_CORE // 1000
     return min(max(shares.cpu_shares or SHARES_DEFAULT + reserved, CPU_SHARES_MIN), CPU_SHARES_MAX)
 
 
 def memory(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, int]:
-    """`memory`; raises InvalidRequest on limits that contradict each other or are too small."""
+    """Builds the `memory` section. Raises InvalidRequest if limits conflict or are too small."""
     limit, reserved = wanted.memory_limit_bytes, wanted.memory_reserved_bytes
     if 0 < limit < MEMORY_BYTES_MIN:
         raise InvalidRequest(f"memory limit of {limit} bytes: at least {MEMORY_BYTES_MIN} are needed to start")
@@ -67,7 +73,7 @@ def memory(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host
     if limit > 0:
         found["limit"] = limit
         if host.swap_accounting:
-            # Memory and swap together. Where nothing is said a limit is a limit, nothing swaps.
+            # This limits memory plus swap, so by default the container cannot swap.
             found["swap"] = -1 if shares.swap_bytes < 0 else limit + shares.swap_bytes
     if reserved > 0:
         found["reservation"] = reserved

@@ -1,7 +1,7 @@
-"""Whether a container that is made, and does not run yet, got the very files that were checked.
+"""Verifies that a new container's bind mounts are the files that were checked.
 
-runc mounts by path. Who may write to a folder above that path can exchange it for a link between the check and the
-mount, so the result is compared before the user's program starts.
+runc mounts by path, and anybody who can write to a parent folder could swap in a symlink between the check and the
+mount. The result is therefore compared before the user's program starts.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _OCTAL = re.compile(rb"\\([0-7]{3})")
 
 
 def verify(process_id: int, mounts: Iterable[BindMount | TmpfsMount]) -> None:
-    """Raises CannotStart where a mount of the process is not what its `identity` says; blocking, but short."""
+    """Raises CannotStart if a mount does not match its `identity`. Blocks briefly."""
     wanted = [mount for mount in mounts if isinstance(mount, BindMount) and mount.identity is not None]
     if not wanted:
         return
@@ -48,13 +48,14 @@ def _identity_in(root: int, path: str) -> tuple[int, int] | None:
 
 
 def _is_covered(process_id: int, mount: BindMount, wanted: Sequence[BindMount]) -> bool:
-    """Whether the right file was mounted, and a later mount hides it, as with /run/x and /var/run/x in many images."""
+    """Returns whether the right file is mounted but hidden by a later mount, as with /run/x and /var/run/x."""
     try:
         file = os.open(mount.source, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
     except OSError:
         return False
     try:
-        info, path = os.fstat(file), Path(f"/proc/self/fd/{file}").readlink()
+        info = os.fstat(file)
+        path = Path(f"/proc/self/fd/{file}").readlink()
         details = Path(f"/proc/self/fdinfo/{file}").read_text().split()
     finally:
         os.close(file)
@@ -62,12 +63,12 @@ def _is_covered(process_id: int, mount: BindMount, wanted: Sequence[BindMount]) 
         return False
     device, top, mount_point = _mounts("self")[details[details.index("mnt_id:") + 1]]
     source = device, top / path.relative_to(mount_point)
-    count = sum(each[:2] == source for each in _mounts(str(process_id)).values())
-    return count >= sum(each.identity == mount.identity for each in wanted)
+    count = sum(entry[:2] == source for entry in _mounts(str(process_id)).values())
+    return count >= sum(other.identity == mount.identity for other in wanted)
 
 
 def _mounts(process: str) -> dict[str, tuple[str, Path, Path]]:
-    """By id: the device, the mounted path within its file system, and the mount point (proc_pid_mountinfo(5))."""
+    """Maps mount ids to the device, path within the file system and mount point (proc_pid_mountinfo(5))."""
 
     def path(field: bytes) -> Path:
         return Path(os.fsdecode(_OCTAL.sub(lambda match: bytes([int(match[1], 8)]), field)))

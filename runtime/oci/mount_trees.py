@@ -1,4 +1,4 @@
-"""What is mounted, taken as a descriptor and attached elsewhere: open_tree(2), move_mount(2), setns(2)."""
+"""Clones and attaches mounts through descriptors (open_tree(2), move_mount(2), setns(2))."""
 
 from __future__ import annotations
 
@@ -19,8 +19,10 @@ libc.syscall.restype = ctypes.c_long
 
 
 def clone(source: Path, *, recursive: bool) -> int:
-    """What is mounted at `source`, once more and nowhere as yet; `recursive`: with what is mounted below it. The
-    descriptor is the caller's to close, with which it is gone unless it was attached. Raises OSError."""
+    """Returns a descriptor for a detached copy of the mount at `source`, with submounts if `recursive`.
+
+    The caller must close it, which discards the copy unless it was attached. Raises OSError.
+    """
     flags = _OPEN_TREE_CLONE | _OPEN_TREE_CLOEXEC | (AT_RECURSIVE if recursive else 0)
     result = libc.syscall(
         ctypes.c_long(_SYS_OPEN_TREE), ctypes.c_int(AT_FDCWD), os.fsencode(source), ctypes.c_uint(flags)
@@ -29,7 +31,7 @@ def clone(source: Path, *, recursive: bool) -> int:
 
 
 def attach(tree: int, target: Path) -> None:
-    """Mounts what `clone` gave at `target`, which is there. Raises OSError."""
+    """Mounts a tree from `clone` on the existing `target`. Raises OSError."""
     checked(
         libc.syscall(
             ctypes.c_long(_SYS_MOVE_MOUNT),
@@ -44,23 +46,23 @@ def attach(tree: int, target: Path) -> None:
 
 
 def enter_mount_namespace(descriptor: int) -> None:
-    """The calling thread, which must be used for nothing else after that. Raises OSError."""
+    """Moves the calling thread into the namespace. The thread must not be reused. Raises OSError."""
     checked(libc.unshare(ctypes.c_int(_CLONE_FS)), Path("/"))
     checked(libc.setns(ctypes.c_int(descriptor), ctypes.c_int(_CLONE_NEWNS)), Path("/proc/PID/ns/mnt"))
 
 
 def bind(source: Path, target: Path) -> None:
-    """Raises OSError."""
+    """Bind-mounts `source` on `target`. Raises OSError."""
     checked(libc.mount(os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(_MS_BIND), None), target)
 
 
 def unmount(target: Path) -> None:
-    """Who has mounted it elsewhere keeps it. Raises OSError."""
+    """Detaches a mount, leaving copies elsewhere intact. Raises OSError."""
     checked(libc.umount2(os.fsencode(target), ctypes.c_int(_MNT_DETACH)), target)
 
 
 def checked(result: int, path: Path) -> int:
-    """The result of a call, or OSError with the number that the kernel left."""
+    """Returns a system call's result, or raises OSError from errno."""
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number), str(path))

@@ -1,4 +1,4 @@
-"""The mounts, devices and hidden paths of a container's OCI runtime specification. Pure."""
+"""Builds the mounts, device rules and masked paths of an OCI specification. Does no I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SHM_SIZE_BYTES = 64 * 1024 * 1024
 TMPFS_MODE = 0o1777
 INIT_TARGET = "/sbin/docker-init"
 
-# What tells of the host or reaches it from inside /proc and /sys.
+# Paths in /proc and /sys that expose or affect the host.
 MASKED_PATHS = [
     "/proc/acpi",
     "/proc/asound",
@@ -32,8 +32,8 @@ MASKED_PATHS = [
 ]
 READ_ONLY_PATHS = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"]
 
-# (type, major, minor): null, zero, full, random, urandom, tty, console, ptmx, any pty; see devices.txt of
-# the kernel's documentation. The container may also make (but not open) any device file.
+# (major, minor) of null, zero, full, random, urandom, tty, console, ptmx and any pty; see the kernel's devices.txt. The
+# container may also create, but not open, any device file.
 _DEVICES: tuple[tuple[int, int | None], ...] = (
     (1, 3),
     (1, 5),
@@ -51,7 +51,7 @@ ALL_DEVICES: list[dict[str, Any]] = [{"allow": True, "access": "rwm"}]  # of a p
 
 
 def device_rules() -> list[dict[str, Any]]:
-    """`linux.resources.devices`: nothing but the harmless ones."""
+    """Returns the default `linux.resources.devices`, which allows only harmless devices."""
     rules: list[dict[str, Any]] = [{"allow": False, "access": "rwm"}]
     rules += [{"allow": True, "type": kind, "access": "m"} for kind in ("c", "b")]
     for major, minor in _DEVICES:
@@ -65,12 +65,14 @@ def device_rules() -> list[dict[str, Any]]:
 def base_mounts(
     cgroup_version: str, shm_size_bytes: int = 0, *, privileged: bool = False, host_ipc: bool = False
 ) -> list[dict[str, Any]]:
-    """The kernel's file systems that every container has; `shm_size_bytes` of /dev/shm, 0: the usual. A privileged one
-    may write to /sys and to its control groups."""
-    hard = ["nosuid", "noexec", "nodev"]
-    kernel = "rw" if privileged else "ro"
+    """Returns the kernel file systems that every container has.
+
+    A `shm_size_bytes` of 0 gives /dev/shm its default size. A privileged container may write to /sys and its cgroups.
+    """
+    restricted = ["nosuid", "noexec", "nodev"]
+    access = "rw" if privileged else "ro"
     return [
-        _mount("/proc", "proc", "proc", hard),
+        _mount("/proc", "proc", "proc", restricted),
         _mount("/dev", "tmpfs", "tmpfs", ["nosuid", "strictatime", "mode=755", "size=65536k"]),
         _mount(
             "/dev/pts",
@@ -78,12 +80,12 @@ def base_mounts(
             "devpts",
             ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
         ),
-        _mount("/sys", "sysfs", "sysfs", [*hard, kernel]),
-        _mount("/sys/fs/cgroup", "cgroup", "cgroup", [*hard, kernel, *_cgroup_options(cgroup_version)]),
-        _mount("/dev/mqueue", "mqueue", "mqueue", hard),
-        _mount(SHM, "bind", SHM, ["rbind", "rprivate", *hard])
+        _mount("/sys", "sysfs", "sysfs", [*restricted, access]),
+        _mount("/sys/fs/cgroup", "cgroup", "cgroup", [*restricted, access, *_cgroup_options(cgroup_version)]),
+        _mount("/dev/mqueue", "mqueue", "mqueue", restricted),
+        _mount(SHM, "bind", SHM, ["rbind", "rprivate", *restricted])
         if host_ipc
-        else _mount(SHM, "tmpfs", "shm", [*hard, "mode=1777", f"size={shm_size_bytes or SHM_SIZE_BYTES}"]),
+        else _mount(SHM, "tmpfs", "shm", [*restricted, "mode=1777", f"size={shm_size_bytes or SHM_SIZE_BYTES}"]),
     ]
 
 
@@ -93,10 +95,10 @@ def task_mounts(
     init: Path | None,
     recursive_read_only: bool = False,
 ) -> list[dict[str, Any]]:
-    """Those of the request: outer paths before inner ones, then single files, then the init program.
-    `recursive_read_only`: the kernel can make what is mounted below a read-only folder so too.
+    """Returns the requested mounts with parents first, then single files, then the init program.
 
-    Raises InvalidRequest on a target that is not absolute, is the root, or is named twice.
+    `recursive_read_only` says whether the kernel can make submounts read-only. Raises InvalidRequest if a target is
+    relative, is the root or appears twice.
     """
     seen: set[str] = set()
     entries = []
@@ -123,7 +125,7 @@ def task_mounts(
 
 
 def clean_target(target: str) -> str:
-    """An absolute path without . and .. parts; raises InvalidRequest where it is none, or the root."""
+    """Normalises a mount target. Raises InvalidRequest if it is relative or the root."""
     cleaned = posixpath.normpath("/" + target.lstrip("/"))
     if not target.startswith("/") or cleaned == "/":
         raise InvalidRequest(f"mount target {target!r}: it must be an absolute path below /")
@@ -135,8 +137,7 @@ def _cgroup_options(version: str) -> list[str]:
 
 
 def root_propagation(mounts: tuple[BindMount | TmpfsMount, ...]) -> str:
-    """`linux.rootfsPropagation`: what lets the mounts of the host arrive, or those of the container leave; empty: the
-    usual."""
+    """Returns the `linux.rootfsPropagation` that shared or slave mounts need, or "" for the default."""
     found = {mount.propagation.removeprefix("r") for mount in mounts if isinstance(mount, BindMount)}
     return next((f"r{kind}" for kind in ("shared", "slave") if kind in found), "")
 

@@ -1,4 +1,4 @@
-"""The OCI specification of a further process in a container, from the one of its first. Pure."""
+"""Derives an exec process's OCI specification from the container's main process. Does no I/O."""
 
 from __future__ import annotations
 
@@ -20,8 +20,10 @@ def for_exec(
     *,
     keeps_home: bool = False,
 ) -> dict[str, Any]:
-    """Same capabilities, environment, user and folder as the container's, less what is given. `keeps_home`: the
-    image or the service has set HOME, which then holds for every user."""
+    """Copies the main process's settings and applies the given overrides.
+
+    `keeps_home` means that the image or service has set HOME, which then applies to every user.
+    """
     if not command:
         raise InvalidRequest("no command was given")
     process = dict(first)  # its values are replaced, never changed

@@ -1,4 +1,4 @@
-"""The default system call filter: an allow-list; all else fails with EPERM.
+"""Builds the default seccomp filter, an allow-list under which other system calls fail with EPERM.
 
 `seccomp_syscalls.json` names the calls. "always": those that act on nothing but what the process already
 has, taken from the kernel's unistd.h (x86, ARM) less those that reach the whole kernel: keyrings, kexec,
@@ -32,7 +32,7 @@ ARCHITECTURES = {
 
 
 def default_profile(architecture: str, capabilities: Collection[str]) -> dict[str, Any]:
-    """`linux.seccomp` of the OCI runtime specification for a process with these capabilities."""
+    """Builds `linux.seccomp` for a process with these capabilities."""
     return _profile(architecture, frozenset(capabilities))
 
 

@@ -1,7 +1,7 @@
-"""A seccomp profile as Docker writes it, for the container and host at hand. Pure.
+"""Converts a Docker seccomp profile for a given container and host.
 
-Docker's form (https://docs.docker.com/engine/security/seccomp/) is the OCI runtime specification's with conditions:
-rules that are there only with capabilities, architectures or kernels.
+Docker's format (https://docs.docker.com/engine/security/seccomp/) extends OCI's with rules that apply only to certain
+capabilities, architectures or kernel versions.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ _RULE_KEYS = ("action", "errnoRet", "args")
 
 
 def from_docker(text: str, architecture: str, capabilities: frozenset[str], kernel: str = "") -> dict[str, Any]:
-    """`linux.seccomp`. `architecture`: "amd64" or "arm64"; `kernel`: its release, empty: this host's. Raises
-    InvalidRequest."""
+    """Builds `linux.seccomp` for "amd64" or "arm64".
+
+    `kernel` is a release, by default this host's. Raises InvalidRequest.
+    """
     if problem := seccomp_problem(text):
         raise InvalidRequest(f"security_opt seccomp: {problem}")
     profile = json.loads(text)
@@ -64,6 +66,6 @@ def _rule(rule: dict[str, Any]) -> dict[str, Any]:
 
 
 def _version(text: str) -> tuple[int, ...]:
-    """ "6.1.0-18-amd64" -> (6, 1)"""
+    """Parses "6.1.0-18-amd64" as (6, 1)."""
     parts = text.split("-")[0].split(".")[:2]
     return tuple(int(part) if part.isdigit() else 0 for part in parts)

@@ -1,6 +1,6 @@
-"""Single settings of a container as the OCI runtime specification has them: limits, kernel settings, devices. Pure.
+"""Converts a container's ulimits, sysctls and devices to OCI format. Does no I/O.
 
-What they may say is in proto/rules/container_rules.py; it is checked here again, whoever wrote the spec.
+The rules of proto/rules/container_rules.py are checked again here, whoever wrote the spec.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_rang
 
 
 def sysctls(spec: objects_pb2.ContainerSpec) -> dict[str, str]:
-    """`linux.sysctl`; raises InvalidRequest on one that is the whole host's."""
+    """Builds `linux.sysctl`. Raises InvalidRequest for a setting that affects the whole host."""
     for name in spec.sysctls:
         if problem := sysctl_problem(name):
             raise InvalidRequest(f"sysctl {name}: {problem}")
-    # runc, too, says the domain by this setting of the UTS namespace: its specification has no other word for it.
+    # This version of the OCI specification has no field for the domain name, so use the UTS namespace's sysctl.
     domain = {"kernel.domainname": spec.domainname} if spec.domainname else {}
     return {**({} if spec.host_network else SYSCTLS), **spec.sysctls, **domain}
 
 
 def limits(spec: objects_pb2.ContainerSpec, most: Mapping[str, int] | None = None) -> list[dict[str, Any]]:
-    """`process.rlimits`, at most what the host can give; raises InvalidRequest.
+    """Builds `process.rlimits`, capped at the host's limits. Raises InvalidRequest.
 
     The limit of open files is always set. Otherwise a container inherits containerd's, which is a billion on Debian 13,
     and programs that size tables by it or close every descriptor take gigabytes or hang.
@@ -49,7 +49,7 @@ def limits(spec: objects_pb2.ContainerSpec, most: Mapping[str, int] | None = Non
 
 
 def own_annotations(spec: objects_pb2.ContainerSpec) -> dict[str, str]:
-    """Raises InvalidRequest on names that the container runtime reads."""
+    """Returns the spec's annotations. Raises InvalidRequest for names that the container runtime interprets."""
     for name in spec.annotations:
         if problem := annotation_problem(name):
             raise InvalidRequest(f"annotation {name}: {problem}")
@@ -57,9 +57,9 @@ def own_annotations(spec: objects_pb2.ContainerSpec) -> dict[str, str]:
 
 
 def oom_score(spec: objects_pb2.ContainerSpec, least: int) -> int:
-    """`process.oomScoreAdj`, at least what the host can give; raises InvalidRequest.
+    """Returns `process.oomScoreAdj`, no lower than the host allows. Raises InvalidRequest.
 
-    Always said: a container without one inherits containerd's, which Debian starts with -999, and then the kernel ends
+    It is always set. Otherwise the container inherits containerd's, which is -999 on Debian, and the OOM killer takes
     everything else on the host first.
     """
     if not 0 <= spec.oom_score_adj <= OOM_SCORE_ADJ_MAX:
@@ -68,7 +68,7 @@ def oom_score(spec: objects_pb2.ContainerSpec, least: int) -> int:
 
 
 def device_nodes(devices: tuple[Device, ...]) -> list[dict[str, Any]]:
-    """`linux.devices`."""
+    """Builds `linux.devices`."""
     return [
         {
             "path": device.target,
@@ -84,7 +84,7 @@ def device_nodes(devices: tuple[Device, ...]) -> list[dict[str, Any]]:
 
 
 def device_rules(devices: tuple[Device, ...]) -> list[dict[str, Any]]:
-    """What `linux.resources.devices` has beside the rules of every container."""
+    """Returns the additional `linux.resources.devices` rules that allow these devices."""
     return [
         {
             "allow": True,

@@ -1,8 +1,7 @@
-"""Containers in a user namespace of their own (user_namespaces(7)): their root is nobody on the host.
+"""Runs containers in user namespaces, so that their root is unprivileged on the host (user_namespaces(7)).
 
-Images and volumes stay as they are, owned as without it: the container sees them through mounts that shift their
-owners (id_mapped_mounts.py), made for the moment in which runc takes them over. All containers of a host have the
-same range of numbers.
+Images and volumes keep their owners on disk. The container sees them through ID-mapped mounts (id_mapped_mounts.py),
+which are staged until runc takes them over. All containers on a host share one ID range.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ from runtime.oci import mount_trees as trees
 log = logging.getLogger(__name__)
 
 IDS = 65_536  # users and groups of a container
-_FOLDERS, _FILES, _FILE = "m", "f", "file"  # what a stage is made of: mounted on, and what holds one to mount on
+_FOLDERS, _FILES, _FILE = "m", "f", "file"  # prefixes for staged folders and files, and a file's mount point
 _OCTAL = re.compile(r"\\([0-7]{3})")  # how mountinfo writes spaces: proc_pid_mountinfo(5)
 _PINGS = "net.ipv4.ping_group_range"
 _MAKING_S_MAX = 10.0
@@ -42,7 +41,7 @@ T = TypeVar("T")
 
 
 class UserNamespace:
-    """What 0 to 65,535 within are outside: `first` and the numbers after it. Made when it is first needed."""
+    """Maps IDs 0 to 65,535 to host IDs starting at `first`. The namespace is created on first use."""
 
     def __init__(self, first: int) -> None:
         self.first = first
@@ -50,7 +49,7 @@ class UserNamespace:
         self._making = threading.Lock()
 
     def descriptor(self) -> int:
-        """Of /proc/PID/ns/user; blocking. Raises OSError, subprocess.SubprocessError."""
+        """Returns the namespace's descriptor. Blocks, and raises OSError or subprocess.SubprocessError."""
         with self._making:
             if self._descriptor is None:
                 self._descriptor = _made(self.first)
@@ -58,8 +57,7 @@ class UserNamespace:
 
 
 def check(first: int, folder: Path) -> str:
-    """Why containers cannot have user namespaces here, with images and volumes on the file system of `folder`; empty:
-    they can. Blocking."""
+    """Returns why user namespaces cannot be used with the file system of `folder`, or "" if they can. Blocks."""
     if first < IDS:
         return f"containerd.user_ids_first is {first}; below {IDS} are users of the host"
     release = os.uname().release.split("-")[0].split(".")
@@ -73,14 +71,14 @@ def check(first: int, folder: Path) -> str:
 
 
 class Staging:
-    """For all containers of a host; `first` 0: none of them can have a user namespace."""
+    """Prepares user namespaces for a host's containers. A `first` of 0 disables them."""
 
     def __init__(self, first: int, folder: Path) -> None:
         self._namespace = UserNamespace(first)
         self._folder = folder
 
     def clear(self) -> None:
-        """What a daemon left that ended meanwhile; blocking."""
+        """Removes the staged mounts that an earlier daemon left. Blocks."""
         for stage in self._folder.iterdir() if self._folder.is_dir() else ():
             try:
                 _remove(stage)
@@ -88,8 +86,10 @@ class Staging:
                 log.warning("%s is left: %s", stage, error)
 
     def make_network(self, path: Path) -> None:
-        """A network namespace mounted on `path`, with the user namespace that it belongs to and keeps alive, for one
-        container. Blocking. Raises OSError."""
+        """Creates a container's network namespace and mounts it on `path`.
+
+        It is owned by a new user namespace, which it keeps alive. Blocks, and raises OSError.
+        """
 
         def keep(process: Path) -> None:
             _map(process, self._namespace.first)
@@ -100,14 +100,16 @@ class Staging:
 
     @asynccontextmanager
     async def staged(self, request: ContainerRequest) -> AsyncIterator[tuple[ContainerRequest, Stage | None]]:
-        """The request as runc is to see it, and None where it asks for no user namespace. Raises RuntimeFailure,
-        OSError."""
+        """Yields the request with ID-mapped mounts, and its Stage, or None if it has no user namespace.
+
+        Raises RuntimeFailure or OSError.
+        """
         if not request.spec.isolation.user_namespace:
             yield request, None
             return
         if self._namespace.first < IDS:
-            words = f"containerd.user_ids_first of this host's fairwayd.toml is {self._namespace.first}"
-            raise MissingFeature(f"userns_mode private: {words}; write one from {IDS} on")
+            message = f"containerd.user_ids_first of this host's fairwayd.toml is {self._namespace.first}"
+            raise MissingFeature(f"userns_mode private: {message}; write one from {IDS} on")
         stage = Stage(self._namespace, self._folder / request.id)
         try:
             yield await trio.to_thread.run_sync(stage.prepare, request), stage
@@ -117,7 +119,7 @@ class Staging:
 
 
 class Stage:
-    """What one container is made from, in a folder of its own until it is made."""
+    """Holds one container's ID-mapped mounts in a folder until the container is created."""
 
     def __init__(self, namespace: UserNamespace, folder: Path) -> None:
         self.first = namespace.first
@@ -127,8 +129,11 @@ class Stage:
         self._count = 0
 
     def prepare(self, request: ContainerRequest) -> ContainerRequest:
-        """The request with mounts that are shifted; blocking. Its files, which are made for it alone, get the shifted
-        owner itself: the file systems in memory that they may be on cannot shift. Raises MissingFeature, OSError."""
+        """Returns the request with ID-mapped bind mounts.
+
+        Its private files are chowned instead, since they may be on an in-memory file system that cannot map IDs.
+        Blocks, and raises MissingFeature or OSError.
+        """
         for file in request.files:
             info = file.source.stat()
             if info.st_uid < self._namespace.first:
@@ -140,7 +145,7 @@ class Stage:
         return dataclasses.replace(request, mounts=tuple(mounts))
 
     def root(self, mounts: Sequence[api.Mount]) -> Sequence[api.Mount]:
-        """The container's root file system, its image's layers shifted; blocking. Raises MissingFeature, OSError."""
+        """Returns the root mount with ID-mapped image layers. Blocks, and raises MissingFeature or OSError."""
         if len(mounts) != 1 or mounts[0].type != "overlay":
             raise MissingFeature("userns_mode private needs the snapshotter overlayfs and an image with layers")
         options = []
@@ -157,16 +162,18 @@ class Stage:
         return [api.Mount(type="overlay", source=mounts[0].source, options=options)]
 
     def apply(self, oci: dict[str, Any], network_namespace: Path | None) -> None:
-        """Makes it so in the specification. Its user namespace is the one that its network namespace belongs to, or its
-        root would have no say there, and nobody could enter both. Raises InvalidRequest, OSError."""
+        """Adds the user namespace to the specification.
+
+        It must be the one that owns the network namespace. Otherwise the container's root would have no privileges
+        there, and no process could enter both. Raises InvalidRequest or OSError.
+        """
         linux = oci["linux"]
         users = {"type": "user"}
         if network_namespace is not None:
             self._owner = _owner_of(network_namespace)
             users["path"] = path_for_runtime(self._owner)
-        if all(
-            each["type"] != "user" for each in linux["namespaces"]
-        ):  # else it is another container's (joined_namespaces.py)
+        # An existing entry is another container's namespace (joined_namespaces.py).
+        if all(entry["type"] != "user" for entry in linux["namespaces"]):
             linux["namespaces"].append(users)
         for kind in ("uidMappings", "gidMappings"):
             linux[kind] = [{"containerID": 0, "hostID": self.first, "size": IDS}]
@@ -179,7 +186,7 @@ class Stage:
                 mount["options"] += _locked(mount["source"])
 
     def remove(self) -> None:
-        """Blocking; safe to repeat. Who has mounted something of it keeps it."""
+        """Removes the staged mounts without affecting the container's copies. Blocks, and is idempotent."""
         owner, self._owner = self._owner, None
         if owner is not None:
             os.close(owner)
@@ -212,8 +219,7 @@ class Stage:
 
 
 def make_network_within(user_namespace: str, path: Path) -> None:
-    """A network namespace mounted on `path` that belongs to a user namespace, given by a path. Blocking. Raises
-    OSError."""
+    """Mounts on `path` a new network namespace owned by the given user namespace. Blocks; raises OSError."""
 
     def keep(process: Path) -> None:
         path.touch(mode=0o600, exist_ok=True)
@@ -223,7 +229,7 @@ def make_network_within(user_namespace: str, path: Path) -> None:
 
 
 def _owner_of(namespace: Path) -> int:
-    """The user namespace that a namespace belongs to, as a descriptor (ioctl_ns(2))."""
+    """Returns a descriptor for the user namespace that owns a namespace (ioctl_ns(2))."""
     descriptor = os.open(namespace, os.O_RDONLY | os.O_CLOEXEC)
     try:
         return fcntl.ioctl(descriptor, _NS_GET_USERNS)
@@ -232,25 +238,25 @@ def _owner_of(namespace: Path) -> int:
 
 
 def _locked(source: str) -> list[str]:
-    """What a mount forbids, which must be asked for again: a user namespace may not allow it (mount_namespaces(7))."""
+    """Returns the mount's restrictions, which a user namespace cannot lift and must repeat (mount_namespaces(7))."""
     flags = os.statvfs(source).f_flag
     forbidden = {os.ST_NOSUID: "nosuid", os.ST_NODEV: "nodev", os.ST_NOEXEC: "noexec", os.ST_RDONLY: "ro"}
     return [word for flag, word in forbidden.items() if flags & flag]
 
 
 def _remove(folder: Path) -> None:
-    """Only what is empty is removed: what is mounted still, if anything is, is somebody's data."""
+    """Unmounts and removes a stage. Never deletes recursively, since anything still mounted is user data."""
     if not folder.is_dir():
         return
     prefix = f"{folder}/"
     for line in reversed(Path("/proc/self/mountinfo").read_text().splitlines()):
-        place = _OCTAL.sub(lambda found: chr(int(found[1], 8)), line.split()[4])
-        if place.startswith(prefix):
-            trees.unmount(Path(place))
-    for place_of_one in folder.iterdir():
-        if place_of_one.name.startswith(_FILES):
-            (place_of_one / _FILE).unlink(missing_ok=True)
-        place_of_one.rmdir()
+        mount_point = _OCTAL.sub(lambda found: chr(int(found[1], 8)), line.split()[4])
+        if mount_point.startswith(prefix):
+            trees.unmount(Path(mount_point))
+    for entry in folder.iterdir():
+        if entry.name.startswith(_FILES):
+            (entry / _FILE).unlink(missing_ok=True)
+        entry.rmdir()
     folder.rmdir()
 
 
@@ -263,8 +269,11 @@ def _made(first: int) -> int:
 
 
 def path_for_runtime(descriptor: int) -> str:
-    """Of a namespace that this process holds open. Without the dot, newer versions of runc take a user namespace at
-    /proc/PID/... for that of process PID, and refuse its id mappings."""
+    """Returns a path to a namespace that this process holds open.
+
+    Without the dot, newer versions of runc mistake /proc/PID/... for the user namespace of process PID, and reject its
+    ID mappings.
+    """
     return f"/proc/./{os.getpid()}/fd/{descriptor}"
 
 
@@ -274,13 +283,17 @@ def _map(process: Path, first: int) -> None:
 
 
 def _in_child(command: Sequence[str], kind: str, keep: Callable[[Path], T]) -> T:
-    """Of a program that has entered a namespace of its own: entering a user namespace is not for a process of several
-    threads. `command` ends with its input. Raises OSError."""
+    """Runs `command`, and calls `keep` with its /proc folder once it has a new namespace.
+
+    A child is needed because a multithreaded process cannot enter a user namespace. The command must exit when its
+    input closes. Raises OSError.
+    """
     own = Path("/proc/self/ns", kind).stat().st_ino
     child = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
     assert child.stdin is not None
     try:
-        process, deadline = Path(f"/proc/{child.pid}"), time.monotonic() + _MAKING_S_MAX
+        process = Path(f"/proc/{child.pid}")
+        deadline = time.monotonic() + _MAKING_S_MAX
         while (process / "ns" / kind).stat().st_ino == own:
             if child.poll() is not None or time.monotonic() > deadline:
                 raise OSError(f"{' '.join(command)} makes no {kind} namespace; the log of fairwayd has its words")

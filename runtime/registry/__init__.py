@@ -1,1 +1,1 @@
-"""A client of the OCI distribution API: images from registries and mirrors into this host's image store."""
+"""Pulls images from registries and mirrors through the OCI distribution API."""

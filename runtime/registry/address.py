@@ -1,4 +1,4 @@
-"""Where an image is to be had: names of images as registries, repositories and references. Pure."""
+"""Splits image names into registry, repository and reference. Does no I/O."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from spec.registries import DOCKER_HUB_HOST
 
 @dataclass(frozen=True)
 class Endpoint:
-    """One registry and how to speak with it. `user` "<token>": the password is an OAuth 2 refresh token."""
+    """Describes how to reach a registry. If `user` is "<token>", the password is an OAuth 2 refresh token."""
 
-    name: str  # host[:port], as images are named after it
+    name: str  # host[:port], as in image names
     plain_http: bool = False
-    authority_pem: str = ""  # of certificates that sign the registry's, beside the system's
+    authority_pem: str = ""  # CA certificates to trust in addition to the system's
     user: str = ""
     password: str = field(default="", repr=False)
     credential_helper: str = ""  # a program that gives user and password
@@ -32,7 +32,7 @@ MayConnect = Callable[[str, int, str], bool]  # host as it is named, port, and a
 
 @dataclass(frozen=True)
 class Source:
-    """A repository in one registry."""
+    """Identifies a repository in a registry."""
 
     endpoint: Endpoint
     repository: str
@@ -44,7 +44,7 @@ class Source:
 
 @dataclass(frozen=True)
 class ImageName:
-    """A name taken apart: docker.io, library/redis, and a tag or a digest."""
+    """Holds the parts of an image name, such as docker.io, library/redis and a tag or digest."""
 
     registry: str
     repository: str
@@ -56,7 +56,7 @@ class ImageName:
 
 
 def parse_name(text: str) -> ImageName:
-    """The parts of any name that Docker takes; raises InvalidRequest."""
+    """Parses any image name that Docker accepts. Raises InvalidRequest."""
     name = normalise_reference(text)
     rest, _, digest = name.partition("@")
     registry, _, path = rest.partition("/")

@@ -1,4 +1,4 @@
-"""Parses the WWW-Authenticate header of a registry's 401 response (RFC 9110, 11.6.1). Pure."""
+"""Parses the WWW-Authenticate header of a registry's 401 response (RFC 9110, 11.6.1)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ HEADER_LENGTH_MAX = 8192
 
 @dataclass(frozen=True)
 class Challenge:
-    """`scheme` and the names of parameters are in lower case."""
+    """Holds one challenge, with its scheme and parameter names in lower case."""
 
     scheme: str
     parameters: dict[str, str] = field(default_factory=dict)

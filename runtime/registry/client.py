@@ -1,4 +1,4 @@
-"""One registry over HTTP: manifests and blobs, with permission, retries and resumed downloads.
+"""Fetches manifests and blobs from a registry, with authentication, retries and resumed downloads.
 
 https://github.com/opencontainers/distribution-spec (pull), and Docker's registry API, which it was made from.
 """
@@ -36,15 +36,15 @@ from spec.registries import registry_name
 log = logging.getLogger(__name__)
 
 CONNECT_TIMEOUT_S = 10.0
-SILENCE_S_MAX = 30.0  # of a connection that should send
+SILENCE_S_MAX = 30.0  # read and write timeout
 CHUNK_BYTES = 256 << 10
 READ_BYTES_MAX = 1 << 20
 REDIRECTS_MAX = 5
 WORDS_LENGTH_MAX = 300
-RESUMES_MAX = 50  # of one blob, each of which brought bytes
+RESUMES_MAX = 50  # download attempts per blob
 CONNECTIONS_MAX = 8
 HOSTS_MAX = 1_000  # that one registry redirects to during one pull
-ASKED_MAX = 2  # for permission, for one request: a token may have run out
+ASKED_MAX = 2  # authentication attempts per request, since a token may have expired
 TAGS_PER_PAGE, TAG_PAGES_MAX, TAGS_BYTES_MAX = 1_000, 1_000, 16 << 20
 _TAG = re.compile(r"\w[\w.-]{0,127}", re.ASCII)
 _chance = random.SystemRandom().random
@@ -55,7 +55,7 @@ httpcore.AsyncHTTP11Connection.READ_NUM_BYTES = READ_BYTES_MAX
 
 @dataclass(frozen=True)
 class Document:
-    """A manifest or an index as the registry sent it."""
+    """Holds a manifest or index as the registry sent it."""
 
     data: bytes
     media_type: str
@@ -66,7 +66,7 @@ class Document:
 
 
 class RegistryClient:
-    """Use `opened`. All methods raise RuntimeFailure in words that name the registry."""
+    """Reads from one registry. Create it with `opened`. Methods raise RuntimeFailure naming the registry."""
 
     def __init__(self, endpoint: Endpoint, http: httpx.AsyncClient, endpoint_of: EndpointOf) -> None:
         self.endpoint = endpoint
@@ -79,8 +79,10 @@ class RegistryClient:
     async def opened(
         cls, endpoint: Endpoint, endpoint_of: EndpointOf = Endpoint, may_connect: MayConnect | None = None
     ) -> AsyncIterator[RegistryClient]:
-        """A client whose connections end with the block. `endpoint_of` has the logins of registries that this one
-        redirects to. Raises InvalidRequest where its CA is none."""
+        """Yields a client and closes its connections afterwards.
+
+        `endpoint_of` supplies the logins for redirect targets. Raises InvalidRequest if the CA certificate is invalid.
+        """
         verify = await trio.to_thread.run_sync(_trust, endpoint)
         async with httpx.AsyncClient(
             verify=verify,
@@ -93,15 +95,17 @@ class RegistryClient:
             yield cls(endpoint, http, endpoint_of)
 
     async def check(self) -> None:
-        """That the registry is there and lets its user in; raises AccessDenied or Unavailable."""
+        """Checks that the registry responds and accepts the login. Raises AccessDenied or Unavailable."""
         if self.endpoint.credential_helper:  # also where the registry asks for no login here
             await login_from(self.endpoint.credential_helper, self.endpoint.name)
         async with self._answer("GET", "/v2/", "", {}, "its API"):
             pass
 
     async def digest_of(self, repository: str, reference: str) -> str:
-        """What a tag stands for now, without reading it (Docker Hub does not count that as a pull); empty where
-        the registry does not say. Raises NotFound."""
+        """Returns a tag's current digest, or "" if the registry does not report it.
+
+        Uses HEAD, which Docker Hub does not count as a pull. Raises NotFound.
+        """
         path = f"/v2/{repository}/manifests/{reference}"
         headers = {"Accept": MANIFEST_ACCEPT}
         async with self._answer("HEAD", path, _scope(repository), headers, f"{repository}:{reference}") as response:
@@ -112,8 +116,7 @@ class RegistryClient:
             return ""
 
     async def manifest(self, repository: str, reference: str) -> Document:
-        """The manifest or index that a tag or digest names; one by digest is verified. Raises NotFound or
-        InvalidImage."""
+        """Fetches a manifest or index, verifying it if requested by digest. Raises NotFound or InvalidImage."""
         path = f"/v2/{repository}/manifests/{reference}"
         headers = {"Accept": MANIFEST_ACCEPT}
         separator = "@" if reference.startswith("sha256:") else ":"
@@ -127,9 +130,11 @@ class RegistryClient:
         return document
 
     async def tags(self, repository: str) -> list[str]:
-        """All of them. Only the query of a link to the next page is used, so that it leads to no other host."""
+        """Lists all tags. Uses only the query of a pagination link, so that it cannot lead to another host."""
         found: list[str] = []
-        query, left_bytes, what = f"n={TAGS_PER_PAGE}", TAGS_BYTES_MAX, f"the tags of {repository}"
+        query = f"n={TAGS_PER_PAGE}"
+        left_bytes = TAGS_BYTES_MAX
+        what = f"the tags of {repository}"
         for _ in range(TAG_PAGES_MAX):
             path = f"/v2/{repository}/tags/list?{query}"
             async with self._answer("GET", path, _scope(repository), {}, what) as response:
@@ -155,9 +160,12 @@ class RegistryClient:
         return bytes(data)
 
     async def blob(self, repository: str, blob: Blob, start_bytes: int = 0) -> AsyncGenerator[bytes, None]:
-        """A blob's bytes from `start_bytes` on; a download that breaks off is gone on with where it broke off
-        (Range, RFC 9110, 14). Whoever takes the bytes verifies them. Raises NotFound, Unavailable."""
-        offset, barren = start_bytes, 0
+        """Yields a blob from `start_bytes`, resuming interrupted downloads (Range, RFC 9110, 14).
+
+        The caller must verify the data. Raises NotFound or Unavailable.
+        """
+        offset = start_bytes
+        stalled_attempts = 0
         for _ in range(RESUMES_MAX):
             before = offset
             try:
@@ -170,11 +178,11 @@ class RegistryClient:
                 failure: Exception = Unavailable(f"registry {self.endpoint.name} sent {blob.digest} in part only")
             except httpx.HTTPError as error:
                 failure = self._unreachable(error)
-            barren = 0 if offset > before else barren + 1
-            if barren >= retry_plan.TRIES_MAX:
+            stalled_attempts = 0 if offset > before else stalled_attempts + 1
+            if stalled_attempts >= retry_plan.TRIES_MAX:
                 raise failure
             log.info("%s: going on at byte %d of %d", failure, offset, blob.size_bytes)
-            await trio.sleep(retry_plan.wait_s(barren + 1, _chance()))
+            await trio.sleep(retry_plan.wait_s(stalled_attempts + 1, _chance()))
         raise Unavailable(f"registry {self.endpoint.name} breaks off again and again while it sends {blob.digest}")
 
     async def _part(self, repository: str, blob: Blob, offset: int) -> AsyncGenerator[bytes, None]:
@@ -206,7 +214,7 @@ class RegistryClient:
     async def _answer(
         self, method: str, path: str, scope: str, headers: Mapping[str, str], what: str
     ) -> AsyncIterator[httpx.Response]:
-        """A good answer whose body is not read yet."""
+        """Yields a successful response with its body unread."""
         response = await self._opened_answer(method, path, scope, headers, what)
         try:
             yield response
@@ -229,17 +237,17 @@ class RegistryClient:
                 raise self._unreachable(error) from error
             if response.status_code in (200, 206):
                 break
-            words = await _words(response)
+            message = await _words(response)
             wait_s = retry_plan.repeat_after_s(
                 response.status_code, response.headers.get("Retry-After", ""), attempt, _chance(), time.time()
             )
             if wait_s is None:
-                raise self._refusal(response, what, words)
+                raise self._refusal(response, what, message)
             await trio.sleep(wait_s)
         return response
 
     async def _followed(self, method: str, url: httpx.URL, scope: str, headers: Mapping[str, str]) -> httpx.Response:
-        """The answer at the end of all redirects. Each host gets only its own permission."""
+        """Follows redirects and returns the final response. Each host receives only its own credentials."""
         for hop in range(REDIRECTS_MAX + 1):
             permission = self._permission_for(url)
             for asked in range(ASKED_MAX + 1):
@@ -271,7 +279,7 @@ class RegistryClient:
         return self._permissions[origin]
 
     def _endpoint_at(self, url: httpx.URL) -> Endpoint:
-        """Of a host that the registry redirects to. A login goes over plain HTTP only where that was set for it."""
+        """Returns the settings for a redirect target. A login is sent over plain HTTP only if so configured."""
         name = url.netloc.decode()
         with contextlib.suppress(ValueError):
             name = registry_name(name)
@@ -280,29 +288,29 @@ class RegistryClient:
 
     def _refusal(self, response: httpx.Response, what: str, words: str) -> Exception:
         name, status = self.endpoint.name, response.status_code
-        said = f" ({words})" if words else ""
+        detail = f" ({words})" if words else ""
         if status in (401, 403):
             permission = self._permission_for(response.url)
             who = f"user {permission.user}" if permission.user else "strangers"
             if (other := permission.endpoint.name) != name:
                 advice = f"; if it is a registry, try `fairway registry login {other}`" if status == 401 else ""
                 return AccessDenied(
-                    f"registry {name} redirects to {other}, which does not let {who} read {what}{said}{advice}"
+                    f"registry {name} redirects to {other}, which does not let {who} read {what}{detail}{advice}"
                 )
             return AccessDenied(
-                f"registry {name} does not let {who} read {what}{said}: it is not there, or "
+                f"registry {name} does not let {who} read {what}{detail}: it is not there, or "
                 f"`fairway registry login {name}` is needed"
             )
         if status == 404:
-            return NotFound(f"registry {name} has no {what}{said}")
+            return NotFound(f"registry {name} has no {what}{detail}")
         if status == 429:
             after = retry_plan.asked_wait_s(response.headers.get("Retry-After", ""), time.time())
             when = f"in {round(after / 60)} minutes" if after else "later"
             return Unavailable(
-                f"registry {name} limits how much may be pulled{said}: try again {when}, log in "
+                f"registry {name} limits how much may be pulled{detail}: try again {when}, log in "
                 f"(`fairway registry login {name}`), or name a mirror"
             )
-        return Unavailable(f"registry {name} answers {what} with HTTP status {status}{said}")
+        return Unavailable(f"registry {name} answers {what} with HTTP status {status}{detail}")
 
     def _unreachable(self, error: Exception) -> Exception:
         name = self.endpoint.name
@@ -333,7 +341,7 @@ def _begins_at(response: httpx.Response, offset: int) -> bool:
 
 
 async def _words(response: httpx.Response) -> str:
-    """What a refusal says for people (distribution-spec, "Error Codes"); closes the answer."""
+    """Returns a response's error messages (distribution-spec, "Error Codes") and closes it."""
     data = b""
     with contextlib.suppress(httpx.HTTPError):
         async for chunk in response.aiter_bytes(4096):
@@ -344,7 +352,7 @@ async def _words(response: httpx.Response) -> str:
         await response.aclose()
     try:
         errors = json.loads(data)["errors"]
-        texts = [str(each.get("message") or each.get("code")) for each in errors]
+        texts = [str(error.get("message") or error.get("code")) for error in errors]
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         return ""
     line = "; ".join(" ".join(text.split()) for text in texts)
@@ -353,7 +361,7 @@ async def _words(response: httpx.Response) -> str:
 
 def _trust(endpoint: Endpoint) -> ssl.SSLContext | bool:
     if endpoint.plain_http and not endpoint.authority_pem:
-        return True  # where it redirects to HTTPS, as everywhere
+        return True  # default verification, in case it redirects to HTTPS
     context = client_context(ca_file=certifi.where())
     context.load_default_certs()  # the system's, which an administrator may have added to
     if endpoint.authority_pem:

@@ -1,4 +1,4 @@
-"""Why a request got no answer, and how often it is worth sending. Pure."""
+"""Explains connection errors and decides how often to retry them."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ CONNECT_TRIES_MAX = 2
 
 
 def reason(error: BaseException) -> str:
-    """The words of the failure that began it: those above it, of trio, httpcore and httpx, often have none."""
-    return next((words for each in reversed(_causes(error)) if (words := str(each))), type(error).__name__)
+    """Returns the root cause's message, since the wrappers from trio, httpcore and httpx often have none."""
+    return next((message for cause in reversed(_causes(error)) if (message := str(cause))), type(error).__name__)
 
 
 def tls_failure(error: BaseException) -> ssl.SSLError | None:
-    """What TLS refused; None where it was something else, or the connection ended early."""
+    """Returns the TLS error among the causes, if any. A premature EOF does not count."""
     found = (
-        each for each in _causes(error) if isinstance(each, ssl.SSLError) and not isinstance(each, ssl.SSLEOFError)
+        cause for cause in _causes(error) if isinstance(cause, ssl.SSLError) and not isinstance(cause, ssl.SSLEOFError)
     )
     return next(found, None)
 
 
 def _causes(error: BaseException) -> list[BaseException]:
-    """The error itself first, the failure that began it last."""
+    """Returns the chain from the error to its root cause."""
     found = [error]
     while (cause := _cause_of(found[-1])) is not None:
         found.append(cause)
@@ -33,12 +33,12 @@ def _causes(error: BaseException) -> list[BaseException]:
 
 
 def _cause_of(error: BaseException) -> BaseException | None:
-    """A group has one failure for each address that was tried."""
+    """Returns the direct cause. For a group, which has one error per address tried, that is the first."""
     return error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error.__cause__ or error.__context__
 
 
 def tries_max(error: httpx.TransportError) -> int:
-    """Trying again makes no certificate good, and rarely lets a server listen that does not."""
+    """Returns the attempt limit. Retrying never fixes a certificate, and rarely a refused connection."""
     if tls_failure(error) is not None:
         return 1
     return CONNECT_TRIES_MAX if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout) else retry_plan.TRIES_MAX

@@ -20,7 +20,7 @@ _DOCKER_HUB = "https://index.docker.io/v1/"  # the name under which helpers keep
 
 
 async def login_from(program: str, registry: str) -> tuple[str, str]:
-    """(user, password). Raises AccessDenied, without anything that the program printed: that may be a secret."""
+    """Returns (user, password). Raises AccessDenied without the program's output, which may be secret."""
     server = _DOCKER_HUB if registry == DEFAULT_REGISTRY else registry
     try:
         with trio.fail_after(RUN_S_MAX):

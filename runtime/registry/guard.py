@@ -1,5 +1,7 @@
-"""Hooks for httpx that protect this host from a registry that nobody vouches for. They apply to every request:
-to the registry, to its token service, and after each redirect."""
+"""Provides httpx hooks that protect this host from an untrusted registry.
+
+They apply to every request, including token requests and redirects.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,7 @@ BODY_BYTES_MAX = "fairway.body_bytes_max"  # an extension of requests whose resp
 
 
 def hooks(may_connect: MayConnect | None) -> dict[str, list[Callable[[Any], Awaitable[None]]]]:
-    """`may_connect` None: an admin has chosen the registry."""
+    """Returns the event hooks. `may_connect` is None for a registry that an admin chose."""
     if may_connect is None:
         return {"response": [_bound_body]}
     return {"request": [partial(_check_target, may_connect)], "response": [_bound_body, _keep_compressed]}
@@ -36,7 +38,7 @@ async def _check_target(may_connect: MayConnect, request: httpx.Request) -> None
     direct = False
 
     async def check_peer(event: str, details: dict[str, Any]) -> None:
-        """httpx resolves the name again, and may get another answer."""
+        """Checks the connected address, because httpx resolves the name again and may get another result."""
         nonlocal direct
         if event == "connection.connect_tcp.started":
             direct = (details["host"], details["port"]) == (host, port)  # and not to a proxy
@@ -51,15 +53,15 @@ async def _check_target(may_connect: MayConnect, request: httpx.Request) -> None
 
 
 async def resolve(host: str, port: int) -> list[str]:
-    """Empty where the name does not resolve here; a proxy may know it."""
+    """Returns the host's addresses, or [] if it does not resolve here. A proxy may still know it."""
     try:
-        return [str(each[4][0]) for each in await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
+        return [str(info[4][0]) for info in await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
     except (OSError, UnicodeError, OverflowError):
         return []
 
 
 async def _keep_compressed(response: httpx.Response) -> None:
-    """httpx would inflate each chunk in memory, to any size. No compression was asked for."""
+    """Disables decompression, which was not requested and could use unlimited memory in httpx."""
     response.headers.pop("Content-Encoding", None)
 
 

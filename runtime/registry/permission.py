@@ -1,4 +1,4 @@
-"""Permission to read: basic authentication, or tokens by a Bearer challenge (distribution's "token" specification)."""
+"""Authenticates to a registry with Basic credentials or Bearer tokens (distribution's "token" specification)."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from runtime.registry.credential_helper import login_from
 from runtime.registry.guard import BODY_BYTES_MAX
 
 CLIENT_ID = "fairway"
-TOKEN_LIFE_S_DEFAULT = 60.0  # where the answer does not say (the specification's)
-TOKEN_SPARE_S = 10.0  # so long before its end a token is not used any more
+TOKEN_LIFE_S_DEFAULT = 60.0  # the specification's default
+TOKEN_SPARE_S = 10.0  # stop using a token this long before it expires
 TOKEN_BYTES_MAX = 64 << 10
 REFRESH_USER = "<token>"
 _chance = random.SystemRandom().random
@@ -38,7 +38,7 @@ class _Token:
 
 
 class Permission:
-    """The Authorization header of one host for each scope; tokens are kept as long as they live."""
+    """Provides one host's Authorization header for each scope, caching tokens until they expire."""
 
     def __init__(self, endpoint: Endpoint, http: httpx.AsyncClient) -> None:
         self.endpoint = endpoint
@@ -49,7 +49,7 @@ class Permission:
         self._asking = trio.Lock()  # parallel downloads share one token
 
     def headers(self, scope: str) -> dict[str, str]:
-        """What is known to be wanted, of what is still good."""
+        """Returns the Authorization header, or {} if none was requested or the token has expired."""
         if self._basic:
             return {"Authorization": self._basic_text()}
         token = self._tokens.get(scope)
@@ -58,11 +58,11 @@ class Permission:
         return {"Authorization": f"Bearer {token.text}"}
 
     def forget_token(self, scope: str) -> bool:
-        """Whether there was one."""
+        """Drops the scope's token and returns whether there was one."""
         return self._tokens.pop(scope, None) is not None
 
     def can_answer(self, challenges: Sequence[Challenge], refused: Mapping[str, str]) -> bool:
-        """Whether there may be something better to offer than the headers that were `refused`."""
+        """Returns whether other credentials than the `refused` headers may be available."""
         if find(challenges, "bearer") is not None:
             return True
         untried = bool(self.endpoint.credential_helper or (self.user and not refused))
@@ -71,9 +71,11 @@ class Permission:
     async def ask(
         self, challenges: Sequence[Challenge], scope: str, refused: Mapping[str, str], *, redirected: bool
     ) -> None:
-        """Gets what the challenges ask for. A token or a helper's password may have run out, so a new one is fetched.
-        After a redirect the repository may have another name, which the challenge has. Raises AccessDenied,
-        Unavailable."""
+        """Obtains the credentials that the challenges ask for.
+
+        Tokens and a helper's password are fetched again, since they may have expired. After a redirect the challenge's
+        scope wins, since the repository may have another name. Raises AccessDenied or Unavailable.
+        """
         async with self._asking:
             if self.headers(scope) != refused and self.headers(scope):
                 return  # another download has asked meanwhile
@@ -91,10 +93,10 @@ class Permission:
 
     async def _token(self, challenge: Challenge, scope: str) -> _Token:
         realm = challenge.parameters.get("realm", "")
-        place = urlsplit(realm)
-        if place.scheme not in ("http", "https") or not place.hostname:
+        url = urlsplit(realm)
+        if url.scheme not in ("http", "https") or not url.hostname:
             raise Unavailable(f"registry {self.endpoint.name} names no place to get tokens from ({realm[:200]!r})")
-        if place.scheme == "http" and not self.endpoint.plain_http:
+        if url.scheme == "http" and not self.endpoint.plain_http:
             raise AccessDenied(
                 f"registry {self.endpoint.name} would have its password sent to {realm[:200]} in the clear"
             )
@@ -115,11 +117,11 @@ class Permission:
         basic = {"Authorization": self._basic_text()} if self.user else {}
         query = {**fields, "scope": scope.split(), **({"account": self.user} if self.user else {})}
         url = httpx.URL(realm).copy_merge_params(query)
-        # httpx takes Authorization to no other host.
+        # httpx drops Authorization on a redirect to another host.
         return await self._http.get(url, headers=basic, follow_redirects=True, extensions=bound)
 
     async def _last_response(self, realm: str, service: str, scope: str) -> httpx.Response:
-        """Repeats the request as those to the registry itself are repeated."""
+        """Requests a token, with the same retry policy as requests to the registry."""
         for attempt in itertools.count(1):
             try:
                 response = await self._post_or_get(realm, service, scope)
@@ -143,8 +145,10 @@ class Permission:
         if response.status_code in (400, 401, 403):
             if helper := self.endpoint.credential_helper:
                 raise AccessDenied(f"registry {self.endpoint.name} does not accept the login that {helper} gave")
-            said = "does not accept the user or password" if self.user else "gives no token to strangers"
-            raise AccessDenied(f"registry {self.endpoint.name} {said}: `fairway registry login {self.endpoint.name}`")
+            problem = "does not accept the user or password" if self.user else "gives no token to strangers"
+            raise AccessDenied(
+                f"registry {self.endpoint.name} {problem}: `fairway registry login {self.endpoint.name}`"
+            )
         if response.status_code != 200 or len(response.content) > TOKEN_BYTES_MAX:
             raise Unavailable(f"{realm} gave no token: HTTP status {response.status_code}")
         try:

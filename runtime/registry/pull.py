@@ -1,4 +1,4 @@
-"""Pulls an image: its name resolved to a digest, the manifest of this host's platform, and the blobs it lacks."""
+"""Pulls an image: resolves its name, picks the manifest for this platform and fetches the missing blobs."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ INDEX_DEPTH_MAX = 4
 
 @dataclass(frozen=True)
 class Resolved:
-    """What a name stood for when a registry was asked."""
+    """Holds the result of resolving an image name at a registry."""
 
     name: str
-    digest: str  # that the registry has it by: of an index, or of the manifest itself
+    digest: str  # the registry's digest for the name, of either an index or the manifest
     manifest: Manifest
     documents: dict[str, bytes]  # digest -> manifest
-    sources: tuple[Source, ...]  # that are asked for its blobs, in this order
+    sources: tuple[Source, ...]  # tried in this order for blobs
 
 
 @dataclass(frozen=True)
@@ -44,7 +44,7 @@ OnProgress = Callable[[Blob, int, bool], None]
 
 
 class Puller:
-    """Connections to the registries of one pull; use as a context."""
+    """Holds the registry connections of one pull. Use it with `async with`."""
 
     def __init__(self, endpoint_of: EndpointOf = Endpoint, may_connect: MayConnect | None = None) -> None:
         self._may_connect = may_connect
@@ -60,12 +60,12 @@ class Puller:
         await self._stack.aclose()
 
     async def digest_now(self, source: Source, reference: str) -> str:
-        """What the registry says that a tag stands for; empty where it does not say."""
+        """Returns a tag's current digest, or "" if the registry does not report it."""
         client = await self._client(source)
         return await client.digest_of(source.repository, reference)
 
     async def platform_digest(self, source: Source, reference: str, architecture: str) -> str:
-        """Of the manifest that a pull would take. Of an index, only that is read."""
+        """Returns the digest of the manifest that a pull would use, fetching only the top document."""
         document = await (await self._client(source)).manifest(source.repository, reference)
         return _entry_for(document, source.words, architecture).digest if _is_index(document) else document.digest
 
@@ -73,7 +73,7 @@ class Puller:
         return await (await self._client(source)).tags(source.repository)
 
     async def resolve(self, name: str, reference: str, sources: Sequence[Source], architecture: str) -> Resolved:
-        """Asks one source after the other. Raises RuntimeFailure: the last one's, which names the others'."""
+        """Tries each source in turn. If all fail, raises the last RuntimeFailure with all their messages."""
         failures: list[RuntimeFailure] = []
         for number, source in enumerate(sources):
             try:
@@ -97,8 +97,11 @@ class Puller:
         unpack: bool = True,
         proof: Proof | None = None,
     ) -> Pulled:
-        """Stores the image and, with `unpack`, unpacks it meanwhile. Raises RuntimeFailure; whole layers stay for a
-        later try, for a while, unless a `proof` is demanded: that try could not use them."""
+        """Stores the image and, with `unpack`, unpacks it during the download.
+
+        Raises RuntimeFailure. Complete layers are kept a while for a retry, except with a `proof`, when a retry could
+        not use them.
+        """
         manifest = resolved.manifest
         blobs = {blob.digest: blob for blob in (manifest.config, *manifest.layers)}
 
@@ -135,7 +138,7 @@ class Puller:
     async def _blob(
         self, sources: Sequence[Source], blob: Blob, on_progress: OnProgress
     ) -> AsyncGenerator[bytes, None]:
-        """From the first source that has it; where one fails the next goes on."""
+        """Yields a blob. If a source fails, the next one resumes at the same offset."""
         offset = 0
         failures: list[RuntimeFailure] = []
         for source in sources:

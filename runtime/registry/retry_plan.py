@@ -1,7 +1,7 @@
-"""Whether a request to a registry is repeated, and after how long. Pure.
+"""Decides whether and when to retry a registry request. Does no I/O.
 
-429 and 503 may carry Retry-After (RFC 9110, 10.2.3): seconds or a date. Docker Hub answers 429 where its limit of pulls
-is reached, for hours: that is said and not waited for.
+429 and 503 may carry Retry-After, in seconds or as a date (RFC 9110, 10.2.3). Docker Hub's pull limit causes 429 for
+hours, so a long delay is reported as an error.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import email.utils
 
 from proto.process.backoff import delay_after
 
-TRIES_MAX = 5  # without a byte between them
+TRIES_MAX = 5  # consecutive attempts without progress
 WAIT_S_MIN = 0.5
 WAIT_S_MAX = 15.0
 ASKED_WAIT_S_MAX = 60.0  # more than this is not waited for
@@ -18,12 +18,12 @@ REPEATED_STATUSES = frozenset({408, 425, 429, 500, 502, 503, 504})
 
 
 def wait_s(attempt: int, chance: float) -> float:
-    """Before attempt + 1, where nothing was asked for: doubles, and is spread by `chance` (0..1) over its half."""
+    """Returns the exponential backoff after `attempt`, scaled to 50-100% by `chance` (0 to 1)."""
     return delay_after(attempt, WAIT_S_MIN, WAIT_S_MAX) * (0.5 + chance / 2)
 
 
 def asked_wait_s(retry_after: str, now_unix_s: float) -> float | None:
-    """What a Retry-After header asks for; None where there is none, or it cannot be read."""
+    """Returns the delay in a Retry-After header, or None if it is missing or invalid."""
     text = retry_after.strip()
     if text.isdigit():
         return float(min(int(text), 10**9))
@@ -35,7 +35,7 @@ def asked_wait_s(retry_after: str, now_unix_s: float) -> float | None:
 
 
 def repeat_after_s(status: int, retry_after: str, attempt: int, chance: float, now_unix_s: float) -> float | None:
-    """How long to wait after the answer to attempt number `attempt` (from 1); None: the answer is final."""
+    """Returns the delay after `attempt`, which counts from 1, or None if the response is final."""
     if status not in REPEATED_STATUSES or attempt >= TRIES_MAX:
         return None
     asked = asked_wait_s(retry_after, now_unix_s)
