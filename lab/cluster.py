@@ -33,7 +33,7 @@ from lab.layout import (
     host_address,
     lab_paths,
 )
-from lab.machine import check_machine, check_state_folder
+from lab.machine import check_machine, check_state_folder, claim_state_folder
 from lab.network import LabNetwork
 from lab.processes import alive, kill_and_wait, mark
 from lab.record import HostRecord, LabRecord
@@ -142,7 +142,7 @@ class Lab(LabNetwork):
                 raise LabError(
                     f"there is a lab {name!r} already: use another --name, or: fairway lab down --name {name}"
                 )
-            shutil.rmtree(paths.state, ignore_errors=True)  # may be left from before the machine rebooted
+            claim_state_folder(paths.state, is_default=state_folder is None)
             paths.run.mkdir(mode=0o755, parents=True)
             records.save(record, paths)
         lab = cls(record, paths)

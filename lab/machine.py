@@ -43,6 +43,20 @@ def check_machine(programs: Mapping[str, str] = LAB_PROGRAMS) -> None:
         raise LabError("\n".join(problems))
 
 
+def claim_state_folder(folder: Path, *, is_default: bool) -> None:
+    """Empties the folder of an earlier lab, which a reboot leaves behind. Refuses one with somebody else's files."""
+    marker = folder / ".fairway-lab"
+    try:
+        if is_default or marker.exists():
+            shutil.rmtree(folder, ignore_errors=True)
+        elif folder.exists() and any(folder.iterdir()):
+            raise LabError(f"{folder} is not empty, and a lab deletes its state folder: choose a new or empty one")
+        folder.mkdir(parents=True, exist_ok=True)
+        marker.touch()
+    except OSError as error:
+        raise LabError(f"{folder} cannot be the lab's state folder: {error.strerror}") from None
+
+
 def check_state_folder(folder: Path) -> None:
     """Rejects a folder on overlayfs, on which containerd cannot stack its own overlays."""
     existing = nearest_existing(folder)

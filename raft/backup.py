@@ -36,7 +36,8 @@ def backup_of(
     outgoing = Outgoing(snapshot, PIECE_BYTES)
     yield writer.add(outgoing.piece.data)
     while not outgoing.piece.sha256:
-        assert outgoing.advance(outgoing.piece.offset_bytes + len(outgoing.piece.data))
+        has_advanced = outgoing.advance(outgoing.piece.offset_bytes + len(outgoing.piece.data))
+        assert has_advanced
         yield writer.add(outgoing.piece.data)
     yield writer.finish()
     for name, piece in files() if files is not None else ():

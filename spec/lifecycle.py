@@ -24,7 +24,7 @@ def _privileged(value: Any, hook: Any, at: KeyPath) -> None:
 _PROCESS = (
     Field("user", "user", Text(), "User to run as; by default that of the container"),
     Field(
-        "working_dir", "working_dir", Text(rule=absolute_problem), "User to run as; by default that of the container"
+        "working_dir", "working_dir", Text(rule=absolute_problem), "Working directory; by default that of the container"
     ),
     Field("environment", "environment", Environment(), "Variables in addition to those of the container"),
 )
@@ -36,7 +36,7 @@ HOOK = Table(
 INIT_TASK = Table(
     Field("image", "image", Text(rule=reference_problem), "Image to run; by default that of the service"),
     Field("entrypoint", "entrypoint", Words(), "Replaces the entrypoint of the image"),
-    Field("command", "command", Words(), "Replaces the entrypoint of the image"),
+    Field("command", "command", Words(), "Replaces the command of the image"),
     *_PROCESS,
 )
 

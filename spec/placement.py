@@ -201,7 +201,7 @@ def _check_group(whole: Any, at: KeyPath) -> None:
             at.refuse(f"starts at once with {dependency.service}, on which the service depends")
     for name in sorted(members):
         if members[name].precedence.priority != spec.precedence.priority:
-            at.refuse(f"must have the same priority for all services, unlike {name} is another")
+            at.refuse(f"must have the same priority for all services, but {name} has another")
     count = sum(member.replicas for member in members.values() if member.kind not in FOLLOWING)
     if count > GROUP_TASKS_MAX:
         at.refuse(f"has {count} tasks; the limit is {GROUP_TASKS_MAX}")
