@@ -1,1 +1,1 @@
-"""Addresses, overlay, balancing, isolation and names, as the kernel and resolvers see them."""
+"""Implements addressing, the overlay, load balancing, isolation and DNS on each host."""

@@ -1,4 +1,4 @@
-"""Compares the kernel with what is wanted again and again, and at once when somebody else has touched it."""
+"""Compares the kernel with the desired network periodically, and whenever another program changes it."""
 
 from __future__ import annotations
 
@@ -18,19 +18,22 @@ from proto.process.backoff import Backoff
 
 log = logging.getLogger(__name__)
 
-CHECK_EVERY_SECONDS = 3.0  # unless the last one found nothing and the kernel reports changes
+CHECK_EVERY_SECONDS = 3.0  # longer if the last check found nothing and the kernel reports changes
 CHECK_CPU_SHARE_MAX = 0.02
-CHECK_AFTER_CHANGE_CPU_SHARE_MAX = 0.05  # as far as the longest rest allows
+CHECK_AFTER_CHANGE_CPU_SHARE_MAX = 0.05  # unless that needs more than the maximum rest
 CHECK_AFTER_CHANGE_REST_SECONDS = 0.2
 CHECK_AFTER_CHANGE_REST_SECONDS_MAX = 1.0
-CHECK_AGAIN_SECONDS_FIRST = 0.5  # after one that failed: mostly, somebody changed more while it repaired
-CHECK_SECONDS_MAX = 60.0  # between two, however long they take or often they fail
-HOSTS_PER_CALM_BEAT = 100  # a check lists the routes to all hosts: a larger cluster has fewer that find nothing
+CHECK_AGAIN_SECONDS_FIRST = 0.5  # after a failed check, usually caused by further changes during the repair
+CHECK_SECONDS_MAX = 60.0  # between two checks, however slow they are or often they fail
+HOSTS_PER_CALM_BEAT = 100  # a check lists the routes to all hosts, so larger clusters check less often when idle
 
 
 class CheckLoop:
-    """`prefix` begins the names of what is ours; `check` returns what it repaired, and raises where it could not
-    compare or repair. `encrypted`: whether there is WireGuard, whose changes the kernel does not report."""
+    """Schedules the checks.
+
+    `prefix` starts the names of our kernel objects. `check` returns what it repaired, and raises if it fails.
+    `encrypted` returns whether WireGuard is in use, whose changes the kernel does not report.
+    """
 
     def __init__(
         self,
@@ -49,19 +52,20 @@ class CheckLoop:
         self._changed_outside = trio.Event()
 
     async def run(self) -> None:
-        """Until cancelled, in the network namespace that is checked."""
+        """Runs until cancelled. Must be called in the network namespace to check."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._check_forever)
-            # Without these, it looks later.
+            # If these listeners fail, the periodic check still finds the changes.
             nursery.start_soon(self._listen_to, lambda: OutsideChanges(self._prefix))
             nursery.start_soon(self._listen_to, lambda: TableChanges(table_name(self._prefix)))
 
     async def wait_touched(self) -> None:
-        """Until somebody else changes something, an address of the host's say; at once while that is looked at."""
+        """Waits until another program changes the network. Returns at once if a change still awaits its check."""
         await self._changed_outside.wait()
 
     async def _check_forever(self) -> None:
-        wait_seconds, rest_seconds = CHECK_EVERY_SECONDS, CHECK_AFTER_CHANGE_REST_SECONDS
+        wait_seconds = CHECK_EVERY_SECONDS
+        rest_seconds = CHECK_AFTER_CHANGE_REST_SECONDS
         backoff = Backoff(CHECK_AGAIN_SECONDS_FIRST, CHECK_SECONDS_MAX)
         calm = False
         while True:
@@ -72,12 +76,12 @@ class CheckLoop:
             with trio.move_on_at(max(now + wait_seconds, ticker.next_tick(calm_seconds) if calm else now)):
                 await self._changed_outside.wait()
                 await trio.sleep_until(now + rest_seconds)
-            if self._changed_outside.is_set():  # else others still wait for it
+            if self._changed_outside.is_set():  # an unset event may still have waiters
                 self._changed_outside = trio.Event()
             started = trio.current_time()
             try:
                 calm = not await self._check() and self._hears_changes and not self._encrypted()
-                # Where a check takes long, there are fewer of them.
+                # Slow checks run less often.
                 took_seconds = trio.current_time() - started
                 wait_seconds = max(CHECK_EVERY_SECONDS, min(took_seconds / CHECK_CPU_SHARE_MAX, CHECK_SECONDS_MAX))
                 rest_seconds = max(CHECK_AFTER_CHANGE_REST_SECONDS, took_seconds / CHECK_AFTER_CHANGE_CPU_SHARE_MAX)

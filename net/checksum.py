@@ -6,7 +6,7 @@ import struct
 
 
 def checksum(data: bytes) -> int:
-    """RFC 1071; `data` is of even length."""
+    """Returns the RFC 1071 checksum of `data`, whose length must be even."""
     total: int = sum(struct.unpack(f">{len(data) // 2}H", data))
     while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)

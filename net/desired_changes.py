@@ -1,4 +1,4 @@
-"""What one desired network changes over the one before it, found by identity first; pure."""
+"""Computes the difference between consecutive desired networks, comparing by identity first. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 @dataclass
 class Change:
-    """Names what is different; empty where nothing is."""
+    """Lists what has changed. It is falsy if nothing has."""
 
     settings: bool = False  # config or local host
     hosts: bool = False  # or the floating addresses, or whether hosts serve routes
@@ -29,17 +29,20 @@ class Change:
     # (networks, address, +1 or -1) of endpoints
     memberships: list[tuple[tuple[str, ...], str, int]] = field(default_factory=list)
     withdrawn: list[str] = field(default_factory=list)  # addresses that get no new connections any more
-    avoided: bool = False  # some get none for now, because their host is silent
-    gone: list[str] = field(default_factory=list)  # addresses whose task is no more
+    avoided: bool = False  # some endpoints get no new connections for now, because their host is silent
+    gone: list[str] = field(default_factory=list)  # addresses whose task no longer exists
     vanished: list[str] = field(default_factory=list)  # the same, but it was not withdrawn first
     demoted: list[str] = field(default_factory=list)  # addresses whose task is no longer a primary
-    taken: list[str] = field(default_factory=list)  # addresses that tasks of this host have now and had not before
+    taken: list[str] = field(default_factory=list)  # addresses of new local tasks
 
     def __bool__(self) -> bool:
         return any(vars(self).values())
 
     def then(self, later: Change) -> Change:
-        """Both as one: for when this one did not reach the kernel, but the memberships, which are counted, did."""
+        """Merges this change, which did not reach the kernel, with a later one.
+
+        This change's memberships are left out, because they have already been counted.
+        """
         return Change(
             settings=self.settings or later.settings,
             hosts=self.hosts or later.hosts,
@@ -60,7 +63,7 @@ class Change:
 
 
 class DesiredIndex:
-    """The desired network by its keys; `advance` moves it on and tells the difference."""
+    """Indexes the desired network. `advance` updates the index and returns the difference."""
 
     def __init__(self) -> None:
         self.desired: DesiredNetwork | None = None
@@ -70,13 +73,13 @@ class DesiredIndex:
         self.tasks: dict[str, LocalTask] = {}
         self.local_networks: dict[str, set[str]] = {}  # network id -> addresses of local tasks in it
         self._by_service: dict[str, dict[str, Endpoint]] = defaultdict(dict)
-        # Each has only the keys that occur.
+        # These counters hold no zero counts.
         self.addresses: Counter[str] = Counter()  # of endpoints
         self.endpoint_hosts: Counter[str] = Counter()  # node ids
         self.ipv6_only: Counter[str] = Counter()  # ids of services with a port that takes no IPv4
         self._ipv4_only: Counter[str] = Counter()
         self.ipv4_only: set[str] = set()  # ids of services with a task that takes no IPv6, or whose last one took none
-        self.host_addresses: Counter[str] = Counter()  # on underlay and overlay, of `hosts`
+        self.host_addresses: Counter[str] = Counter()  # underlay and overlay addresses of `hosts`
         self._members: Counter[str] = Counter()  # network id -> endpoints in it
         self._hosts = ChangeTracker[Host](model.HOST_KEY)
         self._frontends = ChangeTracker[Frontend](model.FRONTEND_KEY)
@@ -87,15 +90,16 @@ class DesiredIndex:
         return self._by_service.get(service_id, {}).values()
 
     def reused(self, addresses: Collection[str], change: Change) -> set[str]:
-        """Those of these addresses that have an endpoint, or that `change` gave to a task of this host."""
+        """Returns the given addresses that have an endpoint, or that `change` gave to a local task."""
         return set(filter(self.addresses.__contains__, addresses)) | set(change.taken).intersection(addresses)
 
     def has_members(self, networks: set[str]) -> bool:
-        """Whether any task, here or elsewhere, is in one of these networks."""
-        return any(each in self.local_networks or each in self._members for each in networks)
+        """Returns whether any task, here or elsewhere, is in one of these networks."""
+        return any(network_id in self.local_networks or network_id in self._members for network_id in networks)
 
     def advance(self, desired: DesiredNetwork) -> Change:
-        old, hosts = self.desired, self._hosts.advance(desired.hosts)
+        old = self.desired
+        hosts = self._hosts.advance(desired.hosts)
         change = Change(
             settings=old is None or old.config != desired.config or old.local != desired.local,
             hosts=old is None
@@ -159,7 +163,7 @@ class DesiredIndex:
         count(self._members, endpoint.networks, step)
 
     def _advance_tasks(self, tasks: tuple[LocalTask, ...]) -> None:
-        self.tasks = {each.task_id: each for each in tasks}
+        self.tasks = {task.task_id: task for task in tasks}
         self.local_networks = {}
         for task in tasks:
             for network_id in task.networks:

@@ -1,4 +1,4 @@
-"""A difference between kernel and desired network: a sentence, and the kind of object that it is about; pure."""
+"""Describes and counts differences between the kernel and the desired network. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ KINDS = (
 
 
 class Difference(str):
-    """Reads as its sentence."""
+    """Holds the description of a difference, and the kind of object that it concerns."""
 
     __slots__ = ("kind",)
     kind: str
@@ -38,13 +38,13 @@ class Difference(str):
 
 
 def of_kind(kind: str, words: Iterable[str]) -> list[str]:
-    return [Difference(kind, each) for each in words]
+    return [Difference(kind, text) for text in words]
 
 
 def counted(found: Iterable[str], before: Mapping[str, int]) -> dict[str, int]:
-    """`before` with the number of differences of each kind added."""
+    """Returns `before` with the number of differences of each kind added."""
     counts = dict(before)
-    for each in found:
-        kind = each.kind if isinstance(each, Difference) else "other"
+    for difference in found:
+        kind = difference.kind if isinstance(difference, Difference) else "other"
         counts[kind] = counts.get(kind, 0) + 1
     return counts

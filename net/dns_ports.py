@@ -1,6 +1,6 @@
-"""Ports of the hosts' name servers."""
+"""Defines the ports of the hosts' name servers."""
 
 DNS_PORT = 53
-# Where fairwayd serves names; our rules lead questions there. Another program may want port 53 of every address, now or
-# later, and would not get it while we had it at one.
+# fairwayd serves DNS on this port, and the firewall redirects queries to it. Binding port 53 on any address would keep
+# other programs from binding it on all addresses.
 PORT_BEHIND_RULES = 7453

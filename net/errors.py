@@ -1,4 +1,4 @@
-"""What the kernel or the settings refused, in words."""
+"""Defines the errors of the network layer."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ class NetworkError(Exception):
 
 
 class KernelError(NetworkError):
-    """The kernel refused a netlink request or a system call; `code` is its errno."""
+    """Signals that the kernel refused a netlink request or a system call. `code` is the errno."""
 
     def __init__(self, asked: str, code: int, detail: str = "") -> None:
         name = errno.errorcode.get(code, str(code))
         hint = _HINTS.get(code, "")
-        said = f": {detail}" if detail else ""
-        super().__init__(f"{asked}: the kernel says {name} ({os.strerror(code)}){said}{hint}")
+        suffix = f": {detail}" if detail else ""
+        super().__init__(f"{asked}: the kernel says {name} ({os.strerror(code)}){suffix}{hint}")
         self.asked = asked
         self.code = code
         self.detail = detail

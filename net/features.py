@@ -1,4 +1,4 @@
-"""What this host's kernel lacks for the network, in words; tried out in a namespace made for that."""
+"""Detects missing kernel network features by trying them in a temporary namespace."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _CLONE_NEWNET = 0x40000000
 
 
 def check() -> list[str]:
-    """The missing features, empty where all is there. Takes some milliseconds and changes nothing."""
+    """Returns descriptions of the missing features. Takes a few milliseconds and changes nothing."""
     missing: list[str] = []
     thread = threading.Thread(target=_check_in_namespace, args=(missing,), name="fairway feature check")
     thread.start()
@@ -40,13 +40,13 @@ def check() -> list[str]:
 
 
 def lacking(host_network_allowed: bool) -> list[str]:
-    """What only some tasks need, and this kernel does not have or its operator does not allow."""
+    """Returns the optional features that this kernel lacks or the operator has not allowed."""
     found = [] if host_network_allowed else [HOST_NETWORK]
     return found if _has_sctp() else [*found, SCTP]
 
 
 def _has_sctp() -> bool:
-    """Loaded, or a module that the first task to use it will load. Opening a socket would load it on every host."""
+    """Returns whether SCTP is loaded or loadable. Opens no socket, which would load the module on every host."""
     with contextlib.suppress(OSError):
         if any(line.startswith("SCTP") for line in PROTOCOLS.read_text().splitlines()):
             return True

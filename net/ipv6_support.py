@@ -1,4 +1,4 @@
-"""Whether this host can have IPv6 addresses of ours, and the switches of its devices for that."""
+"""Checks whether this host supports the cluster's IPv6, and manages per-device IPv6 settings."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ _SETTINGS = Path("/proc/sys/net/ipv6/conf")
 
 
 def is_there() -> bool:
-    """Whether the kernel has IPv6: it was not built, or started, without it."""
+    """Returns whether the kernel was built and booted with IPv6."""
     return MARK.exists()
 
 
 def lacking(desired: DesiredNetwork, mtu_bytes: int) -> str:
-    """Why the cluster's IPv6 ends before this host, in words; empty where it does not, or where there is none."""
+    """Returns why this host cannot use the cluster's IPv6, or "" if it can or the cluster has none."""
     if not desired.config.ipv6_prefix:
         return ""
     if not is_there():
@@ -38,7 +38,7 @@ def without_ipv6(desired: DesiredNetwork) -> DesiredNetwork:
 
 
 def read_setting(device: str, name: str) -> str:
-    """Of a device, or of "all" and "default", in the network namespace of the thread; "" where there is none."""
+    """Reads a sysctl of a device, "all" or "default" in the thread's network namespace. Returns "" if missing."""
     try:
         return (_SETTINGS / device / name).read_text().strip()
     except OSError:
@@ -46,7 +46,7 @@ def read_setting(device: str, name: str) -> str:
 
 
 def write_setting(device: str, name: str, value: int) -> None:
-    """Raises NetworkError."""
+    """Writes an IPv6 sysctl of a device. Raises NetworkError."""
     path = _SETTINGS / device / name
     try:
         path.write_text(str(value))
@@ -55,12 +55,12 @@ def write_setting(device: str, name: str, value: int) -> None:
 
 
 def is_on(device: str) -> bool:
-    """Whether a device has to do with IPv6 at all: not where its MTU is too small for it."""
+    """Returns whether a device supports IPv6. It does not if its MTU is too small."""
     return is_there() and (_SETTINGS / device).exists()
 
 
 def turn_on(device: str) -> bool:
-    """Has a device use IPv6 where new ones do not by the host's settings; whether it had to."""
+    """Enables IPv6 on a device, and returns whether it was disabled."""
     if read_setting(device, "disable_ipv6") != "1":
         return False
     write_setting(device, "disable_ipv6", 0)

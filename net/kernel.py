@@ -1,4 +1,4 @@
-"""Everything of one host's network that lives in the kernel, behind one lock-free, blocking interface.
+"""Manages a host's network state in the kernel through one blocking interface without locks.
 
 `Network` calls it from worker threads, one call at a time.
 """
@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 
 
 class Kernel:
-    """Overlay, ruleset and connections; the interfaces of tasks are apart (`net/tasks/interfaces.py`)."""
+    """Manages the overlay, ruleset and conntrack entries. Task interfaces are in `net/tasks/interfaces.py`."""
 
     def __init__(
         self, prefix: str, state_file: Path, run_folder: Path = Path("/run/fairway"), ports: Sequence[int] = ()
@@ -56,7 +56,7 @@ class Kernel:
         self.host_ports = HostPorts()
 
     def _can_log(self, tunnel: str) -> bool:
-        """A kernel without the modules for that must still get the rest of the table."""
+        """Returns whether the kernel supports packet sampling. One that does not must still get the other chains."""
         try:
             self._nftables.check(Ruleset(sampling_chains(tunnel)))
         except KernelError as error:
@@ -72,13 +72,14 @@ class Kernel:
         self._connections.close()
 
     def apply(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> list[str]:
-        """Brings the kernel to `desired`, at which `index` is already; raises NetworkError.
+        """Brings the kernel to `desired`, and returns messages about non-fatal failures.
 
-        After an error the next call, or `check`, compares with the kernel instead of what was applied.
-        Returns what could not be done but does not matter to others, in words.
+        `index` must already be at `desired`. Raises NetworkError, after which the next call or `check` compares with
+        the kernel instead of with the last applied state.
         """
-        # Until everything is done, what the kernel's ruleset is counts as unknown.
-        generation, self._generation = self._generation, -1
+        # Treat the kernel's ruleset as unknown until every step has succeeded.
+        generation = self._generation
+        self._generation = -1
         if change.services or change.settings:  # a port that is published now may be the host's own
             self.host_ports.look()
             self._plan.listeners = self.host_ports.listeners
@@ -89,22 +90,25 @@ class Kernel:
             self._forwarding.turn_on(ipv6=_forwards_ipv6(desired))
             self._apply_overlay(desired, compare=change.settings)
             self._overlay_known = True
-        # What another task has by now is forgotten before anybody is sent there: its connections are not the old one's.
+        # Clear reused addresses before traffic is sent to them, or the new task's connections would be cut too.
         reused = index.reused(change.gone, change)
-        words = self._forget([], [each for each in change.gone if each in reused])
+        messages = self._forget([], [address for address in change.gone if address in reused])
         if self._apply_ruleset(steps, generation) or publishes_datagrams(steps):
-            words += forget_untranslated(desired)
-        words += self._forget(change.withdrawn + change.vanished, [each for each in change.gone if each not in reused])
+            messages += forget_untranslated(desired)
+        messages += self._forget(
+            change.withdrawn + change.vanished, [address for address in change.gone if address not in reused]
+        )
         if change.demoted:
-            words += reset_connections(_of_both(self.overlay.ipv6_prefix, change.demoted))
+            messages += reset_connections(_of_both(self.overlay.ipv6_prefix, change.demoted))
         if self._plan.policies.changed:
             self._plan.policies.changed = False
-            words += cut_forbidden(desired, index, self._plan.policies)
-        return words
+            messages += cut_forbidden(desired, index, self._plan.policies)
+        return messages
 
     def forget_plan(self) -> None:
-        """The next `apply` must get a change with everything in it. The kernel keeps its table until then."""
-        self._plan, self._generation = self.new_plan(), -1
+        """Discards the plan. The next `apply` must get a complete change; the kernel keeps its table until then."""
+        self._plan = self.new_plan()
+        self._generation = -1
 
     def check_ruleset(self, ruleset: Ruleset) -> None:
         """Raises KernelError if the kernel would refuse this table."""
@@ -117,15 +121,16 @@ class Kernel:
         return self._connections.forget(_of_both(prefix, withdrawn), _of_both(prefix, gone))
 
     def policy_counts(self) -> dict[str, tuple[int, int]]:
-        """Policy id -> (packets, bytes) that it denied here, or would have."""
+        """Returns the packets and bytes that each policy denied or would have denied here, by policy id."""
         return {policy_of_counter(name): found for name, found in self._nftables.counts().items()}
 
     def check(self, desired: DesiredNetwork) -> list[str]:
-        """Compares the kernel with the desired state and repairs it; returns the differences, in words."""
+        """Compares the kernel with the desired state, repairs it, and describes the differences."""
         found: list[str] = []
         off = self._forwarding.turn_on(ipv6=_forwards_ipv6(desired))
         found += of_kind(FORWARDING, (f"{family} forwarding was off" for family in off))
-        mtu_bytes, repaired_overlay = self.overlay.mtu_bytes, self._apply_overlay(desired, compare=True)
+        mtu_bytes = self.overlay.mtu_bytes
+        repaired_overlay = self._apply_overlay(desired, compare=True)
         if mtu_bytes in (0, self.overlay.mtu_bytes):
             found += repaired_overlay
         else:  # the overlay follows the host's interface; nothing had damaged it
@@ -134,35 +139,36 @@ class Kernel:
         if self._nftables.generation() != self._generation:
             repaired = self._repair_ruleset()
             found += of_kind(NFTABLES, repaired.describe())
-            for words in forget_untranslated(desired) if repaired else ():
-                log.warning("after the ruleset was repaired: %s", words)
+            for message in forget_untranslated(desired) if repaired else ():
+                log.warning("after the ruleset was repaired: %s", message)
         return found
 
     def _open_firewalls(self) -> None:
-        """One that cannot be changed is the doctor's to tell of: the rest of the network works all the same."""
+        """Adds our rules to other firewalls. A failure is only logged and left to `doctor`, since the rest works."""
         try:
             done = self.firewalls.open()
         except KernelError as error:
             log.warning("%s; `fairway doctor` says what to do", error)
             return
-        for words in done:
-            log.info("firewall: %s", words)
+        for message in done:
+            log.info("firewall: %s", message)
 
     def look_at_listeners(self) -> bool:
-        """Leaves the ports to the host's programs that they listen on by now; whether these are others than before."""
+        """Rescans the host's own listeners and exempts their ports. Returns whether they changed."""
         if not self.host_ports.look():
             return False
-        generation, self._generation = self._generation, -1
+        generation = self._generation
+        self._generation = -1
         self._apply_ruleset(self._plan.listen(self.host_ports.listeners), generation)
         return True
 
     def differences(self, desired: DesiredNetwork) -> tuple[list[str], RulesetChange]:
-        """What `check` would repair now, without repairing it: (the overlay's, in words, and the ruleset's)."""
+        """Returns what `check` would repair in the overlay and in the ruleset. Changes nothing."""
         ruleset = repair(self._nftables.observe(), self._plan.ruleset)
         return self.overlay.differences(desired), ruleset
 
     def remove(self) -> None:
-        """Takes overlay and ruleset away."""
+        """Removes the overlay and the ruleset, and restores forwarding and other firewalls."""
         self._generation = -1
         self._overlay_known = False
         self.firewalls.close_again()
@@ -172,7 +178,7 @@ class Kernel:
         self._forwarding.restore()
 
     def _apply_overlay(self, desired: DesiredNetwork, *, compare: bool) -> list[str]:
-        """What is sent by is there before the overlay uses it, and what it used goes after that."""
+        """Updates the overlay. Creates new WireGuard devices before it, and removes unused ones after it."""
         mtu_bytes = partial(self.overlay.underlay_mtu_bytes, desired)
         found: list[str] = [*self.wireguard.prepare(desired, mtu_bytes, compare=compare)]
         self.overlay.wireguard = self.wireguard.number(desired.config.encryption.sending)
@@ -181,7 +187,7 @@ class Kernel:
         return found
 
     def _apply_ruleset(self, steps: RulesetChange, before: int) -> bool:
-        """Whether the kernel's was another one than we knew."""
+        """Applies `steps`, and returns whether the kernel's ruleset had to be repaired instead."""
         if before < 0:
             return bool(self._repair_ruleset())
         if not steps:
@@ -210,15 +216,15 @@ class Kernel:
 
 
 def _forwards_ipv6(desired: DesiredNetwork) -> bool:
-    """For tasks, or as a relay between sites."""
+    """Returns whether the host forwards IPv6, for tasks or as a relay between sites."""
     return bool(desired.config.ipv6_prefix) or ":" in desired.local.public_address
 
 
 def _of_both(ipv6_prefix: str, addresses: list[str]) -> list[str]:
-    """Addresses of tasks, and their IPv6 ones."""
-    return addresses + [ipv6_of(ipv6_prefix, each) for each in addresses] if ipv6_prefix else addresses
+    """Returns the task addresses together with their IPv6 forms."""
+    return addresses + [ipv6_of(ipv6_prefix, address) for address in addresses] if ipv6_prefix else addresses
 
 
 def _next_generation(number: int) -> int:
-    """The kernel skips 0, which therefore never equals a real generation."""
+    """Returns the next nftables generation. The kernel skips 0, which therefore never equals a real one."""
     return (number + 1) & 0xFFFFFFFF or 1

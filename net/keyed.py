@@ -1,4 +1,4 @@
-"""Immutable collections whose versions share what they have in common, so that comparing two costs little; pure."""
+"""Provides immutable collections whose versions share structure, so that they are cheap to compare. Pure."""
 
 from __future__ import annotations
 
@@ -10,16 +10,15 @@ from typing import Generic, TypeVar
 
 T = TypeVar("T")
 H = TypeVar("H", bound=Hashable)
-Pair = tuple[T | None, T | None]  # a value before (None: it came) and after (None: it went)
+Pair = tuple[T | None, T | None]  # a value before (None: added) and after (None: removed)
 
 _PARTS = 256  # a change copies one part: about 200 values of 50,000
 
 
 class KeyedCollection(Collection[T]):
-    """Values with unique keys, in no useful order. Any thread may read it."""
+    """Holds values with unique keys, in no useful order. Any thread may read it."""
 
     def __init__(self, key: Callable[[T], str]) -> None:
-        """An empty one."""
         self._key = key
         self._parts: list[dict[str, T]] = [{}] * _PARTS
 
@@ -30,7 +29,7 @@ class KeyedCollection(Collection[T]):
         return sum(map(len, self._parts))
 
     def __contains__(self, value: object) -> bool:
-        return any(value == each for each in self)
+        return any(value == item for item in self)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, KeyedCollection) and self._parts == other._parts
@@ -42,10 +41,10 @@ class KeyedCollection(Collection[T]):
         return self._parts[_part(key)].get(key)
 
     def updated(self, put: Iterable[T] = (), removed: Iterable[T] = ()) -> KeyedCollection[T]:
-        """First without `removed`, then with `put`; itself where both are empty."""
+        """Returns a copy with `removed` deleted and then `put` added, or this collection if nothing changes."""
         after = KeyedCollection(self._key)
         parts = after._parts = self._parts.copy()
-        for value, stays in chain(((each, False) for each in removed), ((each, True) for each in put)):
+        for value, stays in chain(((item, False) for item in removed), ((item, True) for item in put)):
             key = self._key(value)
             if parts[number := _part(key)] is self._parts[number]:
                 parts[number] = parts[number].copy()
@@ -65,7 +64,7 @@ class KeyedCollection(Collection[T]):
 
 
 def _part(key: str) -> int:
-    """Unlike `hash`, the same in every process: simulations repeat."""
+    """Returns the key's bucket. Unlike `hash`, it is the same in every process, so simulations are repeatable."""
     return zlib.crc32(key.encode()) % _PARTS
 
 
@@ -80,7 +79,8 @@ class ChangeTracker(Generic[T]):
     def advance(self, values: Collection[T]) -> list[Pair[T]]:
         if values is self._given:
             return []
-        old, self._given = self._known, values
+        old = self._known
+        self._given = values
         self._known = values if isinstance(values, KeyedCollection) else KeyedCollection(self._key).updated(values)
         return list(self._known.changes_since(old))
 

@@ -1,9 +1,9 @@
-"""What the network of one host is to be: plain values, made by the daemon, read by the planners.
+"""Defines a host's desired network as plain values, which the daemon builds and the planners read.
 
-Addresses are IPv4 in dotted form, MACs in colon form, pools and blocks in CIDR form; IPv6 addresses are derived from
-those (`net/addresses.py`), only a host's own on the underlay may be one. The planners take an object that is the *same*
-object as last time as unchanged without looking into it, so who builds a `DesiredNetwork` should keep the parts that
-did not change, and give the large ones as `KeyedCollection`s (net/keyed.py), by the keys below.
+Addresses are dotted IPv4, MACs use colons, and pools and blocks are CIDRs. IPv6 addresses are derived from these
+(`net/addresses.py`), although a host's underlay address may be IPv6. The planners assume that an object is unchanged if
+it is the *same* object as last time. So reuse the unchanged parts of a `DesiredNetwork`, and pass the large ones as
+`KeyedCollection`s (net/keyed.py) with the keys below.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ ENDPOINT_KEY, NETWORK_KEY = attrgetter("task_id"), attrgetter("network_id")
 
 @dataclass(frozen=True, slots=True)
 class Encryption:
-    """By which keys hosts send to each other, and by which they receive. Epoch 0 is the clear, without keys."""
+    """Names the key epochs with which hosts send and receive. Epoch 0 means no encryption."""
 
     sending: int = 0
-    receiving: tuple[int, ...] = (0,)  # `sending` among them
-    port: int = 51871  # UDP, of even epochs; the next one is of odd ones
+    receiving: tuple[int, ...] = (0,)  # includes `sending`
+    port: int = 51871  # UDP, for even epochs; odd ones use the next port
 
     @property
     def epochs(self) -> tuple[int, ...]:
-        """Those that need keys and a device."""
+        """Returns the epochs that need keys and a device."""
         return tuple(epoch for epoch in self.receiving if epoch)
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkConfig:
-    """Settings of the whole cluster."""
+    """Holds the settings of the whole cluster."""
 
     host_pool: str  # hosts' blocks are cut from it
     vip_pool: str  # services' virtual addresses come from it
@@ -50,16 +50,16 @@ class NetworkConfig:
     mtu_bytes: int = 0  # of task interfaces; 0: the underlay's less the tunnel's 50
     trusted_cidrs: tuple[str, ...] = ()  # outside sources that may reach VIPs and tasks directly
     dns_domain: str = "fairway.internal"
-    ipv6_prefix: str = ""  # a /96 that every address of ours also lies in; empty: IPv4 only
+    ipv6_prefix: str = ""  # the /96 into which all cluster addresses are mapped; empty: IPv4 only
     encryption: Encryption = Encryption()
-    metadata_service: bool = False  # of the cloud that the host runs in: whether its tasks reach it
+    metadata_service: bool = False  # whether tasks may reach the cloud's metadata service
     strict: bool = False  # the cluster was created with `init --strict`
     stretched: bool = False  # zones are sites, with a tunnel between them (proto/rules/paths.py)
 
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """One host of the cluster, as every other host needs to know it."""
+    """Describes one host of the cluster, as every other host needs to know it."""
 
     node_id: str
     name: str
@@ -68,12 +68,12 @@ class Host:
     tunnel_address: str  # the first address of its block
     tunnel_mac: str
     ordinal: int  # 1..65535, unique in the cluster: its connection mark and return table
-    zone: str = ""  # of the local host: who is near
-    keys: tuple[tuple[int, bytes], ...] = ()  # (epoch, public key) that it receives by
+    zone: str = ""  # used on the local host to prefer nearby endpoints
+    keys: tuple[tuple[int, bytes], ...] = ()  # (epoch, public key) for each epoch that it receives
     other_addresses: tuple[str, ...] = ()  # of its interfaces: its packets may come from them
     daemon_ports: tuple[int, ...] = ()  # TCP, at which its fairwayd serves
-    partial: bool = False  # it knows only the endpoints that it needs: an address that it does not know may be a task's
-    in_other_site: bool = False  # than the local host
+    partial: bool = False  # it knows only the endpoints that it needs, so an unknown address may be a task's
+    in_other_site: bool = False  # relative to the local host
     public_address: str = ""
     serves_routes: bool = False  # if the cluster has any
     open_metrics_port: int = 0  # TCP, where its settings open that port to tasks
@@ -84,14 +84,14 @@ class Port:
     protocol: str  # "tcp", "udp" or "sctp"
     target: int  # in the container
     published: int = 0  # on every host; 0: not published
-    address: str = ""  # published on hosts that have this address, at it; empty: on every address of every host
+    address: str = ""  # published only at this address, on hosts that have it; empty: everywhere
     host_mode: bool = False  # published on hosts with a task of the service only, and leads to that task
     name: str = ""  # for SRV records
 
 
 @dataclass(frozen=True, slots=True)
 class Balance:
-    """How a service's connections are spread over its ready endpoints."""
+    """Describes how a service's connections are spread over its ready endpoints."""
 
     policy: str = "random"  # or "round-robin", "weighted", "source-hash", "least-loaded"
     local_first: bool = False  # those on the same host while there are any, then those in the same zone
@@ -99,7 +99,7 @@ class Balance:
 
 @dataclass(frozen=True, slots=True)
 class Export:
-    """What other regions may call of a service."""
+    """Describes which ports of a service other regions may call."""
 
     ports: tuple[int, ...]  # TCP
     regions: tuple[str, ...] = ()  # none: all
@@ -117,7 +117,7 @@ class ImportedPort:
 
 @dataclass(frozen=True, slots=True)
 class Import:
-    """A service that another region exports to this one."""
+    """Describes a service that another region exports to this one."""
 
     region: str
     tenant: str
@@ -125,13 +125,13 @@ class Import:
     service: str
     vip: str  # of this cluster; empty: none yet
     ports: tuple[ImportedPort, ...] = ()
-    isolated: bool = False  # its tenant is, in its own region
-    labels: tuple[tuple[str, str], ...] = ()  # other regions' are not known
+    isolated: bool = False  # its tenant is isolated in its own region
+    labels: tuple[tuple[str, str], ...] = ()  # unknown for services of other regions
 
 
 @dataclass(frozen=True, slots=True)
 class Frontend:
-    """A service as balancers and DNS see it. All ports of the VIP lead to the same port of a task."""
+    """Describes a service as balancers and DNS see it. All ports of the VIP lead to the same port of a task."""
 
     service_id: str
     service: str
@@ -145,7 +145,7 @@ class Frontend:
     fixed_addresses: tuple[tuple[str, str], ...] = ()
     balance: Balance = Balance()
     labels: tuple[tuple[str, str], ...] = ()  # what policies may select by
-    policy: Policy | None = None  # of its own, beside those that are applied apart
+    policy: Policy | None = None  # its own policy, in addition to standalone ones
     export: Export | None = None
     held: bool = False  # without a backend, first packets are dropped rather than refused, so clients repeat them
     follows_primary: bool = False  # it has the name standby.SERVICE
@@ -154,7 +154,7 @@ class Frontend:
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """A task as balancers and DNS see it."""
+    """Describes a task as balancers and DNS see it."""
 
     task_id: str
     task_name: str  # SERVICE.SLOT
@@ -163,7 +163,7 @@ class Endpoint:
     address: str
     ready: bool  # False: gets no new connections, keeps its established TCP connections
     networks: tuple[str, ...] = ()  # ids
-    weight: int = 1  # its share where the policy weighs
+    weight: int = 1  # its share under weighted balancing
     zone: str = ""  # of its host
     hostname: str = ""  # that its service has given it
     primary: bool = False  # it claims the role; when that ends, its balanced connections are reset
@@ -192,14 +192,14 @@ class NetworkInfo:
 
 @dataclass(frozen=True, slots=True)
 class LocalTask:
-    """A task that has, or is about to have, an interface on this host."""
+    """Describes a task that has, or is about to have, an interface on this host."""
 
     task_id: str
     address: str
     networks: tuple[str, ...] = ()  # ids
-    dns_servers: tuple[str, ...] = ()  # asked for its names from outside; empty: the host's
+    dns_servers: tuple[str, ...] = ()  # resolve its outside names; empty: the host's
     service_id: str = ""
-    links: tuple[tuple[str, str], ...] = ()  # (a name that is its own, the name that it stands for)
+    links: tuple[tuple[str, str], ...] = ()  # (link alias, the name that it stands for)
     tenant: str = ""
 
 
@@ -211,14 +211,14 @@ class Mesh:
 
 @dataclass(frozen=True, slots=True)
 class Regions:
-    name: str = ""  # of this cluster's own
+    name: str = ""  # this cluster's region
     imports: tuple[Import, ...] = ()
     crossings: frozenset[tuple[str, str, int]] = frozenset()  # (local task, VIP, TCP port) that lead to the proxy
 
 
 @dataclass(frozen=True, slots=True)
 class DesiredNetwork:
-    """All that one host needs to know."""
+    """Holds everything that one host needs to configure its network."""
 
     config: NetworkConfig
     local: Host
@@ -237,7 +237,7 @@ class DesiredNetwork:
 
 @dataclass(slots=True)
 class Counters:
-    """What happened since the daemon started; all count up."""
+    """Counts events since the daemon started."""
 
     apply_count: int = 0
     apply_failure_count: int = 0
@@ -250,7 +250,7 @@ class Counters:
     dns_forwarded_count: int = 0
     dns_refused_count: int = 0  # over a limit: too many at once
     dns_failure_count: int = 0
-    dns_stale_count: int = 0  # answers beyond their time, given because no upstream server answered
-    last_drift: tuple[str, ...] = field(default=())  # in words, at most 20
+    dns_stale_count: int = 0  # expired answers, served because no upstream server answered
+    last_drift: tuple[str, ...] = field(default=())  # at most 20 descriptions
     drift_by_kind: dict[str, int] = field(default_factory=dict)  # kinds: net/differences.py
-    recent_drift: deque[tuple[float, str]] = field(default_factory=lambda: deque(maxlen=50))  # (Unix s, words)
+    recent_drift: deque[tuple[float, str]] = field(default_factory=lambda: deque(maxlen=50))  # (Unix s, text)

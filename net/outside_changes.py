@@ -1,6 +1,6 @@
-"""Listens to rtnetlink for changes of what is ours by others, so that the check looks at once.
+"""Listens to rtnetlink for other programs' changes to our objects, to trigger a check at once.
 
-A hint and no more: what is missed or misread here, the periodic check finds.
+This is only a hint. The periodic check finds anything that is missed or misread here.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from net.netlink.pyroute2 import LinkEvents, rtnl
 from net.netlink.socket import NETLINK_ROUTE, own_port_ids
 from net.outside_changes_plan import Ours, concerns, may_concern
 
-SETTLE_SECONDS = 0.1  # one change seldom comes alone
+SETTLE_SECONDS = 0.1  # changes usually come in bursts
 _GROUPS = (
     rtnl.RTMGRP_LINK
     | rtnl.RTMGRP_NEIGH
@@ -65,7 +65,7 @@ class OutsideChanges:
                 on_change()
 
     def _read(self) -> bool:
-        """Empties the socket; after the first message that counts the others need no decoding."""
+        """Drains the socket and returns whether any message is relevant. Stops decoding at the first that is."""
         wireguard = tuple(number for name in wireguard_interfaces(self._prefix) if (number := _number(name)))
         ours = Ours(self._prefix, _number(tunnel_interface(self._prefix)), own_port_ids, wireguard)
         events = _Events(ours)
@@ -76,7 +76,7 @@ class OutsideChanges:
 
 
 def _number(name: str) -> int:
-    """0 where there is no such device, for instance because it was just deleted."""
+    """Returns a device's index, or 0 if it does not exist, for instance because it was just deleted."""
     with contextlib.suppress(OSError):
         return socket.if_nametoindex(name)
     return 0

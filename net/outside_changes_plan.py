@@ -1,4 +1,4 @@
-"""Which netlink notifications mean that someone else touched what is ours; pure."""
+"""Decides which netlink notifications mean that another program changed our objects. Pure."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ _NEW_CHAIN, _CHAIN_HOOK = 3, 4
 
 @dataclass(frozen=True)
 class Ours:
-    """What a notification is compared with; `tunnel_number` 0: there is no tunnel now."""
+    """Identifies our devices and sockets. `tunnel_number` is 0 while there is no tunnel."""
 
     prefix: str
     tunnel_number: int
-    ports: Container[int]  # of this process's netlink sockets: what they asked for is no news
+    ports: Container[int]  # of this process's netlink sockets, whose changes are ignored
     wireguard_numbers: tuple[int, ...] = ()  # of the devices below the tunnel that are there now
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Of the tunnel and of what its packets go into."""
+        """Returns the names of the VXLAN and WireGuard devices."""
         return tunnel_interface(self.prefix), *wireguard_interfaces(self.prefix)
 
     def has(self, number: int) -> bool:
@@ -45,13 +45,13 @@ class Ours:
 
 
 def may_concern(kind: int, data: bytes, offset: int, ours: Ours) -> bool:
-    """By the fixed part of the message at `offset` alone: other programs' routes and neighbours can be many."""
+    """Filters the message at `offset` cheaply, since other programs can have many routes and neighbours."""
     if len(data) < offset + 24:
         return False
     (port,) = struct.unpack_from("=I", data, offset + 12)
     if port in ours.ports:
         return False
-    if kind == rtnl.RTM_NEWLINK:  # each start of a task brings some: only a tunnel that went down is news
+    if kind == rtnl.RTM_NEWLINK:  # every task start causes some; only a tunnel going down matters
         number, flags = struct.unpack_from("=iI", data, offset + 20)
         return ours.has(number) and not flags & _UP
     if kind == _NEW_NETCONF:
@@ -66,12 +66,12 @@ def may_concern(kind: int, data: bytes, offset: int, ours: Ours) -> bool:
         return data[offset + 16] in (socket.AF_INET, socket.AF_INET6) and data[offset + 21] == PROTOCOL
     # Addresses and neighbours both have their device's number here.
     (device,) = struct.unpack_from("=i", data, offset + 20)
-    # An address of the host's own may be what the tunnel stands on, or have come back.
+    # The host's underlay address, which the tunnel needs, may have gone or come back.
     return ours.has(device) or (kind in _ADDRESSES and data[offset + 19] == SCOPE_GLOBAL)
 
 
 def concerns(message: Any, ours: Ours) -> bool:
-    """Of a decoded message that passed `may_concern`."""
+    """Returns whether a decoded message that passed `may_concern` affects our objects."""
     kind = message["header"]["type"]
     if kind in _RULES:
         return bool(message.get_attr("FRA_PROTOCOL") == PROTOCOL)
@@ -80,18 +80,17 @@ def concerns(message: Any, ours: Ours) -> bool:
     name = message.get_attr("IFLA_IFNAME") or ""
     if kind == rtnl.RTM_DELLINK:
         return name in ours.names or name.startswith(f"{ours.prefix}t")
-    # It does not say by whom: what we set and mere changes of the carrier look the same, but are never a "down".
+    # The message names no sender. Our own changes and carrier changes look alike, but never set a link down.
     return name in ours.names and not message["flags"] & _UP
 
 
 def opening_mark(table: str) -> str:
-    """How the comments begin of our rules in other programs' chains; `table` is the name of ours."""
+    """Returns the comment prefix of our rules in other programs' chains. `table` is our table's name."""
     return table.replace("_", " ", 1)
 
 
 def concerns_table(data: bytes, table: str, ports: Container[int]) -> bool:
-    """Whether a datagram about an nftables transaction of someone else names our table or a rule of ours in another
-    one, or changes a chain that may drop."""
+    """Returns whether another program's transaction touches our table, our rules elsewhere, or a base chain."""
     wanted = table.encode() + b"\0"
     ours_elsewhere = opening_mark(table).encode()
     offset = 0

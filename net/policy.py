@@ -1,7 +1,7 @@
-"""Policies as values: who may reach whom. Made by the daemon, read by the planners; pure.
+"""Defines network policies as values, which the daemon builds and the planners read. Pure.
 
-A service that a policy with rules for a direction selects is closed in that direction, but for what a rule of any such
-policy allows, as in Kubernetes. Policies that only count (`dry_run`) close and open nothing.
+As in Kubernetes, once a policy with rules for a direction selects a service, only traffic that some such rule allows
+passes in that direction. `dry_run` policies only count packets, and neither allow nor deny.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ ANY_REGION = "*"
 
 @dataclass(frozen=True, slots=True)
 class Selector:
-    """Services that match all that is given; empty: any. The tenant is never empty."""
+    """Selects the services that match all non-empty fields. The tenant is never empty."""
 
     tenant: str
     app: str = ""
@@ -31,12 +31,12 @@ class Selector:
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Services, addresses outside of the cluster, or services of another region; the others are None or empty."""
+    """Names exactly one of: local services, addresses outside the cluster, or services of another region."""
 
     services: Selector | None = None
     cidr: str = ""
     excepted: tuple[str, ...] = ()  # CIDRs within it
-    remote: Selector | None = None  # only net/regions.py finds anything by it
+    remote: Selector | None = None  # matched only by net/regions.py
     region: str = ""  # of `remote`
 
     def __str__(self) -> str:
@@ -49,7 +49,7 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class PolicyPort:
-    """Of a task, behind balancing; `first` 0: all of the protocol."""
+    """Describes a range of a task's ports, after load balancing. `first` 0 means all ports of the protocol."""
 
     protocol: str
     first: int = 0
@@ -66,13 +66,13 @@ class PolicyPort:
 
 @dataclass(frozen=True, slots=True)
 class PolicyRule:
-    peers: tuple[Peer, ...] = ()  # none: whoever could come, or whatever could be reached, without a policy
+    peers: tuple[Peer, ...] = ()  # empty: any peer that is allowed without a policy
     ports: tuple[PolicyPort, ...] = ()  # none: all, of any protocol
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """Rules of a direction None: the policy says nothing of it; (): nothing is allowed."""
+    """Holds a policy. For each direction, None leaves it unaffected and () allows nothing."""
 
     policy_id: str
     name: str

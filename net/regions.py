@@ -1,4 +1,4 @@
-"""Who may call an exported service across regions; pure.
+"""Decides who may call an exported service across regions. Pure.
 
 The exporting region decides: `admitted` gives the callers that its gateways let in, and that its catalogue names. The
 caller's region adds what only it knows, the caller's egress policies (`may_call`). A service of another region matches
@@ -17,52 +17,60 @@ Networks = Mapping[str, NetworkInfo]
 
 
 def admitted(policies: Policies, networks: Networks, target: Frontend, region: str, port: int) -> list[Selector]:
-    """The services of a region that may call a port. Without policies these are the services of the same app."""
+    """Returns the services of a region that may call a port. Without policies, those of the same app may."""
     export = target.export
     if export is None or port not in export.ports or (export.regions and region not in export.regions):
         return []
-    is_open = port != export.restricted_port and any(not networks[e].closed for e in target.networks if e in networks)
+    is_open = port != export.restricted_port and any(
+        not networks[network_id].closed for network_id in target.networks if network_id in networks
+    )
     own_app = {Selector(target.tenant, target.app)} if is_open else set()
     rules = _enforced(policies, target, INGRESS, port)
     if rules is None:
         return list(own_app)
-    found = {each for rule in rules for each in _named(rule, region)}
+    found = {selector for rule in rules for selector in _named(rule, region)}
     return sorted(found | (own_app if any(not rule.peers for rule in rules) else set()), key=repr)
 
 
 def may_call(policies: Policies, networks: Networks, source: Frontend, target: Import, port: int) -> bool:
-    """Whether a local service may call a port of an import."""
-    callers = next((each.callers for each in target.ports if each.number == port), ())
-    if not any(matches(each, source) for each in callers):
+    """Returns whether a local service may call a port of an import."""
+    callers = next((offered.callers for offered in target.ports if offered.number == port), ())
+    if not any(matches(selector, source) for selector in callers):
         return False
-    if all(networks[each].internal for each in source.networks if each in networks):
+    if all(networks[network_id].internal for network_id in source.networks if network_id in networks):
         return False
     rules = _enforced(policies, source, EGRESS, port)
     if rules is not None and any(not rule.peers for rule in rules):
         rules = None
-    if rules is not None and not any(matches(e, target) for rule in rules for e in _named(rule, target.region)):
+    if rules is not None and not any(
+        matches(selector, target) for rule in rules for selector in _named(rule, target.region)
+    ):
         return False
     apart = source.tenant != target.tenant and (target.isolated or policies.separates(source.tenant, target.tenant))
-    return not apart or any(each.tenant == target.tenant for each in _asked(policies, source, target.region))
+    return not apart or any(selector.tenant == target.tenant for selector in _asked(policies, source, target.region))
 
 
 def asks_for(policies: Policies, source: Frontend, target: Import) -> bool:
-    """Whether the import is of the service's own app, or of one that its egress rules name."""
+    """Returns whether the import is of the service's own app, or of one that its egress rules name."""
     own = (source.tenant, source.app) == (target.tenant, target.app)
-    return own or any(each.app and matches(each, target) for each in _asked(policies, source, target.region))
+    return own or any(
+        selector.app and matches(selector, target) for selector in _asked(policies, source, target.region)
+    )
 
 
 def _asked(policies: Policies, source: Frontend, region: str) -> Iterator[Selector]:
-    return (each for rule in _enforced(policies, source, EGRESS) or () for each in _named(rule, region))
+    return (selector for rule in _enforced(policies, source, EGRESS) or () for selector in _named(rule, region))
 
 
 def _enforced(policies: Policies, service: Frontend, direction: str, port: int = 0) -> list[PolicyRule] | None:
-    """The rules for a TCP port, or with 0 all of them. None where no policy limits the direction."""
+    """Returns the rules for a TCP port, or all rules for port 0. Returns None if no policy limits the direction."""
     deciding = policies.deciding(service, direction)
     if deciding is None or deciding.counting:
         return None
     rules = (rule for policy in deciding.policies for rule in policy.rules(direction) or ())
-    return [rule for rule in rules if not port or not rule.ports or any(e.covers("tcp", port) for e in rule.ports)]
+    return [
+        rule for rule in rules if not port or not rule.ports or any(ports.covers("tcp", port) for ports in rule.ports)
+    ]
 
 
 def _named(rule: PolicyRule, region: str) -> Iterator[Selector]:

@@ -1,4 +1,4 @@
-"""An imaginary host, on which planners try services and policies before they are stored. Pure."""
+"""Defines an imaginary host, on which planners try services and policies before they are stored. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is compared more seldom than the kernel's objects: the name server's answers, and connections to nobody."""
+"""Runs the infrequent checks: that the name server answers, and that no conntrack entries are orphaned."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SWEEP_UNCHANGED_SECONDS = 300.0  # between sweeps while no task comes or goes
 
 
 class SlowChecks:
-    """`desired` gives what was applied, `note` takes the differences, `serve_anew` restarts the name server."""
+    """Schedules the checks. `desired` returns the applied network, `note` records drift, `serve_anew` restarts DNS."""
 
     def __init__(
         self,
@@ -52,8 +52,9 @@ class SlowChecks:
                     self._serve_anew()
 
     async def _sweep_connections(self) -> None:
-        """The kernel walks through its whole hash table, however empty: 10 ms and more."""
-        wait_seconds, due = SWEEP_EVERY_SECONDS, 0.0
+        """Sweeps rarely, since the kernel walks its whole hash table, which takes 10 ms even if it is empty."""
+        wait_seconds = SWEEP_EVERY_SECONDS
+        due = 0.0
         swept: DesiredNetwork | None = None
         while True:
             await ticker.sleep(wait_seconds)
@@ -61,7 +62,8 @@ class SlowChecks:
             began = trio.current_time()
             if desired is None or (desired is swept and not self._sweep.has_suspects and began < due):
                 continue
-            swept, due = desired, began + SWEEP_UNCHANGED_SECONDS
+            swept = desired
+            due = began + SWEEP_UNCHANGED_SECONDS
             try:
                 self._note(await trio.to_thread.run_sync(self._sweep.sweep, desired, connection_count()[0]))
             except (NetworkError, OSError) as error:

@@ -1,7 +1,7 @@
-"""Listens to nfnetlink for changes of our nftables table by others, so that the check looks at once; only a hint.
+"""Listens to nfnetlink for other programs' changes to our table, as a hint to check it at once.
 
-Each transaction is told of in messages of their own, in datagrams that name who asked for it: those of our own
-transactions are passed over unread, even where 20,000 elements made them many.
+Each transaction is reported in its own datagrams, which name the sender. Ours are skipped without parsing, which
+matters when they hold 20,000 elements.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class TableChanges:
             await trio.sleep(SETTLE_SECONDS)
 
     def _read(self) -> bool:
-        """Empties the socket. Where datagrams were lost it is a change: the generation says cheaply if it was none."""
+        """Drains the socket and returns whether to check. Lost datagrams count: the generation check is cheap."""
         changed = False
         for data in self._told.read():
             changed = changed or data is None or concerns_table(data, self._table, own_port_ids)

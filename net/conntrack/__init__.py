@@ -1,1 +1,1 @@
-"""Tracked connections: which are stale, and how they are dropped."""
+"""Finds and deletes stale conntrack entries."""

@@ -17,8 +17,8 @@ from net.probes.observer import connection_count
 
 UDP = socket.IPPROTO_UDP
 # Both walk the kernel's hash table, but a listing also locks every empty bucket: 0.7 against 8 ms with 262,144 of them.
-FILTER_ENTRIES = 100  # a deletion by a filter takes as long as this many more connections in a listing
-LISTING_ENTRIES = 1000  # and so does a listing without any
+FILTER_ENTRIES = 100  # one filtered deletion costs as much as listing this many entries
+LISTING_ENTRIES = 1000  # the fixed cost of a listing, in entries
 LISTED_ENTRIES_MAX = 20_000  # a listing is held in memory
 _FILTER = 25
 _IPV4_SOURCE = 1
@@ -26,7 +26,7 @@ _FILTER_SOURCE, _FILTER_PROTOCOL = 1 << 0, 1 << 3
 
 
 def forget_request(address: str, protocol: int | None) -> Request:
-    """Forgets every connection that an IPv4 `address` answers, of one IP protocol or (None) of all."""
+    """Builds a request to delete the connections that an IPv4 `address` answers. `protocol` None means all."""
     parts = nest(TUPLE_IP, attribute(_IPV4_SOURCE, pack_address(address)))
     flags = _FILTER_SOURCE
     if protocol is not None:
@@ -39,7 +39,7 @@ def forget_request(address: str, protocol: int | None) -> Request:
 
 
 class Connections:
-    """Not safe for several threads at once."""
+    """Deletes conntrack entries by address. Not thread-safe."""
 
     def __init__(self) -> None:
         self._netlink = Netlink(NETLINK_NETFILTER)
@@ -48,7 +48,7 @@ class Connections:
         self._netlink.close()
 
     def forget(self, withdrawn: list[str], gone: list[str]) -> list[str]:
-        """UDP of withdrawn addresses, everything of gone ones; returns what the kernel refused, in words.
+        """Deletes UDP entries of `withdrawn` addresses and all entries of `gone` ones. Returns error messages.
 
         Established TCP connections of a withdrawn task go on until it stops. For many addresses and few
         connections, one listing is quicker than a deletion by a filter for each.
@@ -65,7 +65,7 @@ class Connections:
             del protocols[address]
         if not protocols:
             return []
-        wanted = {pack_address(address): each for address, each in protocols.items()}
+        wanted = {pack_address(address): protocol for address, protocol in protocols.items()}
         return forget_listed(
             self._netlink,
             socket.AF_INET6 if by_filter else socket.AF_UNSPEC,

@@ -36,9 +36,11 @@ def reset_connections(addresses: Collection[str]) -> list[str]:
         return balanced
 
     with Netlink(NETLINK_NETFILTER) as netlink:
-        problems = forget_listed(netlink, socket.AF_UNSPEC, is_balanced, [pack_address(each) for each in addresses])
+        problems = forget_listed(
+            netlink, socket.AF_UNSPEC, is_balanced, [pack_address(address) for address in addresses]
+        )
     for family, is_ipv6 in ((socket.AF_INET, False), (socket.AF_INET6, True)):
-        if entries := [each for each in found if each.established and (":" in each.source) == is_ipv6]:
+        if entries := [entry for entry in found if entry.established and (":" in entry.source) == is_ipv6]:
             try:
                 _send_challenges(family, entries)
             except OSError as error:

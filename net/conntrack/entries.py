@@ -1,4 +1,4 @@
-"""The kernel's table of connections (conntrack over netlink), as what looks for some of them reads it.
+"""Lists, parses and deletes conntrack entries over netlink.
 
 Formats: the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h` and `nf_conntrack_tcp.h`.
 """
@@ -23,7 +23,7 @@ _SEEN_REPLY, _DESTINATION_NAT = 1 << 1, 1 << 5  # bits of the status, in nf_conn
 TUPLE_IP, TUPLE_PROTOCOL = 1, 2
 PROTOCOL_NUMBER, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
 _INFO_TCP, _TCP_STATE, _TCP_ESTABLISHED = 1, 1, 3
-# What follows the header of such an attribute.
+# These capture the payload of a source address attribute.
 _IPV4_SOURCES, _IPV6_SOURCES = (
     re.compile(re.escape(attribute(kind, bytes(size))[:-size]) + b"(?=(.{%d}))" % size, re.DOTALL)
     for kind, size in ((1, 4), (3, 16))
@@ -32,14 +32,14 @@ _IPV4_SOURCES, _IPV6_SOURCES = (
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A connection as it was asked for and as it is answered; addresses as text, `port` of who answers."""
+    """Describes a connection. `asked` is its original destination; `answers` and `port` are the one after NAT."""
 
     source: str
     asked: str
     answers: str
     protocol: int
     port: int
-    established: bool  # of TCP
+    established: bool  # TCP only
     mark: int
     delete: Request
     source_port: int = 0
@@ -47,12 +47,12 @@ class Entry:
 
 
 def listing(family: int = socket.AF_UNSPEC) -> Request:
-    """The kernel walks its whole hash table for one, some 10 ms however few connections there are."""
+    """Builds a dump request. The kernel walks its whole hash table, which takes about 10 ms even if it is empty."""
     return Request(_GET, 0, HEADER.pack(family, 0, 0), "list connections")
 
 
 def list_unanswered(netlink: Netlink, entries_max: int) -> list[Entry]:
-    """The connections whose destination was translated and has not answered. Raises KernelError."""
+    """Returns the connections whose destination was translated and has not answered. Raises KernelError."""
     mask = _DESTINATION_NAT | _SEEN_REPLY
     body = HEADER.pack(socket.AF_UNSPEC, 0, 0) + be32(_STATUS, _DESTINATION_NAT) + be32(_STATUS_MASK, mask)
     listed = netlink.dump(Request(_GET, 0, body, "list unanswered connections"), entries_max)
@@ -61,7 +61,7 @@ def list_unanswered(netlink: Netlink, entries_max: int) -> list[Entry]:
         return int.from_bytes(attribute_map(answer.body, HEADER.size).get(_STATUS, b""), "big")
 
     # Older kernels ignore the filter.
-    return list(read_entries(each for each in listed if status(each) & mask == _DESTINATION_NAT))
+    return list(read_entries(reply for reply in listed if status(reply) & mask == _DESTINATION_NAT))
 
 
 def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
@@ -76,7 +76,7 @@ def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
         found = (asked_ip.get(first), asked_ip.get(first + 1), answer_ip.get(first))
         if None in found:
             continue
-        source, asked, answering = (socket.inet_ntop(family, each) for each in found if each is not None)
+        source, asked, answering = (socket.inet_ntop(family, address) for address in found if address is not None)
         tcp = attribute_map(attribute_map(whole.get(_PROTOCOL_INFO, b"")).get(_INFO_TCP, b""))
         body = HEADER.pack(family, 0, 0) + nest(_ORIGINAL, whole[_ORIGINAL])
         body += b"".join(attribute(kind, whole[kind]) for kind in (_ID, _ZONE) if kind in whole)
@@ -95,12 +95,12 @@ def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
 
 
 def _sources(answer: Reply) -> list[bytes]:
-    """The addresses that ask and answer; by chance also other bytes."""
+    """Returns the source addresses of both directions without parsing. May include false matches."""
     return (_IPV4_SOURCES if answer.body[0] == socket.AF_INET else _IPV6_SOURCES).findall(answer.body)
 
 
 def forget_where(unwanted: Callable[[Entry], bool], *, ipv6: bool) -> list[str]:
-    """Forgets these connections, some 20 µs for each of the host's; what the kernel refused, in words."""
+    """Deletes the matching entries and returns error messages. Takes about 20 µs per connection on the host."""
     with Netlink(NETLINK_NETFILTER) as netlink:
         return forget_listed(netlink, socket.AF_UNSPEC if ipv6 else socket.AF_INET, unwanted)
 
@@ -108,11 +108,11 @@ def forget_where(unwanted: Callable[[Entry], bool], *, ipv6: bool) -> list[str]:
 def forget_listed(
     netlink: Netlink, family: int, unwanted: Callable[[Entry], bool], addresses: Collection[bytes] = ()
 ) -> list[str]:
-    """As `forget_where`. With `addresses`, connections that none of them asks or answers are not parsed."""
+    """Works like `forget_where`. If `addresses` is given, parses only the entries that involve one of them."""
     try:
         listed: Iterable[Reply] = netlink.dump(listing(family))
         if wanted := set(addresses):
-            listed = (each for each in listed if not wanted.isdisjoint(_sources(each)))
+            listed = (reply for reply in listed if not wanted.isdisjoint(_sources(reply)))
         return forget_entries(netlink, filter(unwanted, read_entries(listed)))
     except KernelError as error:
         return [str(error)]
@@ -120,5 +120,5 @@ def forget_listed(
 
 def forget_entries(netlink: Netlink, entries: Iterable[Entry]) -> list[str]:
     """Deletes the entries, and returns the kernel's refusals as text."""
-    refused = netlink.execute_all([each.delete for each in entries])
+    refused = netlink.execute_all([entry.delete for entry in entries])
     return [str(error) for _, error in refused if error.code != errno.ENOENT]  # some have just ended by themselves

@@ -1,7 +1,7 @@
-"""Keeps the connections to a task for a moment after it last got new ones, even if its endpoint is gone by then.
+"""Delays cutting the connections to a task whose endpoint has just disappeared.
 
-The endpoints of a host that is down go at once, or right after they were withdrawn. Often only its daemon is away while
-its tasks go on answering: cut at once, every request under way would fail.
+The endpoints of a host that is down are removed at once, or right after they were withdrawn. Often only the daemon is
+down and its tasks still answer, so an immediate cut would fail every request in flight.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ LINGER_SECONDS = 2.0
 
 
 class Lingering:
-    """Addresses that get no new connections and keep those they have for LINGER_SECONDS."""
+    """Tracks addresses that get no new connections but keep their existing ones for LINGER_SECONDS."""
 
     def __init__(self, clock: Callable[[], float] = trio.current_time) -> None:
         self._clock = clock
@@ -26,7 +26,7 @@ class Lingering:
         self._more = trio.Event()
 
     def hold(self, change: Change, index: DesiredIndex) -> Change:
-        """`change`, to which `index` was just advanced, with those gone whose connections are to be cut now."""
+        """Returns `change` with only the addresses to cut now in `gone`. `index` must already include `change`."""
         now_seconds = self._clock()
         withdrawn = {address: due for address, due in self._withdrawn_due_seconds.items() if due > now_seconds}
         held = {address: withdrawn.pop(address) for address in change.gone if address in withdrawn}
@@ -42,16 +42,16 @@ class Lingering:
         return replace(change, gone=gone + reused)
 
     async def wait(self) -> None:
-        """Returns when the time of some is over."""
+        """Waits until the delay of some address has expired."""
         while min(self._due_seconds.values(), default=float("inf")) > self._clock():
             self._more = trio.Event()
             with trio.move_on_at(min(self._due_seconds.values(), default=float("inf"))):
                 await self._more.wait()
 
     def take(self) -> Change:
-        """Those whose time is over: they are gone. Apply it before another change comes."""
+        """Returns a change that marks the expired addresses as gone. Apply it before the next change."""
         now_seconds = self._clock()
-        over = sorted(address for address, due in self._due_seconds.items() if due <= now_seconds)
-        for address in over:
+        expired = sorted(address for address, due in self._due_seconds.items() if due <= now_seconds)
+        for address in expired:
             del self._due_seconds[address]
-        return Change(gone=over)
+        return Change(gone=expired)

@@ -1,7 +1,6 @@
-"""Cuts established connections that policies forbid since they changed (conntrack over netlink).
+"""Cuts established connections that a policy change has forbidden.
 
-The chains see only what begins, so what was allowed before a change of policy is looked for here, by the verdict of
-`net/firewall/policy.py`.
+The chains check only new connections, so existing ones are evaluated here with `net/firewall/policy.py`.
 """
 
 from __future__ import annotations
@@ -20,16 +19,18 @@ _NAMES = {number: name for name, number in PROTOCOLS.items()}
 
 
 class Parties:
-    """Who has an address."""
+    """Maps addresses to tasks, hosts and outside peers, to evaluate policies for their connections."""
 
     def __init__(self, desired: DesiredNetwork, index: DesiredIndex, policies: PolicyElements) -> None:
         self._prefix = desired.config.ipv6_prefix
         self._pool = ipaddress.IPv4Network(desired.config.host_pool)
         self._vips = ipaddress.IPv4Network(desired.config.vip_pool)
-        self._tasks = {each.address: (each.service_id, each.networks) for each in index.endpoints.values()}
-        self._tasks.update({each.address: (each.service_id, each.networks) for each in desired.tasks})
-        self._hosts = {each.tunnel_address for each in (desired.local, *desired.hosts)}
-        # What comes from this host itself passes no chain of `forward`, whatever address it has.
+        self._tasks = {
+            endpoint.address: (endpoint.service_id, endpoint.networks) for endpoint in index.endpoints.values()
+        }
+        self._tasks.update({task.address: (task.service_id, task.networks) for task in desired.tasks})
+        self._hosts = {host.tunnel_address for host in (desired.local, *desired.hosts)}
+        # Traffic from this host never passes the `forward` hook, whatever its source address.
         self._hosts |= {desired.local.address, *desired.local.other_addresses}
         self._partial = desired.local.partial
         self._services = policies.frontends
@@ -37,11 +38,11 @@ class Parties:
         self._judged: dict[tuple[str, str, str, int, int], bool] = {}  # most connections differ in a client's port only
 
     def forbidden(self, entry: Entry) -> bool:
-        """Whether policies deny a connection; what is not exposed any more is not looked at here."""
-        way = (entry.source, entry.asked, entry.answers, entry.protocol, entry.port)
-        if way not in self._judged:
-            self._judged[way] = self._judge(entry)
-        return self._judged[way]
+        """Returns whether policies deny a connection. Does not check whether its port is still exposed."""
+        key = (entry.source, entry.asked, entry.answers, entry.protocol, entry.port)
+        if key not in self._judged:
+            self._judged[key] = self._judge(entry)
+        return self._judged[key]
 
     def _judge(self, entry: Entry) -> bool:
         if entry.asked in (PEER_DNS_ADDRESS, DOCKER_DNS_ADDRESS):
@@ -53,33 +54,38 @@ class Parties:
             return False  # the proxy judges each request
         asked_vip = self._is_ours(entry.asked, self._vips)
         redirected = entry.asked != entry.answers and not asked_vip
-        # What comes from outside was let in as published or trusted, here or on the host that it came in by.
+        # Outside traffic was admitted as published or trusted, here or on the host where it entered.
         published = redirected or source.kind == OUTSIDE
-        protocol, ipv6 = _NAMES.get(entry.protocol, "other"), ":" in entry.source
+        protocol = _NAMES.get(entry.protocol, "other")
+        ipv6 = ":" in entry.source
         return not self._world.verdict(Connection(source, target, protocol, entry.port, ipv6, published)).allowed
 
     def _party(self, address: str) -> Party | None:
-        """None: a task that is not known any more. A host with a partial view stops knowing a task together with the
-        policy that let it in: there, an unknown task is one that no network or rule names."""
-        ours = ipv4_of(self._prefix, address) if ":" in address else address
-        if ours in self._tasks:
-            service_id, networks = self._tasks[ours]
-            return Party(TASK, ours, ours, self._services.get(service_id), networks)
-        if ours in self._hosts or address in self._hosts or ipaddress.ip_address(address).is_loopback:
+        """Returns the owner of an address, or None for a task that is no longer known.
+
+        A host with a partial view forgets a task together with the policy that admitted it. It therefore treats an
+        unknown task as one that no network or rule names.
+        """
+        ipv4 = ipv4_of(self._prefix, address) if ":" in address else address
+        if ipv4 in self._tasks:
+            service_id, networks = self._tasks[ipv4]
+            return Party(TASK, ipv4, ipv4, self._services.get(service_id), networks)
+        if ipv4 in self._hosts or address in self._hosts or ipaddress.ip_address(address).is_loopback:
             return Party(HOST, address, address)
         if not self._is_ours(address, self._pool):
             return Party(OUTSIDE, address, address)
-        return Party(TASK, ours or address, address) if self._partial else None
+        return Party(TASK, ipv4 or address, address) if self._partial else None
 
     def _is_ours(self, address: str, pool: ipaddress.IPv4Network) -> bool:
-        ours = ipv4_of(self._prefix, address) if ":" in address else address
-        return bool(ours) and ipaddress.IPv4Address(ours) in pool
+        ipv4 = ipv4_of(self._prefix, address) if ":" in address else address
+        return bool(ipv4) and ipaddress.IPv4Address(ipv4) in pool
 
 
 def cut_forbidden(desired: DesiredNetwork, index: DesiredIndex, policies: PolicyElements) -> list[str]:
-    """Forgets connections that policies deny now, some 20 µs for each of the host's; what the kernel refused, in words.
+    """Deletes the connections that policies now deny, and returns error messages.
 
-    The next TCP packet of one is answered by a reset (chain `forward`); other protocols begin anew, and are judged.
+    Takes about 20 µs per connection on the host. The `forward` chain answers the next TCP packet with a reset. With
+    other protocols the next packet starts a new connection, which is checked again.
     """
     parties = Parties(desired, index, policies)
     return forget_where(parties.forbidden, ipv6=bool(desired.config.ipv6_prefix))

@@ -1,8 +1,8 @@
-"""Finds connections to addresses of tasks that no task has any more, a bounded number of entries at a time.
+"""Finds and deletes connections to task addresses that are no longer in use.
 
-An entry that outlives its task takes the packets of an old client to whoever gets the address next. When an endpoint
-goes its entries are deleted at once (net/conntrack/connections.py); what was missed then, because the daemon was down
-say, is found here. Formats: the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h`.
+An entry that outlives its task sends an old client's packets to the address's next owner. Entries are normally deleted
+with their endpoint (net/conntrack/connections.py). This sweep finds those that were missed, for example while the
+daemon was down. Formats: the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h`.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from net.netlink.routes import unpack_address
 from net.netlink.socket import NETLINK_NETFILTER, Netlink, Reply, attribute_map
 
 SWEEP_EVERY_SECONDS = 30.0
-ENTRIES_MAX = 50_000  # where the table holds more, a sweep would take too long: it is left alone
+ENTRIES_MAX = 50_000  # a larger table would take too long, and is not swept
 _TUPLE_REPLY, _TUPLE_IP, _IPV4_SOURCE, _IPV6_SOURCE = 2, 1, 1, 3
 
 
 class ConnectionsSweep:
-    """An address counts as nobody's when two sweeps in a row find it so: tasks come and go meanwhile."""
+    """Deletes the entries of addresses that two consecutive sweeps find unused, since tasks change during a sweep."""
 
     def __init__(self) -> None:
         self._suspects: set[str] = set()
@@ -35,7 +35,7 @@ class ConnectionsSweep:
         return bool(self._suspects)
 
     def sweep(self, desired: DesiredNetwork, entry_count: int) -> list[str]:
-        """Blocking; forgets what belongs to nobody and says so, in words. `entry_count`: of the kernel's table."""
+        """Deletes orphaned entries and describes them. `entry_count` is the size of the kernel's table. Blocks."""
         if entry_count > ENTRIES_MAX:
             return []
         try:
@@ -51,15 +51,15 @@ class ConnectionsSweep:
             connections = Connections()
             try:
                 prefix = desired.config.ipv6_prefix
-                of_both = {*certain, *(ipv6_of(prefix, address) for address in certain if prefix)}
-                connections.forget([], sorted(of_both))
+                addresses = {*certain, *(ipv6_of(prefix, address) for address in certain if prefix)}
+                connections.forget([], sorted(addresses))
             finally:
                 connections.close()
         return [Difference(CONNTRACK, f"connections to {address}, which no task has") for address in sorted(certain)]
 
 
 def answering(answers: Iterable[Reply]) -> set[str]:
-    """The addresses that answer the connections of a dump."""
+    """Returns the addresses that answer the connections of a dump."""
     found = set()
     for answer in answers:
         reply = attribute_map(answer.body, 4).get(_TUPLE_REPLY)
@@ -68,23 +68,23 @@ def answering(answers: Iterable[Reply]) -> set[str]:
             source = addresses.get(_IPV4_SOURCE) or addresses.get(_IPV6_SOURCE)
             if source is not None:
                 found.add(source)
-    return {unpack_address(each) for each in found}
+    return {unpack_address(address) for address in found}
 
 
 def accountable(entries: Iterable[Entry], desired: DesiredNetwork) -> set[str]:
-    """As `answering`, for a host with a partial view. It knows its own tasks, and those that it balances to; pure."""
+    """Works like `answering` for a host with a partial view, which knows only its own tasks and its backends."""
     block = ipaddress.IPv4Network(desired.local.block)
 
     def is_local(address: str) -> bool:
-        ours = ipv4_of(desired.config.ipv6_prefix, address) if ":" in address else address
-        return bool(ours) and ipaddress.IPv4Address(ours) in block
+        ipv4 = ipv4_of(desired.config.ipv6_prefix, address) if ":" in address else address
+        return bool(ipv4) and ipaddress.IPv4Address(ipv4) in block
 
-    balanced = {(each.answers, each.asked != each.answers) for each in entries}
+    balanced = {(entry.answers, entry.asked != entry.answers) for entry in entries}
     return {address for address, translated in balanced if translated or is_local(address)}
 
 
 def nobodys(addresses: Collection[str], desired: DesiredNetwork) -> set[str]:
-    """Those that are in a host's block and of no task or host, IPv6 ones as the IPv4 ones beside them; pure."""
+    """Returns the addresses that are in a host's block but belong to no task or host, in their IPv4 form."""
     known = {endpoint.address for endpoint in desired.endpoints}
     known.update(task.address for task in desired.tasks)
     known.update(host.tunnel_address for host in (desired.local, *desired.hosts))
@@ -92,13 +92,13 @@ def nobodys(addresses: Collection[str], desired: DesiredNetwork) -> set[str]:
     pool = ipaddress.IPv4Network(desired.config.host_pool)
     prefix = ipaddress.IPv6Network(desired.config.ipv6_prefix) if desired.config.ipv6_prefix else None
     found = set()
-    for each in addresses:
-        parsed = ipaddress.ip_address(each)
+    for address in addresses:
+        parsed = ipaddress.ip_address(address)
         if isinstance(parsed, ipaddress.IPv6Address):
             if prefix is None or parsed not in prefix:
                 continue
             parsed = ipaddress.IPv4Address(int(parsed) & 0xFFFFFFFF)
-        ours = str(parsed)
-        if ours not in known and parsed in pool and any(parsed in block for block in blocks):
-            found.add(ours)
+        ipv4 = str(parsed)
+        if ipv4 not in known and parsed in pool and any(parsed in block for block in blocks):
+            found.add(ipv4)
     return found

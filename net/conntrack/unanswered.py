@@ -30,14 +30,14 @@ ENTRIES_MAX = 50_000  # of one listing; any others expire by themselves
 
 
 class UnansweredConnections:
-    """`desired` returns the network that was applied last."""
+    """Deletes unanswered connections to former backends. `desired` returns the network that was applied last."""
 
     def __init__(self, desired: Callable[[], DesiredNetwork | None]) -> None:
         self._desired = desired
         self._due = trio.Event()
 
     def backends_removed(self) -> None:
-        """Call this once the kernel's rules no longer name them."""
+        """Schedules a cleanup. Call it once the kernel's rules no longer name the backends."""
         self._due.set()
 
     async def run(self) -> None:
@@ -66,7 +66,7 @@ class UnansweredConnections:
 
 
 def to_former_backends(entries: Collection[Entry], desired: DesiredNetwork) -> set[Entry]:
-    """The entries that lead to a task's address without a ready endpoint, or to an avoided one; pure.
+    """Returns the entries that lead to a task's address without a ready endpoint, or to an avoided one. Pure.
 
     UDP is left out: it needs no answer, and it moves as soon as its endpoint is withdrawn (connections.py).
     """
@@ -74,8 +74,8 @@ def to_former_backends(entries: Collection[Entry], desired: DesiredNetwork) -> s
     pool = ipaddress.IPv4Network(desired.config.host_pool)
 
     def is_former_backend(address: str) -> bool:
-        ours = ipv4_of(desired.config.ipv6_prefix, address) if ":" in address else address
-        return bool(ours) and ours not in ready and ipaddress.IPv4Address(ours) in pool
+        ipv4 = ipv4_of(desired.config.ipv6_prefix, address) if ":" in address else address
+        return bool(ipv4) and ipv4 not in ready and ipaddress.IPv4Address(ipv4) in pool
 
     former = set(filter(is_former_backend, {entry.answers for entry in entries}))
     return {entry for entry in entries if entry.answers in former and entry.protocol != socket.IPPROTO_UDP}

@@ -1,9 +1,9 @@
-"""Makes the kernel forget connections that no rule of ours led to a task, when there is one that would.
+"""Deletes connections that missed destination NAT, once a rule exists that would translate them.
 
-The kernel asks the rules about the first packet of a connection only. One that began while somebody had taken them
-away, or before its port was published, stays with the host itself, refused, for as long as its entry lives: for ever
-where a program goes on sending datagrams from one port, and for 10 s where a client takes the same port again.
-One that another host led to a task here, while the rules were away here, is answered past that host, to nobody.
+NAT rules see only a connection's first packet. A connection that began while the rules were missing, or before its port
+was published, is refused by the host for as long as its entry lives. That is forever if a program keeps sending
+datagrams from one port, and 10 s if a client reuses its port. If another host forwarded the connection to a local task
+while the rules were missing here, the replies bypass that host and are lost.
 """
 
 from __future__ import annotations
@@ -19,24 +19,28 @@ from net.model import DesiredNetwork
 from net.nftables.ruleset import RulesetChange
 from net.probes.observer import connection_count
 
-ENTRIES_MAX = 50_000  # where the table holds more, looking would take too long: they are left to end by themselves
+ENTRIES_MAX = 50_000  # a larger table would take too long to scan; its entries are left to expire
 _TCP = PROTOCOLS["tcp"]
 _PORT_SETS = ("published", "straight")
 _PROTOCOL_OFFSET = -8  # in a key of these sets
 
 
 def forget_untranslated(desired: DesiredNetwork) -> list[str]:
-    """What the kernel refused, in words."""
+    """Deletes the connections that `strayed` matches, and returns error messages."""
     if connection_count()[0] > ENTRIES_MAX:
         return [f"more than {ENTRIES_MAX} connections: those that began without our rules end by themselves"]
     return forget_where(strayed(desired), ipv6=bool(desired.config.ipv6_prefix))
 
 
 def strayed(desired: DesiredNetwork) -> Callable[[Entry], bool]:
-    """Whether a connection to a virtual address or a published port is with this host itself, or one from outside with
-    a task does not know by which host it came; pure. What has been established with a program of the host, whose port
-    was published later, goes on."""
-    config, prefix = desired.config, desired.config.ipv6_prefix
+    """Returns a predicate for connections that missed our rules.
+
+    It matches untranslated connections to a VIP or published port, and outside connections to a task that lack the mark
+    of the host where they entered. Established TCP connections never match, so a program on the host keeps its clients
+    when its port is published later.
+    """
+    config = desired.config
+    prefix = desired.config.ipv6_prefix
     vips, overlay = ipaddress.IPv4Network(config.vip_pool), ipaddress.IPv4Network(config.host_pool)
     here = {desired.local.address, *desired.local.other_addresses, GATEWAY_ADDRESS}
     tasks = {task.address for task in desired.tasks}
@@ -44,7 +48,7 @@ def strayed(desired: DesiredNetwork) -> Callable[[Entry], bool]:
     published = {(PROTOCOLS[port.protocol], port.published) for port in ports}
 
     def ours(address: str) -> str:
-        """IPv4 form of an address of either family; empty where it is none of the cluster's."""
+        """Returns the IPv4 form of an address, or "" for an IPv6 address outside the cluster."""
         return ipv4_of(prefix, address) if ":" in address else address
 
     def from_outside(entry: Entry) -> bool:
@@ -67,7 +71,7 @@ def strayed(desired: DesiredNetwork) -> Callable[[Entry], bool]:
 
 
 def publishes_datagrams(steps: RulesetChange) -> bool:
-    """Whether a port that is not TCP's leads to tasks from now on: of TCP, who was refused begins anew."""
+    """Returns whether `steps` publish a new non-TCP port. Refused TCP clients open a new connection anyway."""
     return any(
         key[_PROTOCOL_OFFSET] != _TCP and key not in steps.removed_elements.get(name, {})
         for name, elements in steps.new_elements.items()

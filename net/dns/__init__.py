@@ -1,1 +1,1 @@
-"""The name server of each host."""
+"""Implements the name server of each host."""

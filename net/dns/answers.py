@@ -22,13 +22,13 @@ log = logging.getLogger(__name__)
 
 SERVICE_TTL_SECONDS = 5  # a virtual address stays as long as its service
 TASK_TTL_SECONDS = 1
-NEGATIVE_TTL_SECONDS = 1  # what is missing may be deployed any moment
+NEGATIVE_TTL_SECONDS = 1  # a missing service may be deployed at any moment
 ADDRESSES_PER_ANSWER_MAX = 16
 SERVICES_PER_ANSWER_MAX = 64
-ORDERS_MAX = 16  # answers with several addresses are kept in so many orders
+ORDERS_MAX = 16  # the number of cached orderings of an answer with several addresses
 READY_BYTES_MAX = 8 << 20
 READY_QUERY_BYTES_MAX = 300
-_ENTRY_BYTES = 250  # beside the packets themselves
+_ENTRY_BYTES = 250  # overhead in addition to the packets
 
 _ADDRESS_KINDS = (message.TYPE_A, message.TYPE_AAAA)
 _CODES = {
@@ -41,24 +41,24 @@ _CODES = {
 
 @dataclass(frozen=True, slots=True)
 class Passed:
-    """A query that others have to answer."""
+    """Describes a query to forward to upstream servers."""
 
     query: Query
     servers: tuple[str, ...]  # empty: the host's
     ours_if_unanswered: bool
-    if_missing: bytes = b""  # the answer in place of theirs, if they say that the name does not exist
-    isolated_tenant: str = ""  # of the asker: its tasks share the limits of one
+    if_missing: bytes = b""  # replaces an upstream NXDOMAIN
+    isolated_tenant: str = ""  # the client's; all tasks of such a tenant share one limit
 
 
-# All of an answer but its identifier, in one or several orders of its addresses.
+# An answer without its identifier, in one or more orderings of its addresses.
 Packets = tuple[bytes, ...]
 
 
 @dataclass
 class Ready:
-    """Answers over UDP to what was asked before, by everything of the query but its identifier.
+    """Caches UDP answers, keyed by the query without its identifier.
 
-    Thrown away as a whole with every change of names, and when it is full.
+    The whole cache is discarded when any name changes, and when it is full.
     """
 
     of_asker: dict[Asker, dict[bytes, Packets]] = field(default_factory=dict)
@@ -66,7 +66,7 @@ class Ready:
 
 
 class Answers:
-    """The names of the cluster as DNS shows them; any thread may ask."""
+    """Answers queries for the cluster's names. Thread-safe."""
 
     def __init__(self, seed: int | None = None) -> None:
         self.ready = Ready()
@@ -82,9 +82,9 @@ class Answers:
         return self._names.faults
 
     def advance(self, index: DesiredIndex, desired: DesiredNetwork, retry: bool = False) -> Change:
-        """Moves `index`, which nobody else may move, on to `desired`, and tells what that changed.
+        """Updates `index` to `desired` and returns the change. Nothing else may update `index`.
 
-        What is asked after its return is answered from that. `retry`: objects with a fault are tried again.
+        Later queries see the new state. With `retry`, objects with a fault are tried again.
         """
         with self._lock:  # the threads that answer read the index, too
             change = index.advance(desired)
@@ -100,18 +100,19 @@ class Answers:
             return change
 
     def _advance_names(self, index: DesiredIndex, desired: DesiredNetwork, change: Change) -> None:
-        """It does not raise, since the firewall must get the change in any case."""
+        """Updates the names. Never raises, since the firewall must get the change in any case."""
         try:
             self._names.advance(desired, index, change)
             self.failure, self._missed = "", set()
         except Exception as error:
             if describe(error) != self.failure:
                 log.exception("the names cannot be updated")
-            self.failure, self._missed = describe(error), change.services
+            self.failure = describe(error)
+            self._missed = change.services
         self.ready = Ready()
 
     def ready_for(self, address: str) -> tuple[Ready, dict[bytes, Packets] | None]:
-        """Where the ready answers for an asker are; None for one that is not known."""
+        """Returns the cache and this client's part of it. The part is None for an unknown client."""
         with self._lock:
             ready = self.ready
             try:
@@ -125,7 +126,7 @@ class Answers:
             return self._names.reach_of(service_id)
 
     def answer(self, data: bytes, address: str, port: int = 0, *, tcp: bool = False) -> Packets | Passed | None:
-        """None where there is nothing to answer to. Over UDP the answer is kept ready for the next asker."""
+        """Returns the answer, a query to forward, or None if no reply is due. Caches UDP answers."""
         try:
             query = message.read_query(data)
         except MalformedMessage:
@@ -145,10 +146,10 @@ class Answers:
             bytes_max = message.MESSAGE_BYTES_MAX if tcp else query.udp_bytes_max
             if resolution.outcome is Outcome.FOREIGN:
                 servers, tenant = (asker.servers, asker.isolated_tenant) if isinstance(asker, Asker) else ((), "")
-                ours = (
+                fallback = (
                     data[:2] + self._packets(query, resolution.otherwise, bytes_max)[0] if resolution.otherwise else b""
                 )
-                return Passed(query, servers, resolution.ours_if_unanswered, ours, tenant)
+                return Passed(query, servers, resolution.ours_if_unanswered, fallback, tenant)
             if message.TYPE_META_FIRST <= query.kind < message.TYPE_ANY:
                 return (message.write_response(query, message.REFUSED)[2:],)
             packets = self._packets(query, resolution, bytes_max)
@@ -175,18 +176,19 @@ class Answers:
         return (_addresses(query, resolution, places, bytes_max)[2:],)
 
     def _mixed(self, first: Place, places: Sequence[Place]) -> list[Place]:
-        others = [each for each in places if each is not first]
+        others = [place for place in places if place is not first]
         return [first, *self._random.sample(others, len(others))]
 
     def _services(self, query: Query, resolution: Resolution, bytes_max: int) -> bytes:
-        """SRV records, with the addresses of their targets where there is room."""
+        """Builds an SRV response, with the targets' addresses if they fit."""
         chosen = list(resolution.services)
         self._random.shuffle(chosen)
         answers, additional = [], []
         for place, port in chosen[:SERVICES_PER_ANSWER_MAX]:
             ttl_seconds = TASK_TTL_SECONDS if place.task else SERVICE_TTL_SECONDS
             answers.append(message.service_record(place.name, port, ttl_seconds))
-            owner, both = message.write_name(place.name), filter(None, (place.address, place.address_ipv6))
+            owner = message.write_name(place.name)
+            both = filter(None, (place.address, place.address_ipv6))
             additional += [message.address_record(address, ttl_seconds, owner) for address in both]
         for more in (additional, []):
             response = message.write_response(query, message.NO_ERROR, answers, additional=more)
@@ -196,13 +198,13 @@ class Answers:
 
 
 def _addresses(query: Query, resolution: Resolution, places: Sequence[Place], bytes_max: int) -> bytes:
-    """As many addresses as fit, rather than none and the news that they did not fit."""
-    ttl_seconds = TASK_TTL_SECONDS if any(each.task for each in places) else SERVICE_TTL_SECONDS
+    """Builds a response with as many addresses as fit, instead of an empty truncated one."""
+    ttl_seconds = TASK_TTL_SECONDS if any(place.task for place in places) else SERVICE_TTL_SECONDS
     records: list[Record] = []
     if query.kind in (message.TYPE_A, message.TYPE_ANY):
-        records += [message.address_record(each.address, ttl_seconds) for each in places]
+        records += [message.address_record(place.address, ttl_seconds) for place in places]
     if query.kind == message.TYPE_AAAA:
-        records += [message.address_record(each.address_ipv6, ttl_seconds) for each in places if each.address_ipv6]
+        records += [message.address_record(place.address_ipv6, ttl_seconds) for place in places if place.address_ipv6]
     if query.kind in (message.TYPE_PTR, message.TYPE_ANY) and resolution.pointer:
         records.append(Record(message.TYPE_PTR, message.write_name(resolution.pointer), TASK_TTL_SECONDS))
     if query.kind == message.TYPE_SOA and resolution.zone and query.name == resolution.zone:
@@ -220,7 +222,7 @@ def _addresses(query: Query, resolution: Resolution, places: Sequence[Place], by
 
 
 def _unacceptable(query: Query) -> int | None:
-    """The response code of what is understood and still gets no answer."""
+    """Returns the response code for a well-formed but unsupported query, or None."""
     if query.edns and query.edns_version:
         return message.BAD_VERSION
     if not query.standard:

@@ -1,6 +1,6 @@
-"""Answers from outside: kept for their time, and beyond it for when nobody answers (RFC 2308, 8767, 9520).
+"""Caches upstream responses, and keeps expired ones for when no server answers (RFC 2308, 8767, 9520).
 
-Any thread may ask; the clock is an argument, in seconds.
+The cache is thread-safe. Callers pass the time, in seconds.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ KEPT_BYTES_MAX = 16 << 20
 KEPT_ANSWER_BYTES_MAX = 16 << 10
 STALE_SECONDS_MAX = 86_400.0
 STALE_TTL_SECONDS = 30  # RFC 8767, 4
-RETRY_SECONDS = 30.0  # so long a stale answer is given without asking again (RFC 8767, 5: at least 30)
-FAILURE_SECONDS = 2.0  # a failure is remembered (RFC 9520, 3.2: at least 1, at most 300)
+RETRY_SECONDS = 30.0  # how long a stale answer is served without asking again (RFC 8767, 5: at least 30)
+FAILURE_SECONDS = 2.0  # how long a failure is cached (RFC 9520, 3.2: at least 1, at most 300)
 FAILURES_MAX = 4096
 
 # Question in lower case, DNSSEC wanted, no validation wanted, servers.
@@ -28,11 +28,11 @@ class Kept:
     response: Response
     since: float
     until: float
-    retry_at: float = 0.0  # beyond `until`: not before this
+    retry_at: float = 0.0  # the earliest time to refresh an expired entry
 
 
 class ResponseCache:
-    """The least recently used goes first where there is no room."""
+    """Caches responses, and evicts the least recently used when full."""
 
     def __init__(self) -> None:
         self.size_bytes = 0
@@ -41,7 +41,7 @@ class ResponseCache:
         self._failed: OrderedDict[Key, float] = OrderedDict()
 
     def fresh(self, key: Key, now: float) -> tuple[Response, int] | None:
-        """A response within its time, and its age in seconds."""
+        """Returns an unexpired response and its age in seconds, or None."""
         with self._lock:
             kept = self._kept.get(key)
             if kept is None or now >= kept.until:
@@ -50,7 +50,7 @@ class ResponseCache:
             return kept.response, int(now - kept.since)
 
     def stale(self, key: Key, now: float, *, without_asking: bool = False) -> Response | None:
-        """A response that is, or may be, beyond its time; `without_asking`: only where a try has just failed."""
+        """Returns a possibly expired response. With `without_asking`, only if a refresh has just failed."""
         with self._lock:
             kept = self._kept.get(key)
             if kept is None:
@@ -61,7 +61,7 @@ class ResponseCache:
             return kept.response if not without_asking or now < kept.retry_at else None
 
     def has_failed(self, key: Key, now: float) -> bool:
-        """Whether nobody answered this just now."""
+        """Returns whether this query failed recently."""
         with self._lock:
             return now < self._failed.get(key, 0.0)
 

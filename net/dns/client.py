@@ -22,14 +22,14 @@ _random = random.SystemRandom()
 async def exchange(
     server: str, question: bytes, *, dnssec_ok: bool, unchecked: bool, health: ServerHealth
 ) -> Response | None:
-    """The server's response; None where it closed without one. Waits as long as it takes. Raises OSError."""
+    """Returns the server's response, or None if TCP yields no valid one. Has no timeout. Raises OSError."""
     flags = message.CHECKING_DISABLED if unchecked else 0
     asked = mixed_case(question) if health.repeats_case(server) else question
     identifier = _random.randrange(65536)
     packet = message.query_of(identifier, asked, udp_bytes_max=message.UDP_BYTES_OURS, dnssec_ok=dnssec_ok, flags=flags)
     response, same_case = await _ask_by_udp(server, packet, identifier, asked)
     if response.code in (message.FORMAT_ERROR, message.NOT_IMPLEMENTED):
-        # Before EDNS, that was how servers said that they did not know it (RFC 6891, 7).
+        # This is how servers without EDNS reject it (RFC 6891, 7).
         packet = message.query_of(identifier, asked, flags=flags)
         response, same_case = await _ask_by_udp(server, packet, identifier, asked)
     if response.truncated or not same_case:
@@ -41,7 +41,7 @@ async def exchange(
 
 
 def mixed_case(question: bytes) -> bytes:
-    """The question in letters of random case, which a forger has to guess (draft-vixie-dnsext-dns0x20)."""
+    """Randomizes the question's letter case, which a forger then has to guess (draft-vixie-dnsext-dns0x20)."""
     bits = _random.getrandbits(8 * len(question))
     mixed = bytearray(question)
     for place in range(len(question) - 4):
@@ -52,7 +52,7 @@ def mixed_case(question: bytes) -> bytes:
 
 
 async def _ask_by_udp(server: str, packet: bytes, identifier: int, question: bytes) -> tuple[Response, bool]:
-    """Whatever does not answer the question is not for us."""
+    """Returns the first matching response, and whether it preserves the question's letter case."""
     family = trio.socket.AF_INET6 if ":" in server else trio.socket.AF_INET
     with trio.socket.socket(family, trio.socket.SOCK_DGRAM) as socket:
         await socket.connect((server, PORT))

@@ -1,4 +1,4 @@
-"""The names by which Docker, Compose and Swarm know services and tasks within a network, whatever their app; pure."""
+"""Indexes the names that Docker, Compose and Swarm give services and tasks in a network, across apps. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SHORT_ID_CHARACTERS = 12  # a container's default host name
 
 
 class Named(NamedTuple):
-    """A service or some of its tasks, for members of `networks`."""
+    """Identifies a service or some of its tasks, visible to members of `networks`."""
 
     service_id: str
     networks: frozenset[str]
@@ -22,7 +22,7 @@ class Named(NamedTuple):
 
 
 class DockerNames:
-    """Follows the services one by one. Names with a slot are parsed and not stored: there are several for each task."""
+    """Indexes names per service. Names with a slot are parsed instead of stored, since each task has several."""
 
     def __init__(self) -> None:
         self._named: dict[str, list[Named]] = defaultdict(list)
@@ -34,19 +34,19 @@ class DockerNames:
         return name in self._named
 
     def find(self, name: str, networks: frozenset[str]) -> list[Named]:
-        """What a lower-case name stands for in any of these networks."""
+        """Returns what a lower-case name stands for in any of these networks."""
         found = (*self._named.get(name, ()), *self._of_slot(name), *self._of_task(name))
         return sorted(
-            (each for each in found if not networks.isdisjoint(each.networks)), key=lambda each: each.service_id
+            (named for named in found if not networks.isdisjoint(named.networks)), key=lambda each: each.service_id
         )
 
     def _of_slot(self, name: str) -> list[Named]:
-        """APP-SERVICE-SLOT, and APP_SERVICE_SLOT of Compose 1."""
+        """Resolves APP-SERVICE-SLOT, and Compose 1's APP_SERVICE_SLOT."""
         head = name.rstrip(string.digits)
-        return [each._replace(slot=name[len(head) :]) for each in self._before_slot.get(head, ()) if head != name]
+        return [named._replace(slot=name[len(head) :]) for named in self._before_slot.get(head, ()) if head != name]
 
     def _of_task(self, name: str) -> list[Named]:
-        """The short id; APP_SERVICE.SLOT.TASKID, which in a global service has the node's id for the slot."""
+        """Resolves a short id or APP_SERVICE.SLOT.TASKID. In a global service, SLOT is the node id."""
         head, _, task_id = name.rpartition(".")
         task = self._by_short_id.get(task_id[:SHORT_ID_CHARACTERS])
         if task is None:
@@ -55,7 +55,7 @@ class DockerNames:
         is_complete = (
             task_id == task.task_id
             and slot in (task.task_name.rpartition(".")[2], task.node_id)
-            and any(each.service_id == task.service_id for each in self._before_slot.get(f"{service}_", ()))
+            and any(named.service_id == task.service_id for named in self._before_slot.get(f"{service}_", ()))
         )
         return [_task(task)] if is_complete or name == task.task_id[:SHORT_ID_CHARACTERS] else []
 
@@ -64,10 +64,10 @@ class DockerNames:
         whole = Named(frontend.service_id, frozenset(frontend.networks))
         names = [(service, whole), (f"{app}_{service}", whole)]
         names += [(alias, whole._replace(networks=frozenset({network}))) for network, alias in frontend.aliases]
-        names += [(each.hostname, _task(each)) for each in endpoints if each.hostname]
+        names += [(endpoint.hostname, _task(endpoint)) for endpoint in endpoints if endpoint.hostname]
         names = [(name.rstrip(".").lower(), named) for name, named in names]
         heads = [f"{app}-{service}-", f"{app}_{service}_"]
-        tasks = {each.task_id[:SHORT_ID_CHARACTERS]: each for each in endpoints}
+        tasks = {endpoint.task_id[:SHORT_ID_CHARACTERS]: endpoint for endpoint in endpoints}
         for name, named in names:
             self._named[name].append(named)
         for head in heads:
@@ -79,7 +79,7 @@ class DockerNames:
         names, heads, short_ids = self._learned.pop(service_id, ([], [], []))
         for index, keys in ((self._named, names), (self._before_slot, heads)):
             for key in keys:
-                index[key] = [each for each in index[key] if each.service_id != service_id]
+                index[key] = [named for named in index[key] if named.service_id != service_id]
                 if not index[key]:
                     del index[key]
         for short_id in short_ids:

@@ -1,7 +1,7 @@
 """Forwards queries for outside names to the host's name servers, or to those that a task has chosen.
 
-Askers that want the same share one question; a server that stays silent is joined by the next after a moment and
-avoided for a while; what nobody answers is answered by what is kept from before, where there is such.
+Identical queries share one upstream request. If a server stays silent, the next is tried in parallel and the silent one
+is avoided for a while. If none answers, the client gets a stale cached response if there is one.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from proto.process import ticker
 
 log = logging.getLogger(__name__)
 
-QUESTIONS_MAX = 256  # under way at a time
+QUESTIONS_MAX = 256  # in flight at a time
 QUESTIONS_PER_ASKER_MAX = 64
-WAITING_MAX = 1024  # askers
-WAITING_PER_TENANT_MAX = 256  # of an isolated one
+WAITING_MAX = 1024  # clients
+WAITING_PER_TENANT_MAX = 256  # applies to isolated tenants
 ATTEMPTS_MAX = 3
 NEXT_ATTEMPT_SECONDS = 0.5
 QUESTION_SECONDS_MAX = 3.5
@@ -43,16 +43,16 @@ _RESOLV_CONF_CHECK_SECONDS = 2.0
 
 @dataclass
 class _Question:
-    """One question that is under way."""
+    """Tracks one upstream query in flight."""
 
     done: trio.Event = field(default_factory=trio.Event)
     response: Response | None = None
 
 
 class Upstream:
-    """`servers` None: those of `/etc/resolv.conf`, read again when the file changes.
+    """Forwards queries to `servers`, or by default to those currently in `/etc/resolv.conf`.
 
-    `run` must be running for `ask`; `kept` may be called by any thread. `clock` gives seconds.
+    `ask` requires that `run` is running. `kept` is thread-safe. `clock` returns seconds.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class Upstream:
         self._fixed = servers is not None
         self._servers = tuple(servers) if servers is not None else nameservers(read_resolv_conf(file))
         self._file = file
-        self._in_use = False  # since the last look at the file
+        self._in_use = False  # since the file was last read
         self._clock = clock
         self._cache = ResponseCache()
         self._health = ServerHealth()
@@ -77,11 +77,11 @@ class Upstream:
 
     @property
     def follows_host(self) -> bool:
-        """Whether the host's own resolv.conf says whom to ask."""
+        """Returns whether the servers come from the host's resolv.conf."""
         return not self._fixed
 
     def servers(self) -> tuple[str, ...]:
-        """Whom to ask where a task has none of its own."""
+        """Returns the servers for tasks that configure none."""
         return self._servers
 
     def suspects(self) -> list[str]:
@@ -89,7 +89,7 @@ class Upstream:
         return [*filter(self._health.is_suspect, self.servers())]
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Asks, and follows the host's resolv.conf, until cancelled."""
+        """Runs upstream queries and watches the host's resolv.conf until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             task_status.started()
@@ -99,8 +99,9 @@ class Upstream:
                 self._nursery = None
 
     def kept(self, passed: Passed) -> bytes | None:
-        """The answer where it is known without asking anybody."""
-        key, now = self._key(passed), self._clock()
+        """Returns the answer from the cache, or None if a server must be asked."""
+        key = self._key(passed)
+        now = self._clock()
         if (fresh := self._cache.fresh(key, now)) is not None:
             return _ours(passed, fresh[0]) or responses.write_answer(passed.query, *fresh)
         if (stale := self._cache.stale(key, now, without_asking=True)) is not None:
@@ -108,10 +109,11 @@ class Upstream:
         return self._failure(passed) if self._cache.has_failed(key, now) else None
 
     async def ask(self, passed: Passed, asker: str) -> bytes:
-        """The answer to the asker, with its identifier; SERVFAIL when nobody knows in time."""
+        """Returns the response for the client. On failure that is SERVFAIL, or NXDOMAIN if `ours_if_unanswered`."""
         if (kept := self.kept(passed)) is not None:
             return kept
-        key, self._in_use = self._key(passed), True
+        key = self._key(passed)
+        self._in_use = True
         tenant = passed.isolated_tenant
         question = self._questions.get(key) or self._begin(key, tenant or asker)
         crowded = self._waiting.total() >= WAITING_MAX or (tenant and self._waiting[tenant] >= WAITING_PER_TENANT_MAX)
@@ -134,7 +136,7 @@ class Upstream:
         return _ours(passed, question.response) or responses.write_answer(passed.query, question.response)
 
     def _begin(self, key: Key, asker: str) -> _Question | None:
-        """A new question, under way; None where the limits do not allow it."""
+        """Starts an upstream query. Returns None if a limit is reached or `run` is not running."""
         if len(self._questions) >= QUESTIONS_MAX or self._asked_by[asker] >= QUESTIONS_PER_ASKER_MAX:
             return None
         if self._nursery is None:
@@ -163,7 +165,7 @@ class Upstream:
                 del self._asked_by[asker]
 
     async def _ask_servers(self, key: Key) -> Response | None:
-        """The first useful response; else the first that came at all."""
+        """Returns the first useful response, or else the first response of any kind."""
         servers = self._health.order(key[3], self._clock())
         best: Response | None = None
         silent_since: dict[str, float] = {}
@@ -224,12 +226,12 @@ class Upstream:
 
 
 def _ours(passed: Passed, response: Response) -> bytes:
-    """The cluster's own answer, where it has one and the name does not exist outside; else empty."""
+    """Returns the cluster's fallback answer if the response is NXDOMAIN. Returns b"" if none applies."""
     return passed.if_missing if response.code == message.NAME_ERROR else b""
 
 
 def _is_useful(response: Response) -> bool:
-    """Whether it says something of the name, and not of the server."""
+    """Returns whether the response describes the name, rather than a failure of the server."""
     return response.code not in (
         message.SERVER_FAILURE,
         message.REFUSED,

@@ -1,8 +1,8 @@
-"""How much work askers may cause; pure, time is an argument.
+"""Limits the work that DNS clients can cause. Pure: callers pass the time.
 
-An asker has points, of which some come back with each window of time: an answer that is ready costs one, any other
-several. All answers that have to be made have a share of the processor's time. Both may be saved up, so that a burst
-is answered. What is over a limit gets no answer, which slows its asker down and costs next to nothing.
+Each client has a token bucket of points. A cached answer costs one point and any other several. Uncached answers also
+share a budget of CPU time. Both budgets accumulate, to allow bursts. Queries over a limit are dropped, which slows the
+client down and costs almost nothing.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 from net.dns.answers import Packets, Ready
 
 WINDOW_SECONDS = 0.1
-POINTS_PER_WINDOW = 2_000  # 20,000 ready answers a second
+POINTS_PER_WINDOW = 2_000  # 20,000 cached answers a second
 POINTS_MAX = 20_000
 MAKING_POINTS = 10  # 2,000 other answers a second
 MAKING_SHARE_MAX = 0.5  # of a core, for all askers
-MAKING_SECONDS_MAX = 1.0  # that may be saved up
+MAKING_SECONDS_MAX = 1.0  # the most CPU time that can accumulate
 ASKERS_MAX = 65_536
 
 
@@ -29,7 +29,7 @@ class AskerState:
 
 
 class Limits:
-    """The askers of one socket, by their address as a number."""
+    """Tracks the budgets of one socket's clients, keyed by their address as an integer."""
 
     def __init__(self) -> None:
         self.askers: dict[int, AskerState] = {}
@@ -37,7 +37,7 @@ class Limits:
         self._making_seconds_left = MAKING_SECONDS_MAX
 
     def turn(self, now: float) -> None:
-        """Call once a batch: gives back what the time that has gone by allows."""
+        """Refills the budgets for the elapsed time. Call it once per batch."""
         windows = int((now - self._window_began) / WINDOW_SECONDS)
         if windows < 1:
             return
@@ -46,11 +46,11 @@ class Limits:
         self._making_seconds_left = min(MAKING_SECONDS_MAX, left)
         if len(self.askers) > ASKERS_MAX:
             self.askers.clear()
-        for each in self.askers.values():
-            each.points = min(POINTS_MAX, max(each.points, 0) + windows * POINTS_PER_WINDOW)
+        for asker in self.askers.values():
+            asker.points = min(POINTS_MAX, max(asker.points, 0) + windows * POINTS_PER_WINDOW)
 
     def may_make(self, asker: AskerState) -> bool:
-        """Takes the points for an answer that is not ready; False where the asker or all have used up theirs."""
+        """Charges for an uncached answer. Returns False if the client's budget or the shared one is exhausted."""
         asker.points -= MAKING_POINTS
         return asker.points >= 0 and self._making_seconds_left > 0
 

@@ -1,4 +1,4 @@
-"""DNS messages as far as a local name server needs them (RFC 1035, 6891); no sockets.
+"""Encodes and decodes the DNS messages that a local name server needs (RFC 1035, 6891). Pure.
 
 Anything malformed raises `MalformedMessage`; no input makes it loop or grow: compression pointers are
 followed only where they lead backwards, and counts are bounded by the length of the message.
@@ -33,21 +33,21 @@ _LABELS_MAX = 128
 
 
 class MalformedMessage(ValueError):
-    """The bytes are no DNS message that can be answered."""
+    """Signals that the bytes are not a valid DNS message."""
 
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """One question; `name` is lower case, with dots between labels and none at its end."""
+    """Holds a parsed query. `name` is in lower case, without a trailing dot."""
 
     identifier: int
     flags: int
     name: str
     kind: int
     record_class: int
-    question: bytes  # as it came, letter case included
+    question: bytes  # as received, including letter case
     edns: bool
-    udp_bytes_max: int  # the asker takes answers up to this over UDP
+    udp_bytes_max: int  # the largest UDP answer that the client accepts
     dnssec_ok: bool = False
     edns_version: int = 0
 
@@ -61,11 +61,11 @@ class Record:
     kind: int
     data: bytes
     ttl_seconds: int
-    owner: bytes = THE_QUESTION  # as it stands in a message
+    owner: bytes = THE_QUESTION  # in wire format
 
 
 def read_query(data: bytes) -> Query:
-    """Raises MalformedMessage where it is no query with exactly one question (RFC 9619)."""
+    """Parses a query. Raises MalformedMessage unless it has exactly one question (RFC 9619)."""
     if len(data) < 12:
         raise MalformedMessage("shorter than a header")
     identifier, flags, questions, answers, authorities, additionals = HEADER.unpack_from(data)
@@ -93,14 +93,15 @@ def read_query(data: bytes) -> Query:
     if option is None:
         return Query(identifier, flags, name, kind, record_class, question, False, UDP_BYTES_DEFAULT)
     size = max(UDP_BYTES_DEFAULT, min(option[0], UDP_BYTES_OURS))
-    dnssec_ok, version = bool(option[1] & DNSSEC_OK), option[1] >> 16 & 0xFF
+    dnssec_ok = bool(option[1] & DNSSEC_OK)
+    version = option[1] >> 16 & 0xFF
     return Query(identifier, flags, name, kind, record_class, question, True, size, dnssec_ok, version)
 
 
 def write_query(
     identifier: int, name: str, kind: int, *, udp_bytes_max: int = 0, dnssec_ok: bool = False, flags: int = 0
 ) -> bytes:
-    """A recursive query, with EDNS where `udp_bytes_max` is given; ValueError for a name that DNS cannot carry."""
+    """Encodes a recursive query, with EDNS if `udp_bytes_max` is given. Raises ValueError for an invalid name."""
     question = write_name(name) + struct.pack(">HH", kind, CLASS_IN)
     return query_of(identifier, question, udp_bytes_max=udp_bytes_max, dnssec_ok=dnssec_ok, flags=flags)
 
@@ -108,13 +109,13 @@ def write_query(
 def query_of(
     identifier: int, question: bytes, *, udp_bytes_max: int = 0, dnssec_ok: bool = False, flags: int = 0
 ) -> bytes:
-    """A recursive query for a question that is written already."""
+    """Builds a recursive query from an encoded question."""
     header = HEADER.pack(identifier, RECURSION_DESIRED | flags, 1, 0, 0, int(bool(udp_bytes_max)))
     return header + question + (option_record(udp_bytes_max, dnssec_ok) if udp_bytes_max else b"")
 
 
 def option_record(udp_bytes_max: int, dnssec_ok: bool, code: int = 0) -> bytes:
-    """The OPT record of EDNS version 0; `code` is the whole response code, of which this carries the upper part."""
+    """Encodes an EDNS version 0 OPT record, which carries the upper bits of the response code `code`."""
     return b"\0" + RECORD.pack(TYPE_OPT, udp_bytes_max, code >> 4 << 24 | (DNSSEC_OK if dnssec_ok else 0), 0)
 
 
@@ -127,13 +128,13 @@ def write_response(
     *,
     authoritative: bool = True,
 ) -> bytes:
-    """An answer of our own, with EDNS where the query had it (RFC 6891, 6.1.1)."""
+    """Encodes a response, with EDNS if the query had it (RFC 6891, 6.1.1)."""
     flags = RESPONSE | RECURSION_AVAILABLE | (query.flags & (RECURSION_DESIRED | CHECKING_DISABLED | OPCODE_MASK))
     if authoritative:
         flags |= AUTHORITATIVE
     records = b"".join(
-        each.owner + RECORD.pack(each.kind, CLASS_IN, each.ttl_seconds, len(each.data)) + each.data
-        for each in (*answers, *authority, *additional)
+        record.owner + RECORD.pack(record.kind, CLASS_IN, record.ttl_seconds, len(record.data)) + record.data
+        for record in (*answers, *authority, *additional)
     )
     option = option_record(UDP_BYTES_OURS, query.dnssec_ok, code) if query.edns else b""
     header = HEADER.pack(
@@ -148,7 +149,7 @@ def write_response(
 
 
 def write_error(data: bytes, code: int) -> bytes | None:
-    """An answer to what could not be read, where at least its header could; never to a response."""
+    """Encodes an error for a malformed query. Returns None if `data` lacks a header or is a response."""
     if len(data) < 12:
         return None
     identifier, flags = struct.unpack_from(">HH", data)
@@ -158,8 +159,11 @@ def write_error(data: bytes, code: int) -> bytes | None:
 
 
 def truncated(query: Query, answer: bytes = b"", bytes_max: int = 0) -> bytes:
-    """Tells the asker to ask again over TCP, with as many records of `answer` as `bytes_max` have room for: some
-    resolvers never ask again (musl before 1.2.4), and take an empty answer for a name without addresses."""
+    """Builds a truncated response, which tells the client to retry over TCP.
+
+    It includes the records of `answer` that fit in `bytes_max`. Some resolvers (musl before 1.2.4) never retry, and
+    take an empty answer to mean that the name has no addresses.
+    """
     short = bytearray(write_response(query, NO_ERROR, authoritative=False))
     if answer:
         option = bytes(short[12 + len(query.question) :])
@@ -171,7 +175,7 @@ def truncated(query: Query, answer: bytes = b"", bytes_max: int = 0) -> bytes:
 
 
 def _records_within(answer: bytes, start: int, end_max: int) -> tuple[int, int]:
-    """(how many records of the answer section end by `end_max`, where the last of them ends)."""
+    """Returns how many answer records end by `end_max`, and the offset after the last of them."""
     count, end = 0, start
     while count < struct.unpack_from(">H", answer, 6)[0]:
         following = skip_record(answer, end)[0]
@@ -186,19 +190,19 @@ def response_code(data: bytes) -> int:
 
 
 def address_record(address: str, ttl_seconds: int = 0, owner: bytes = THE_QUESTION) -> Record:
-    """A or AAAA, as the address is."""
+    """Returns an A or AAAA record, depending on the address."""
     if ":" in address:
         return Record(TYPE_AAAA, socket.inet_pton(socket.AF_INET6, address), ttl_seconds, owner)
     return Record(TYPE_A, socket.inet_aton(address), ttl_seconds, owner)
 
 
 def service_record(target: str, port: int, ttl_seconds: int) -> Record:
-    """SRV of priority and weight 0 (RFC 2782); its target is not compressed."""
+    """Returns an SRV record with priority 0, weight 0 and an uncompressed target (RFC 2782)."""
     return Record(TYPE_SRV, struct.pack(">HHH", 0, 0, port) + write_name(target), ttl_seconds)
 
 
 def authority_record(zone: str, ttl_seconds: int, owner: bytes | None = None) -> Record:
-    """SOA of a zone of ours; TTL and MINIMUM say how long a negative answer holds (RFC 2308, 3)."""
+    """Returns a zone's SOA record. Its TTL and MINIMUM say how long negative answers are cached (RFC 2308, 3)."""
     server = write_name(zone)
     person = write_name(f"hostmaster.{zone}" if zone else "")
     data = server + person + struct.pack(">IIIII", 1, 3600, 600, 86400, ttl_seconds)
@@ -206,7 +210,7 @@ def authority_record(zone: str, ttl_seconds: int, owner: bytes | None = None) ->
 
 
 def write_name(name: str) -> bytes:
-    """ValueError for a label or a name that is too long."""
+    """Encodes a name. Raises ValueError if a label is empty or too long, or the name is too long."""
     parts = []
     for label in name.rstrip(".").split(".") if name.rstrip(".") else []:
         raw = label.encode("ascii", "replace")
@@ -220,9 +224,10 @@ def write_name(name: str) -> bytes:
 
 
 def read_name(data: bytes, offset: int) -> tuple[str, int]:
-    """The name at `offset` in lower case, and where it ends. A dot within a label is written `\\.`."""
+    """Returns the name at `offset` in lower case, and where it ends. A dot within a label is written `\\.`."""
     labels: list[str] = []
-    end, size = -1, 1
+    end = -1
+    size = 1
     limit = offset
     while True:
         if offset >= len(data):
@@ -248,7 +253,7 @@ def read_name(data: bytes, offset: int) -> tuple[str, int]:
 
 
 def skip_name(data: bytes, offset: int) -> int:
-    """Where the name at `offset` ends; what a pointer leads to is not looked at."""
+    """Returns the offset after the name at `offset`, without following pointers."""
     size = len(data)
     while offset < size:
         length = data[offset]
@@ -265,7 +270,7 @@ def skip_name(data: bytes, offset: int) -> int:
 
 
 def skip_record(data: bytes, offset: int) -> tuple[int, int, int, int]:
-    """(where it ends, type, class, TTL) of the record at `offset`."""
+    """Returns the end offset, type, class and TTL of the record at `offset`."""
     offset = skip_name(data, offset)
     if offset + 10 > len(data):
         raise MalformedMessage("ends within a record")

@@ -9,8 +9,8 @@ from net.model import Port
 
 
 class Outcome(enum.Enum):
-    FOUND = "found"  # the name exists; there may be nothing behind it, or not of the type asked for
-    MISSING = "missing"  # a name of ours that nobody has
+    FOUND = "found"  # the name exists, but may have no records of the requested type
+    MISSING = "missing"  # a cluster name that does not exist
     FOREIGN = "foreign"  # for the upstream servers
     UNKNOWN_ASKER = "unknown asker"  # a task that is not known here (yet): ask again
     REFUSED = "refused"  # asker from outside
@@ -18,15 +18,15 @@ class Outcome(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Asker:
-    """Everything about an asker that its answers depend on."""
+    """Holds everything about a DNS client that its answers depend on."""
 
     networks: frozenset[str] | None  # None: a host, which sees all
     apps: tuple[str, ...] = ()
     servers: tuple[str, ...] = ()  # upstream; empty: the host's
-    closed: bool = False  # internal networks only, which have no way out: not by questions either
+    closed: bool = False  # in internal networks only, so its queries must not leave the cluster either
     reach: frozenset[str] = frozenset()  # ids of services that policies let it reach, beside those of its networks
     tenant: str = ""  # its own, in lower case, where it reaches any of those
-    links: tuple[tuple[str, str], ...] = ()  # (a name of its own, what that stands for)
+    links: tuple[tuple[str, str], ...] = ()  # (link alias, the name that it stands for)
     unasked: frozenset[str] = frozenset()  # those of `reach` whose app its own egress rules do not name
     isolated_tenant: str = ""  # its own, if that is isolated
     apart: frozenset[str] = frozenset()  # of a host: isolated tenants, whose services it knows only by complete names
@@ -37,9 +37,9 @@ class Asker:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A service's virtual address, or a task."""
+    """Describes a service's virtual address, or a task."""
 
-    name: str  # complete
+    name: str  # fully qualified
     address: str
     address_ipv6: str  # empty: none within the networks that it shares with the asker
     task: bool
@@ -52,6 +52,6 @@ class Resolution:
     places: tuple[Place, ...] = ()
     services: tuple[tuple[Place, int], ...] = ()  # (place, port) of an SRV name
     pointer: str = ""  # the answer to a reverse look-up
-    zone: str = ""  # what the authority of a negative answer is for
-    ours_if_unanswered: bool = False  # FOREIGN, but below a name of ours: does not exist if nobody knows it
+    zone: str = ""  # for the SOA record of a negative answer
+    ours_if_unanswered: bool = False  # FOREIGN, but below a cluster name: NXDOMAIN if no server answers
     otherwise: Resolution | None = None  # FOREIGN: what it means if the upstream servers say that it does not exist

@@ -1,15 +1,15 @@
-"""Which name means what to whom; pure, and as incremental as the balancers.
+"""Resolves cluster names for each client, from an incrementally updated index. Pure.
 
-Names of an asker's own app: SERVICE, an alias, SLOT.SERVICE and SERVICE.SLOT (one task), tasks.SERVICE (all
-ready tasks), standby.SERVICE (all but the primary, if it has one), and _PORT._PROTOCOL before each of them (SRV); of
-another app the same with .APP behind them, of another tenant with .APP.TENANT; all of them also below the cluster's
-domain. An asker sees what shares a network with it,
-aliases only in their network, and what policies let its service reach on some port; hosts see everything,
-isolated tenants only below the cluster's domain.
-The names of docker_names.py come next, and those of regions.py last.
+The client's own app has these names: SERVICE, an alias, SLOT.SERVICE and SERVICE.SLOT (one task), tasks.SERVICE (all
+ready tasks), and standby.SERVICE (all but the primary, if there is one). Each takes the prefix _PORT._PROTOCOL for SRV.
+Names in another app end in .APP, and those of another tenant in .APP.TENANT. All also exist below the cluster's domain.
+The names of docker_names.py are tried next, and those of regions.py last.
 
-What exists without having data, such as an app's name, is FOUND without places: nothing below it may be
-denied with it (RFC 8020).
+A client sees the services that share a network with it, and those that policies let it reach on some port. Aliases are
+visible only in their network. Hosts see everything, but isolated tenants only below the cluster's domain.
+
+A name without records, such as an app's, is FOUND without places, since NXDOMAIN would also deny every name below it
+(RFC 8020).
 """
 
 from __future__ import annotations
@@ -44,16 +44,16 @@ _GROUPS: dict[str, Callable[[Endpoint], bool]] = {
 
 
 def _has_group(frontend: Frontend, group: str) -> bool:
-    """Without a primary, standby.NAME may be the service `standby` of another app."""
+    """Returns whether the service has the group. Without a primary, standby.NAME may be a service of app NAME."""
     return group != STANDBY or frontend.follows_primary
 
 
 class NameIndex:
-    """Moves on with each desired network; `resolve` takes some microseconds."""
+    """Indexes the names of the desired network. `resolve` takes a few microseconds."""
 
     def __init__(self) -> None:
-        self._of_services = FaultBoundary(PLANNER)  # one with a fault has no names
-        self._of_policies = FaultBoundary(PLANNER)  # one with a fault makes no names known
+        self._of_services = FaultBoundary(PLANNER)  # a faulty service has no names
+        self._of_policies = FaultBoundary(PLANNER)  # a faulty policy makes no names visible
         self._index = DesiredIndex()
         self._domain = ""
         self._ipv6_prefix = ""
@@ -82,10 +82,11 @@ class NameIndex:
         return self._of_policies.faults | self._of_services.faults
 
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> None:
-        """`index` is already at `desired`; `change` is what that changed."""
+        """Applies `change`. `index` must already be updated to `desired`."""
         self._index = index
         self._domain = desired.config.dns_domain.strip(".").lower()
-        self._ipv6_prefix, self._strict = desired.config.ipv6_prefix, desired.config.strict
+        self._ipv6_prefix = desired.config.ipv6_prefix
+        self._strict = desired.config.strict
         self._partial = desired.local.partial
         if change.settings:
             pools = (desired.config.host_pool, desired.config.vip_pool, desired.config.ipv6_prefix)
@@ -107,22 +108,23 @@ class NameIndex:
             )
 
     def asker(self, address: str) -> Asker | Outcome:
-        """Who asks from an IPv4 address; UNKNOWN_ASKER or REFUSED where that cannot be said or is nobody of ours."""
+        """Identifies the client at an IPv4 address. Returns UNKNOWN_ASKER for unknown tasks, REFUSED for outsiders."""
         if self._is_host(address) or address.startswith("127."):
             return Asker(None, apart=self._isolated)
-        endpoint, task = self._by_address.get(address), self._local.get(address)
+        endpoint = self._by_address.get(address)
+        task = self._local.get(address)
         networks = (task.networks if task else ()) or (endpoint.networks if endpoint else ())
         if not networks:
             inside = any(ipaddress.ip_address(address) in pool for pool in self._pools)
             return Outcome.UNKNOWN_ASKER if inside else Outcome.REFUSED
-        known = [found for each in networks if (found := self._index.networks.get(each)) is not None]
-        apps = {each.app.lower() for each in known}
-        closed = bool(known) and all(each.internal for each in known)
+        known = [found for network_id in networks if (found := self._index.networks.get(network_id)) is not None]
+        apps = {network.app.lower() for network in known}
+        closed = bool(known) and all(network.internal for network in known)
         service_id = (task.service_id if task else "") or (endpoint.service_id if endpoint else "")
-        isolated = next((each.tenant for each in known if each.tenant in self._isolated), "")
+        isolated = next((network.tenant for network in known if network.tenant in self._isolated), "")
         reach = self._reach.of(service_id)
-        named = (self._reached(each, networks) for each in task.dns_servers) if task else ()
-        servers = tuple(each for each in named if self._may_forward(each, isolated, reach))
+        named = (self._reached(server, networks) for server in task.dns_servers) if task else ()
+        servers = tuple(server for server in named if self._may_forward(server, isolated, reach))
         links = task.links if task else ()
         frontend = self._index.frontends.get(service_id)
         if frontend is None:
@@ -145,7 +147,10 @@ class NameIndex:
         return address in self._own or address in self._index.host_addresses
 
     def _may_forward(self, server: str, isolated_tenant: str, reach: frozenset[str]) -> bool:
-        """This host asks in the task's place, and hosts reach every task and know every name."""
+        """Returns whether a task's queries may be forwarded to `server`.
+
+        This host sends them on the task's behalf, and hosts can reach every task and resolve every name.
+        """
         if server == DOCKER_DNS_ADDRESS:  # to a task, that is this name server
             return False
         if not self._isolated:
@@ -156,17 +161,17 @@ class NameIndex:
             return not isolated_tenant
         if not any(address in pool for pool in self._pools):
             return str(address) != GATEWAY_ADDRESS
-        ours = str(ipaddress.IPv4Address(int(address) & 0xFFFFFFFF))
-        endpoint = self._by_address.get(ours)
-        service_id = endpoint.service_id if endpoint else self._by_vip.get(ours, "")
+        ipv4 = str(ipaddress.IPv4Address(int(address) & 0xFFFFFFFF))
+        endpoint = self._by_address.get(ipv4)
+        service_id = endpoint.service_id if endpoint else self._by_vip.get(ipv4, "")
         if service_id not in self._tenant_of:
             # In a partial view, an unknown address may be that of an isolated tenant's task.
-            return not (isolated_tenant or endpoint or self._is_host(ours) or self._partial)
+            return not (isolated_tenant or endpoint or self._is_host(ipv4) or self._partial)
         tenant = self._tenant_of[service_id]
         return service_id in reach or isolated_tenant == (tenant if tenant in self._isolated else "")
 
     def _reached(self, server: str, networks: Iterable[str]) -> str:
-        """Where this host reaches a name server of a task: one that is a service by an address that it was given."""
+        """Translates a name server's address to a task's address, if it is the fixed address of a service."""
         for network_id in networks:
             endpoints = self._index.endpoints_of(self._fixed.get((network_id, server), ""))
             for endpoint in sorted(endpoints, key=lambda each: (not each.ready, each.address)):
@@ -174,7 +179,7 @@ class NameIndex:
         return server
 
     def resolve(self, name: str, kind: int, asker: Asker | Outcome) -> Resolution:
-        """What a lower-case name without a dot at its end means; `kind` only decides what is asked of others."""
+        """Resolves a lower-case name without a trailing dot. `kind` only affects whether it is forwarded."""
         if asker is Outcome.REFUSED:
             return Resolution(Outcome.REFUSED)
         if (addresses := special_names.own_addresses(name)) is not None:
@@ -212,7 +217,7 @@ class NameIndex:
         return Resolution(Outcome.FOREIGN, ours_if_unanswered=self._something_below(last, asker))
 
     def _reverse(self, name: str, asker: Asker | Outcome) -> Resolution:
-        """The name of a task or service from its address's reverse name."""
+        """Resolves a reverse name to the name of a task or service."""
         asked = special_names.read_reverse(name)
         pool = next((pool for pool in self._pools if asked is not None and asked.within(pool)), None)
         if asked is None or pool is None:
@@ -224,7 +229,8 @@ class NameIndex:
             return Resolution(Outcome.FOUND, zone=zone)
         address = str(ipaddress.IPv4Address(int(asked.first) & 0xFFFFFFFF))
         networks: Iterable[str] = ()
-        frontend, first = None, ""
+        frontend = None
+        first = ""
         if (endpoint := self._by_address.get(address)) is not None:
             frontend = self._index.frontends.get(endpoint.service_id)
             networks, first = endpoint.networks, endpoint.task_name
@@ -238,13 +244,13 @@ class NameIndex:
         return Resolution(Outcome.FOUND, pointer=self._complete(first, frontend, asker), zone=zone)
 
     def _relative(self, name: str) -> tuple[str, bool]:
-        """The name without the cluster's domain, and whether it was below that."""
+        """Returns the name without the cluster's domain, and whether it was below that."""
         if self._domain and (name == self._domain or name.endswith("." + self._domain)):
             return name[: -len(self._domain)].rstrip("."), True
         return name, False
 
     def _find(self, name: str, asker: Asker, zone: str) -> Resolution | None:
-        """A relative name: of the asker's own apps first, then with an app at its end, then with app and tenant."""
+        """Resolves a relative name: first in the client's own apps, then as NAME.APP, then as NAME.APP.TENANT."""
         for app in asker.apps:
             if (found := self._find_in_app(name, app, asker, zone)) is not None:
                 return found
@@ -264,15 +270,18 @@ class NameIndex:
         return None
 
     def _exported(self, name: str, asker: Asker, zone: str) -> list[list[Place]]:
-        """SERVICE.APP or SERVICE.APP.TENANT in this region: not by a virtual address that may lead to another one."""
+        """Resolves an exported SERVICE.APP[.TENANT] in this region, avoiding VIPs that may fail over to another."""
         service, _, app = name.partition(".")
         if asker.networks is None and not zone:  # or an app could answer hosts for a public name
             return []
         found = exported(self._visible(app, service, asker), service)
-        return [(self._ready if e.export and e.export.failover else self._of_service)(e, asker) for e in found]
+        return [
+            (self._ready if frontend.export and frontend.export.failover else self._of_service)(frontend, asker)
+            for frontend in found
+        ]
 
     def _imported(self, name: str, asker: Asker, zone: str) -> tuple[Resolution, bool] | None:
-        """With whether the asker has agreed to know it."""
+        """Resolves a service of another region. Also returns whether the client's own policy names it."""
         source = self._index.frontends.get(asker.service_id)
         found = self._regions.find(name, source, self._reach.policies, self._index.networks) if source else None
         if found is None:
@@ -281,14 +290,14 @@ class NameIndex:
         return Resolution(Outcome.FOUND, (place,), zone=zone), found[1]
 
     def _as_in_docker(self, name: str, asker: Asker) -> list[Place] | None:
-        """NAME in any of the asker's networks, or NAME.NETWORK in that one; None where there is no such name."""
+        """Resolves NAME in any of the client's networks, or NAME.NETWORK in that one. Returns None if unknown."""
         if asker.networks is None:
             return None
         known = filter(None, map(self._index.networks.get, sorted(asker.networks)))
-        ends = [(f".{each.shared_name.lower()}", frozenset({each.network_id})) for each in known]
+        ends = [(f".{network.shared_name.lower()}", frozenset({network.network_id})) for network in known]
         tries = [(name, asker.networks), *((name.removesuffix(end), one) for end, one in ends if name.endswith(end))]
-        for each, networks in tries:
-            if (places := self._docker_places(each, networks, asker)) is not None:
+        for candidate, networks in tries:
+            if (places := self._docker_places(candidate, networks, asker)) is not None:
                 return places
         return None
 
@@ -296,9 +305,9 @@ class NameIndex:
         direct = self._docker.find(name, networks)
         group, _, rest = name.partition(".")
         found = direct or [
-            each
-            for each in (self._docker.find(rest, networks) if group in _GROUPS else ())
-            if _has_group(self._index.frontends[each.service_id], group)
+            named
+            for named in (self._docker.find(rest, networks) if group in _GROUPS else ())
+            if _has_group(self._index.frontends[named.service_id], group)
         ]
         places: list[Place] = []
         for named in found:
@@ -309,11 +318,11 @@ class NameIndex:
                 places += self._of_task(frontend, named.slot, asker)
             else:
                 places += self._of_service(frontend, asker) if direct else self._of_group(frontend, group, asker)
-        exists = bool(places) or any(not each.slot for each in found)
+        exists = bool(places) or any(not named.slot for named in found)
         return list(dict.fromkeys(places)) if exists else None
 
     def _find_in_app(self, name: str, app: str, asker: Asker, zone: str) -> Resolution | None:
-        """`app`: also APP.TENANT."""
+        """Resolves a name in `app`, which may have the form APP.TENANT."""
         places = self._places(name, app, asker)
         if places is not None:
             return Resolution(Outcome.FOUND, tuple(places), zone=zone)
@@ -329,7 +338,7 @@ class NameIndex:
         return None
 
     def _find_service(self, first: str, rest: str, app: str, asker: Asker, zone: str) -> Resolution | None:
-        """`_PORT._PROTOCOL.NAME` (RFC 2782); PORT is a port's name or its number in the container."""
+        """Resolves `_PORT._PROTOCOL.NAME` (RFC 2782); PORT is a port's name or its number in the container."""
         protocol, _, name = rest.partition(".")
         if protocol[:1] != "_":  # _PROTOCOL.NAME is no service, but has some below it
             places = self._places(rest, app, asker) if rest else None
@@ -343,23 +352,25 @@ class NameIndex:
             for port in place.ports
             if port.protocol == protocol[1:] and first[1:] in (port.name.lower(), str(port.target))
         )
-        # Where no task is ready there is nothing to look at, and the name may well exist.
+        # Without a ready task there are no ports to compare, and the name may well exist.
         return Resolution(Outcome.FOUND if found or not places else Outcome.MISSING, services=found, zone=zone)
 
     def _places(self, name: str, app: str, asker: Asker) -> list[Place] | None:
-        """What stands behind a name of an app; None where there is no such name."""
+        """Returns the VIPs or tasks that a name in an app stands for, or None if there is no such name."""
         if services := self._visible(app, name, asker):
-            return [place for each in services for place in self._of_service(each, asker)]
+            return [place for frontend in services for place in self._of_service(frontend, asker)]
         first, _, rest = name.partition(".")
         if not rest:
             return None
-        if first in _GROUPS and (services := [e for e in self._visible(app, rest, asker) if _has_group(e, first)]):
-            return [place for each in services for place in self._of_group(each, first, asker)]
+        if first in _GROUPS and (
+            services := [frontend for frontend in self._visible(app, rest, asker) if _has_group(frontend, first)]
+        ):
+            return [place for frontend in services for place in self._of_group(frontend, first, asker)]
         head, _, last = name.rpartition(".")
         for service, slot in ((rest, first), (head, last)):
             if slot.isdecimal():
-                for each in self._visible(app, service, asker):
-                    if found := self._of_task(each, slot, asker):
+                for frontend in self._visible(app, service, asker):
+                    if found := self._of_task(frontend, slot, asker):
                         return found
         return None
 
@@ -370,7 +381,8 @@ class NameIndex:
             return []
         found = []
         for service_id in sorted(named):
-            frontend, within = self._index.frontends.get(service_id), named[service_id]
+            frontend = self._index.frontends.get(service_id)
+            within = named[service_id]
             if frontend is None or not is_called(frontend, tenant, asker):
                 continue
             if reaches(frontend, frontend.networks, asker) if within is None else shares(within, asker):
@@ -388,10 +400,10 @@ class NameIndex:
             )
 
     def _something_below(self, name: str, asker: Asker) -> bool:
-        """Of an APP, APP.TENANT or TENANT."""
+        """Returns whether the client sees any service below an APP, APP.TENANT or TENANT."""
         if any(self._visible_of_app(name, asker)):
             return True
-        return any(reaches(each, each.networks, asker) for each in self._tenants.get(name, {}).values())
+        return any(reaches(frontend, frontend.networks, asker) for frontend in self._tenants.get(name, {}).values())
 
     def _of_service(self, frontend: Frontend, asker: Asker) -> list[Place]:
         if not frontend.vip:
@@ -407,22 +419,30 @@ class NameIndex:
 
     def _of_tasks(self, frontend: Frontend, is_chosen: Callable[[Endpoint], bool], asker: Asker) -> list[Place]:
         endpoints = self._index.endpoints_of(frontend.service_id)
-        found = [each for each in endpoints if is_chosen(each) and reaches(frontend, each.networks, asker)]
-        return [self._of_endpoint(each, frontend, asker) for each in sorted(found, key=lambda each: each.address)]
+        found = [
+            endpoint for endpoint in endpoints if is_chosen(endpoint) and reaches(frontend, endpoint.networks, asker)
+        ]
+        return [
+            self._of_endpoint(endpoint, frontend, asker) for endpoint in sorted(found, key=lambda each: each.address)
+        ]
 
     def _of_task(self, frontend: Frontend, slot: str, asker: Asker) -> list[Place]:
-        """A task whether it is ready or not; while one replaces another, the ready one. A member whose host is down
-        keeps its name, since some clients give up on a peer that has none."""
+        """Returns the slot's task even if it is not ready. During a replacement, prefers the ready one.
+
+        A member whose host is down keeps its name, since some clients give up on a peer that has none.
+        """
         name = f"{frontend.service}.{slot}".lower()
         found = [
-            each
-            for each in self._index.endpoints_of(frontend.service_id)
-            if each.task_name.lower() == name and reaches(frontend, each.networks, asker)
+            endpoint
+            for endpoint in self._index.endpoints_of(frontend.service_id)
+            if endpoint.task_name.lower() == name and reaches(frontend, endpoint.networks, asker)
         ]
         lost = (address for its_slot, address in frontend.lost_members if str(its_slot) == slot)
-        found = found or [Endpoint("", name, frontend.service_id, "", each, False, frontend.networks) for each in lost]
-        ready = [each for each in found if each.ready]
-        return [self._of_endpoint(each, frontend, asker) for each in ready or found]
+        found = found or [
+            Endpoint("", name, frontend.service_id, "", address, False, frontend.networks) for address in lost
+        ]
+        ready = [endpoint for endpoint in found if endpoint.ready]
+        return [self._of_endpoint(endpoint, frontend, asker) for endpoint in ready or found]
 
     def _of_endpoint(self, endpoint: Endpoint, frontend: Frontend, asker: Asker) -> Place:
         ipv6 = self._ipv6(endpoint.address, endpoint.networks, frontend, asker)
@@ -430,29 +450,29 @@ class NameIndex:
         return Place(complete, endpoint.address, ipv6, True, frontend.ports)
 
     def _ipv6(self, address: str, networks: Iterable[str], frontend: Frontend, asker: Asker) -> str:
-        """The IPv6 address beside an IPv4 one, where a network that is shared with the asker has IPv6.
+        """Returns the IPv6 form of an address if a network shared with the client has IPv6, or else "".
 
-        Who comes by a policy shares none: for it any of `networks` will do.
+        For a client that a policy admits, any of `networks` counts as shared.
         """
         if not self._ipv6_prefix:
             return ""
         # Proxies such as HAProxy ask for the IPv4 address only if there is no other.
         needless = frontend.service_id in self._index.ipv4_only or (asker.has_ipv4 and shares(networks, asker))
         ipv4_will_do = needless and not self._may_need_ipv6(frontend)
-        for each in networks:
-            network = self._index.networks.get(each)
+        for network_id in networks:
+            network = self._index.networks.get(network_id)
             if network is None or network.ipv6_disabled or (ipv4_will_do and not network.ipv6_wanted):
                 continue
-            if reaches(frontend, (each,), asker):
+            if reaches(frontend, (network_id,), asker):
                 return ipv6_of(self._ipv6_prefix, address)
         return ""
 
     def _may_need_ipv6(self, frontend: Frontend) -> bool:
-        """Counts listed UDP ports too, since not every kernel lists UDP sockets."""
-        return frontend.service_id in self._index.ipv6_only or any(each.protocol == "udp" for each in frontend.ports)
+        """Returns whether the service may listen on IPv6 only. Any UDP port may: not all kernels list UDP sockets."""
+        return frontend.service_id in self._index.ipv6_only or any(port.protocol == "udp" for port in frontend.ports)
 
     def _complete(self, name: str, frontend: Frontend, asker: Asker) -> str:
-        """A name by which the asker finds the same again."""
+        """Returns the fully qualified name that resolves to the same target for this client."""
         foreign = asker.tenant not in ("", frontend.tenant.lower()) or frontend.tenant in asker.apart
         tenant = f".{frontend.tenant}" if foreign else ""
         return f"{name}.{frontend.app}{tenant}.{self._domain}".rstrip(".").lower()
@@ -469,7 +489,7 @@ class NameIndex:
 
     def _forget(self, service_id: str) -> None:
         self._forget_names(service_id)
-        self._fixed = {key: each for key, each in self._fixed.items() if each != service_id}
+        self._fixed = {key: owner_id for key, owner_id in self._fixed.items() if owner_id != service_id}
         tenant = self._tenant_of.pop(service_id, "")
         if self._tenants.get(tenant, {}).pop(service_id, None) is not None and not self._tenants[tenant]:
             del self._tenants[tenant]
@@ -479,7 +499,7 @@ class NameIndex:
             self._by_address.pop(address, None)
 
     def _learn_addresses(self, service_id: str) -> None:
-        """They say who asks and whom this host may ask, so they are known also where the names are not."""
+        """Indexes a service's addresses. They identify clients and permitted servers, even if its names fail."""
         endpoints = self._index.endpoints_of(service_id)
         for endpoint in endpoints:
             self._by_address[endpoint.address] = endpoint
@@ -488,11 +508,12 @@ class NameIndex:
         frontend = self._index.frontends.get(service_id)
         if frontend is None:
             return
-        self._fixed.update((each, service_id) for each in frontend.fixed_addresses)
+        self._fixed.update((key, service_id) for key in frontend.fixed_addresses)
         self._tenant_of[service_id] = tenant = frontend.tenant.lower()
         self._tenants[tenant][service_id] = frontend
         if frontend.vip:
-            self._vips[service_id], self._by_vip[frontend.vip] = frontend.vip, service_id
+            self._vips[service_id] = frontend.vip
+            self._by_vip[frontend.vip] = service_id
 
     def _learn(self, service_id: str) -> None:
         frontend = self._index.frontends.get(service_id)

@@ -1,7 +1,7 @@
-"""The names of exports: SERVICE.APP.REGION, and SERVICE.APP.TENANT.REGION; pure.
+"""Resolves the names of exported services: SERVICE.APP.REGION and SERVICE.APP.TENANT.REGION. Pure.
 
-Only such a whole name is ever answered, and only to those who may call it: a region may be called like a top-level
-domain.
+A region may have the same name as a top-level domain. So only complete names are answered, and only for clients that
+may call the service.
 """
 
 from __future__ import annotations
@@ -17,19 +17,23 @@ class RegionNames:
     def __init__(self, regions: Regions | None = None) -> None:
         self.own = regions.name if regions is not None else ""
         self._imports: dict[str, list[Import]] = {}
-        for each in regions.imports if regions is not None else ():
-            for name in (f"{each.service}.{each.app}.{each.region}", full_name(each)):
-                self._imports.setdefault(name.lower(), []).append(each)
+        for imported in regions.imports if regions is not None else ():
+            for name in (f"{imported.service}.{imported.app}.{imported.region}", full_name(imported)):
+                self._imports.setdefault(name.lower(), []).append(imported)
 
     def __bool__(self) -> bool:
         return bool(self._imports)
 
     def find(self, name: str, source: Frontend, policies: Policies, networks: Networks) -> tuple[Import, bool] | None:
-        """What a service finds, and whether it has asked to know it."""
-        for each in self._imports.get(name, ()):
-            named = each.tenant == source.tenant or name == full_name(each).lower()
-            if named and each.vip and any(may_call(policies, networks, source, each, e.number) for e in each.ports):
-                return each, asks_for(policies, source, each)
+        """Returns the import of this name that `source` may call, and whether its own policy names it."""
+        for imported in self._imports.get(name, ()):
+            named = imported.tenant == source.tenant or name == full_name(imported).lower()
+            if (
+                named
+                and imported.vip
+                and any(may_call(policies, networks, source, imported, port.number) for port in imported.ports)
+            ):
+                return imported, asks_for(policies, source, imported)
         return None
 
 
@@ -38,5 +42,5 @@ def full_name(imported: Import) -> str:
 
 
 def exported(services: Iterable[Frontend], name: str) -> Iterator[Frontend]:
-    """Those that have this name themselves, not as an alias."""
-    return (each for each in services if each.export is not None and each.service.lower() == name)
+    """Returns the exported services with this name, ignoring aliases."""
+    return (service for service in services if service.export is not None and service.service.lower() == name)

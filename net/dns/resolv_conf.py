@@ -1,4 +1,4 @@
-"""resolv.conf(5): what the host's says, and what the tasks' are to say; pure but for `read_resolv_conf`."""
+"""Parses the host's resolv.conf(5) and generates those of tasks. Only `read_resolv_conf` does I/O."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 HOST_FILE = Path("/etc/resolv.conf")
 SEARCH_DOMAINS_MAX = 6  # older resolvers take no more
 NO_SEARCH = "."
-# A name with a dot is asked as it stands first; the second server is of other hosts.
+# A name with a dot is tried unchanged first. After the timeout, the name servers of other hosts are asked.
 _OPTIONS = ("ndots:1", "timeout:2", "attempts:2")
 _SERVERS_MAX = 3
 
@@ -28,7 +28,7 @@ def read_resolv_conf(file: Path = HOST_FILE) -> str:
 
 
 def nameservers(text: str) -> tuple[str, ...]:
-    """The first three name servers of a resolv.conf, never ourselves."""
+    """Returns the first three name servers of a resolv.conf, excluding Fairway's own."""
     found = []
     for line in text.splitlines():
         words = line.split()
@@ -44,7 +44,7 @@ def nameservers(text: str) -> tuple[str, ...]:
 
 
 def search_domains(text: str) -> tuple[str, ...]:
-    """The search domains of a resolv.conf; the last line that names some counts."""
+    """Returns the search domains of a resolv.conf; the last line that names some counts."""
     found: tuple[str, ...] = ()
     for line in text.splitlines():
         words = line.split()
@@ -62,14 +62,14 @@ def write_resolv_conf(
     *,
     others_answer: bool = True,
 ) -> str:
-    """For a task of `app`. Our own domains always come first: they are answered at once, whatever follows.
+    """Returns the resolv.conf for a task of `app`. The cluster's domains come first, since they resolve at once.
 
-    `search` takes the place of the host's domains, "." leaves them out; an option replaces ours of its name.
-    `others_answer`: name servers of other hosts stand in for this one's.
+    `search` replaces the host's domains, and "." omits them. An option overrides the default of the same name.
+    `others_answer` adds the name servers of other hosts as a fallback.
     """
     domains = [f"{app}.{domain}".lower(), domain] if domain else []
-    domains += [each for each in search or host_search if each != NO_SEARCH]
-    named = {each.partition(":")[0]: each for each in (*_OPTIONS, *options)}
+    domains += [suffix for suffix in search or host_search if suffix != NO_SEARCH]
+    named = {option.partition(":")[0]: option for option in (*_OPTIONS, *options)}
     lines = [
         "# Written by fairwayd: this host's name server, then those of other hosts.",
         f"nameserver {GATEWAY_ADDRESS}",

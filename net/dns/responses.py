@@ -1,4 +1,4 @@
-"""Responses of other name servers: checked, stripped of what was between us and them, kept with their age. Pure."""
+"""Validates upstream responses, strips their EDNS record, and rewrites them for clients. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _TTL_MAX = 0x7FFFFFFF  # a greater one counts as 0 (RFC 2181, 8)
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """What a server said of one question; without the question itself, and without its EDNS."""
+    """Holds an upstream response without its question and EDNS record."""
 
     code: int  # with the part that EDNS carries
     truncated: bool
@@ -31,10 +31,10 @@ class Response:
 
 
 def read_response(data: bytes, identifier: int, question: bytes) -> Response | None:
-    """None where it does not answer `question` of `identifier`, letter case aside; raises MalformedMessage.
+    """Parses a response. Returns None unless it matches `identifier` and `question`, ignoring letter case.
 
-    The end of `records` that would have to be changed to take EDNS out of its midst is left out: additional
-    records are nobody's right.
+    Records after the EDNS record are dropped: removing it would mean rewriting them, and additional records are
+    optional. Raises MalformedMessage.
     """
     if len(data) < 12 + len(question):
         return None
@@ -44,10 +44,15 @@ def read_response(data: bytes, identifier: int, question: bytes) -> Response | N
     if data[12 : 12 + len(question)].lower() != question.lower():
         return None
     start = offset = 12 + len(question)
-    ttls, lowest, code, kept_additionals, end = [], LIFETIME_SECONDS_MAX, flags & 0x0F, 0, -1
-    proof = False  # an SOA, without which a negative answer is not kept (RFC 2308, 5)
+    ttls = []
+    lowest = LIFETIME_SECONDS_MAX
+    code = flags & 0x0F
+    kept_additionals = 0
+    end = -1
+    has_soa = False  # an SOA, without which a negative answer is not kept (RFC 2308, 5)
     for number in range(answers + authorities + additionals):
-        begin, name_end = offset, message.skip_name(data, offset)
+        begin = offset
+        name_end = message.skip_name(data, offset)
         offset, kind, _, ttl = message.skip_record(data, offset)
         if kind == message.TYPE_OPT:
             code |= ttl >> 24 << 4
@@ -59,12 +64,12 @@ def read_response(data: bytes, identifier: int, question: bytes) -> Response | N
         ttls.append((name_end + 4 - start, seconds))
         kept_additionals += number >= answers + authorities
         if kind == message.TYPE_SOA and answers <= number < answers + authorities:
-            proof = True
+            has_soa = True
             minimum = struct.unpack_from(">I", data, offset - 4)[0] if offset - name_end >= 14 else 0
             seconds = min(seconds, minimum, NEGATIVE_SECONDS_MAX)
         lowest = min(lowest, seconds)
     positive = answers and code == message.NO_ERROR
-    if not (positive or (proof and code in (message.NO_ERROR, message.NAME_ERROR))):
+    if not (positive or (has_soa and code in (message.NO_ERROR, message.NAME_ERROR))):
         lowest = 0
     return Response(
         code,
@@ -78,14 +83,14 @@ def read_response(data: bytes, identifier: int, question: bytes) -> Response | N
 
 
 def same_case(data: bytes, question: bytes) -> bool:
-    """Whether a response repeats the question letter by letter: a forger has to guess the case, too."""
+    """Returns whether a response preserves the question's letter case, which a forger would have to guess."""
     return data[12 : 12 + len(question)] == question
 
 
 def write_answer(query: Query, response: Response, age_seconds: int = 0, ttl_seconds: int | None = None) -> bytes:
-    """What the asker gets: its own identifier, question and letter case, times to live less the age.
+    """Encodes a response with the client's identifier and question, and with TTLs reduced by its age.
 
-    `ttl_seconds` in place of those: for an answer that is beyond its time (RFC 8767, 4).
+    For a stale answer, `ttl_seconds` replaces all TTLs (RFC 8767, 4).
     """
     records = response.records
     if (age_seconds or ttl_seconds is not None) and response.ttls:

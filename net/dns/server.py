@@ -1,4 +1,4 @@
-"""The name server of a host: UDP and TCP at the tasks' gateway address and at the host's tunnel address."""
+"""Serves DNS over UDP and TCP at the tasks' gateway address and at the host's tunnel address."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class NameServer:
         self._tcp = TcpService(answers, upstream, counters)
 
     async def serve(self, address: str) -> None:
-        """Serves at an address until cancelled; what goes wrong is logged and tried again."""
+        """Serves at an address until cancelled. Logs socket errors and retries."""
         backoff = Backoff(_REBIND_SECONDS_FIRST, _REBIND_SECONDS_MAX)
         while True:
             started = trio.current_time()
@@ -60,7 +60,7 @@ class NameServer:
 
 
 def _open(kind: int, address: str, port: int) -> plain_socket.socket:
-    """A bound socket; it may be bound before the address is there, and stays when that is repaired."""
+    """Returns a bound socket. The address need not exist yet, and the socket survives its repair."""
     socket = plain_socket.socket(plain_socket.AF_INET, kind)
     try:
         socket.setsockopt(plain_socket.SOL_IP, _IP_FREEBIND, 1)

@@ -25,7 +25,7 @@ _CHUNK_BYTES = 16384
 
 
 class TcpService:
-    """All connections of all addresses that are served."""
+    """Serves and limits the TCP connections of all listening addresses."""
 
     def __init__(self, answers: Answers, upstream: Upstream, counters: Counters) -> None:
         self._answers = answers
@@ -77,13 +77,14 @@ class _Connection:
         self._forwarded = trio.CapacityLimiter(FORWARDED_PER_CONNECTION_MAX)
 
     async def answer_all(self, nursery: trio.Nursery) -> None:
-        """Until the asker closes, or is idle for too long, or sends what is no query."""
-        received, count = bytearray(), 0
+        """Answers until the client closes, is idle for too long, or sends something other than a query."""
+        received = bytearray()
+        count = 0
         while True:
             with trio.move_on_after(IDLE_SECONDS_MAX):
                 part = await self._stream.receive_some(_CHUNK_BYTES)
                 if not part:
-                    return  # what was passed on is still answered
+                    return  # forwarded queries are still answered
                 received += part
                 while (data := _taken(received)) is not None:
                     count += 1
@@ -122,7 +123,7 @@ class _Connection:
 
 
 def _taken(received: bytearray) -> bytes | None:
-    """The first whole message, taken out; None where none is complete."""
+    """Removes and returns the first complete message, or returns None."""
     if len(received) < 2:
         return None
     end = 2 + int.from_bytes(received[:2], "big")

@@ -1,6 +1,6 @@
-"""Answers queries over UDP in a thread of its own: whatever else the daemon does, names are answered.
+"""Answers UDP queries in a dedicated thread, so that DNS works however busy the daemon is.
 
-The thread only waits in the kernel. What it cannot answer from names and kept answers goes to the trio thread.
+The thread waits only in the kernel. It hands queries that need an upstream server to the trio thread.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from net.dns.forwarder import Upstream
 from net.dns.limits import AskerState, Limits
 from net.model import Counters
 
-# Many UDP datagrams a system call: recvmmsg(2) and sendmmsg(2), which Python's socket module does not have.
+# recvmmsg(2) and sendmmsg(2), which Python's socket module lacks, transfer many datagrams per system call.
 #
-# A busy name server gives up the interpreter's lock once for a whole batch instead of twice for each datagram:
-# each time it may have to wait a switch interval to get it back.
+# A busy server then releases the GIL per batch instead of twice per datagram. Getting it back can take a whole switch
+# interval each time.
 
 
 DATAGRAMS_MAX = 32  # bounds how long a batch keeps other threads waiting
@@ -41,13 +41,13 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class _Vector(ctypes.Structure):
-    """struct iovec"""
+    """Mirrors struct iovec."""
 
     _fields_ = (("base", ctypes.c_void_p), ("length", ctypes.c_size_t))
 
 
 class _Header(ctypes.Structure):
-    """struct msghdr"""
+    """Mirrors struct msghdr."""
 
     _fields_ = (
         ("name", ctypes.c_void_p),
@@ -61,13 +61,13 @@ class _Header(ctypes.Structure):
 
 
 class _Message(ctypes.Structure):
-    """struct mmsghdr: a header and how many bytes were transferred."""
+    """Mirrors struct mmsghdr: a header and how many bytes were transferred."""
 
     _fields_ = (("header", _Header), ("length", ctypes.c_uint32))
 
 
 class DatagramBatch:
-    """The datagrams of one wake-up on an IPv4 socket. One thread uses it.
+    """Receives and sends batches of datagrams on an IPv4 socket. Not thread-safe.
 
     Each has a slot of QUERY_BYTES_MAX in `data`. Its answer is written over it, behind the identifier that both share,
     and the answer's length into `answer_lengths`.
@@ -76,9 +76,10 @@ class DatagramBatch:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         count = DATAGRAMS_MAX
-        self.data = mmap.mmap(-1, count * QUERY_BYTES_MAX, mmap.MAP_PRIVATE)  # its slices are bytes, and so keys
+        self.data = mmap.mmap(-1, count * QUERY_BYTES_MAX, mmap.MAP_PRIVATE)  # slices are bytes, so usable as keys
         self._names = (ctypes.c_char * (count * _ADDRESS_BYTES))()
-        names, slots = ctypes.addressof(self._names), ctypes.addressof(ctypes.c_char.from_buffer(self.data))
+        names = ctypes.addressof(self._names)
+        slots = ctypes.addressof(ctypes.c_char.from_buffer(self.data))
         self._incoming, self._in_vectors = (_Message * count)(), (_Vector * count)()
         self._outgoing, self._out_vectors = (_Message * count)(), (_Vector * count)()
         for messages, vectors in ((self._incoming, self._in_vectors), (self._outgoing, self._out_vectors)):
@@ -89,10 +90,10 @@ class DatagramBatch:
         self.query_lengths = self._received[_LENGTH::_MESSAGE_WORDS]
         self.answer_lengths = memoryview(self._out_vectors).cast("B").cast("P")[1::2]
         self.senders = memoryview(self._names).cast("B").cast("I")[1 :: _ADDRESS_BYTES // 4]  # in network order
-        self._outgoing_from = [ctypes.byref(each) for each in self._outgoing]
+        self._outgoing_from = [ctypes.byref(outgoing) for outgoing in self._outgoing]
 
     def receive(self) -> int:
-        """Waits for datagrams; how many there are. Raises OSError; 0 where the socket was shut down."""
+        """Waits for datagrams and returns their number, or 0 if the socket was shut down. Raises OSError."""
         count = _libc.recvmmsg(self._descriptor, self._incoming, DATAGRAMS_MAX, _MSG_WAITFORONE, None)
         if count < 0:
             code = ctypes.get_errno()
@@ -102,7 +103,7 @@ class DatagramBatch:
         return int(count)
 
     def query(self, number: int) -> bytes:
-        """Empty for one that is longer than any query of ours."""
+        """Returns the query in a slot, or b"" if it exceeds QUERY_BYTES_MAX."""
         if self._received[number * _MESSAGE_WORDS + _FLAGS] & _MSG_TRUNC:
             return b""
         start = number * QUERY_BYTES_MAX
@@ -145,7 +146,7 @@ _LENGTH = _Message.length.offset // 4
 
 log = logging.getLogger(__name__)
 
-FORWARDED_MAX = 1024  # under way at a time, of one socket
+FORWARDED_MAX = 1024  # in flight at a time, per socket
 STOP_SECONDS_MAX = 5.0
 
 # Query, asker's address and port.
@@ -153,7 +154,7 @@ Forward = Callable[[Passed, tuple[str, int]], None]
 
 
 class UdpService:
-    """One socket and its thread. `run` is called once."""
+    """Serves one socket in a thread. Call `run` only once."""
 
     def __init__(self, socket: plain_socket.socket, answers: Answers, upstream: Upstream, counters: Counters) -> None:
         self._socket = socket
@@ -197,14 +198,19 @@ class UdpService:
             raise self._error
 
     def _answer_all(self, hand_over: Forward) -> None:
-        batch, limits, answers = DatagramBatch(self._socket.fileno()), self._limits, self._answers
-        askers, data, senders = limits.askers, batch.data, batch.senders
+        batch = DatagramBatch(self._socket.fileno())
+        limits = self._limits
+        answers = self._answers
+        askers = limits.askers
+        data = batch.data
+        senders = batch.senders
         query_lengths, answer_lengths = batch.query_lengths, batch.answer_lengths
         while count := batch.receive():
             limits.turn(time.monotonic())
             self._counters.dns_query_count += count
-            ready, unsent = answers.ready, 0
-            for number in range(count):  # an answer that is ready takes no call of a Python function
+            ready = answers.ready
+            unsent = 0
+            for number in range(count):  # a cached answer needs no Python function call
                 asker = askers.get(senders[number])
                 if asker is None or asker.of is not ready:
                     asker = self._learn(senders[number])
@@ -233,7 +239,7 @@ class UdpService:
         return asker
 
     def _make(self, data: bytes, asker: AskerState, port: int, hand_over: Forward) -> Packets | None:
-        """An answer that is not ready; None where there is none, or where it comes later."""
+        """Builds an uncached answer. Returns None if the query is dropped or forwarded."""
         if not self._limits.may_make(asker):
             self._counters.dns_refused_count += 1
             return None

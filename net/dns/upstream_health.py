@@ -16,17 +16,17 @@ SERVERS_MAX = 1024
 class _Server:
     silences: int = 0  # in a row
     avoid_until: float = 0.0
-    repeats_case: bool = True  # of the question; where not, case is no protection
+    repeats_case: bool = True  # echoes the question's letter case; if not, random case is no protection
 
 
 class ServerHealth:
-    """What is remembered of servers; times in seconds."""
+    """Tracks how upstream servers have responded. Times are in seconds."""
 
     def __init__(self) -> None:
         self._servers: dict[str, _Server] = {}
 
     def order(self, servers: Sequence[str], now: float) -> list[str]:
-        """All of them: one that was silent comes last, until it is its time to be tried again."""
+        """Returns all servers, with silent ones last until they are due for a retry."""
 
         def rank(server: str) -> float:
             known = self._servers.get(server)
@@ -44,10 +44,10 @@ class ServerHealth:
             known.silences, known.avoid_until = 0, 0.0
 
     def was_silent(self, server: str, now: float) -> None:
-        """It is avoided for a time that doubles with each silence in a row."""
+        """Avoids the server for a time that doubles with each consecutive timeout."""
         known = self._of(server)
         if now < known.avoid_until:
-            return  # questions that were under way together are one silence
+            return  # concurrent queries count as one timeout
         known.silences += 1
         known.avoid_until = now + delay_after(known.silences, SILENCE_SECONDS_FIRST, SILENCE_SECONDS_MAX)
 

@@ -1,4 +1,4 @@
-"""Which services an asker sees, and what it calls them; pure."""
+"""Decides which services a DNS client sees, and under which names. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from net.model import Frontend
 
 
 def linked_name(name: str, asker: Asker) -> str:
-    """What a name of the asker's own stands for, also where its search domains have put its app behind it."""
+    """Resolves a link alias, even if a search domain has appended the app. Returns other names unchanged."""
     for link, service in asker.links:
         if name == link or any(name == f"{link}.{app}" for app in asker.apps):
             return service
@@ -21,12 +21,12 @@ def shares(networks: Iterable[str], asker: Asker) -> bool:
 
 
 def reaches(frontend: Frontend, networks: Iterable[str], asker: Asker) -> bool:
-    """Whether a service, of which something is in these networks, is there for an asker."""
+    """Returns whether the client shares one of `networks`, or a policy lets it reach the service."""
     return shares(networks, asker) or frontend.service_id in asker.reach
 
 
 def is_called(frontend: Frontend, tenant: str, asker: Asker) -> bool:
-    """Whether the asker calls a service by APP.`tenant`, or where that is empty by its app alone."""
+    """Returns whether the client knows the service under APP.`tenant`, or under APP if `tenant` is empty."""
     if tenant:
         return frontend.tenant.lower() == tenant
     if frontend.tenant in asker.apart:

@@ -1,1 +1,1 @@
-"""What the nftables table says: load balancing, isolation and policies."""
+"""Plans the nftables table: load balancing, isolation and policies."""

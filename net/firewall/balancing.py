@@ -1,4 +1,4 @@
-"""One service as elements of the nftables sets: where its VIP and published ports lead; pure.
+"""Translates a service's VIP and published ports into nftables set elements. Pure.
 
 A service's slots are held once, by its VIP and their number; its published ports lead to the VIP's slots. A port of
 host mode leads straight to the task on this host.
@@ -18,11 +18,11 @@ from net.model import Balance, Endpoint, Frontend, Host, Port
 from net.netlink.routes import pack_address
 from net.nftables.ruleset import Data
 
-# Which backend a connection to a service gets, as a list of slots of which the kernel draws one; pure.
+# The kernel chooses a connection's backend from a list of slots.
 #
-# The list is made per host, since nearness counts, and names endpoints, not addresses: one list does for IPv4 and IPv6.
-# The kernel draws a slot at random, in turn or by a hash of the client's address (`draw_of`), each slot as often as any
-# other, so weights are numbers of slots.
+# The list is built per host, since locality matters. It holds endpoints rather than addresses, so it serves both IPv4
+# and IPv6. The kernel picks a slot at random, in turn or by a hash of the client's address (`draw_of`). All slots are
+# equally likely, so a backend's weight is its number of slots.
 
 
 RANDOM, TURN, HASH = "random", "turn", "hash"
@@ -33,14 +33,14 @@ _DRAWS = {
     "source-hash": HASH,
     "least-loaded": RANDOM,
 }
-WEIGHTED_SLOTS_MAX = 256  # or one a backend, where there are more backends
-# Slots of source-hash: one number whatever the count of backends, since another moves every client. 16 and more a
-# backend keep their shares within about a quarter of each other.
+WEIGHTED_SLOTS_MAX = 256  # or one per backend, if there are more backends
+# source-hash uses a fixed number of slots, since changing it would move every client. With at least 16 slots per
+# backend, their shares stay within about a quarter of each other.
 HASH_SLOTS = 4096
 
 
 def draw_of(balance: Balance) -> str:
-    """How the kernel draws a slot. ValueError for a policy that does not exist."""
+    """Returns how the kernel picks a slot. Raises ValueError for an unknown policy."""
     try:
         return _DRAWS[balance.policy]
     except KeyError:
@@ -48,8 +48,8 @@ def draw_of(balance: Balance) -> str:
 
 
 def slots(balance: Balance, endpoints: Iterable[Endpoint], local: Host) -> tuple[Endpoint, ...]:
-    """The ready endpoints, each in as many slots as its share; empty where none is ready."""
-    ready = sorted((each for each in endpoints if each.ready and not each.avoided), key=_by_task)
+    """Returns the ready endpoints, each repeated in proportion to its share."""
+    ready = sorted((endpoint for endpoint in endpoints if endpoint.ready and not endpoint.avoided), key=_by_task)
     if not ready:
         return ()
     if balance.local_first:
@@ -70,26 +70,27 @@ def _by_task(endpoint: Endpoint) -> str:
 
 
 def _nearest(ready: list[Endpoint], local: Host) -> list[Endpoint]:
-    """Those on this host, else those in its zone, else all. A host without a zone shares none."""
-    here = [each for each in ready if each.node_id == local.node_id]
+    """Returns the endpoints on this host, or else those in its zone if it has one, or else all."""
+    here = [endpoint for endpoint in ready if endpoint.node_id == local.node_id]
     if here or not local.zone:
         return here or ready
-    return [each for each in ready if each.zone == local.zone] or ready
+    return [endpoint for endpoint in ready if endpoint.zone == local.zone] or ready
 
 
 def _weighted(ready: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
-    """Slots in the proportion of the weights: exactly, where few enough do, else by the largest remainder."""
-    weights = [max(each.weight, 1) for each in ready]
+    """Assigns slots by weight: exactly if the limit allows, and otherwise by the largest remainder."""
+    weights = [max(endpoint.weight, 1) for endpoint in ready]
     divisor = math.gcd(*weights)
     counts = [weight // divisor for weight in weights]
     if sum(counts) > max(WEIGHTED_SLOTS_MAX, len(ready)):
         counts = apportioned(weights, max(WEIGHTED_SLOTS_MAX, len(ready)))
-    return tuple(each for each, count in zip(ready, counts, strict=True) for _ in range(count))
+    return tuple(endpoint for endpoint, count in zip(ready, counts, strict=True) for _ in range(count))
 
 
 def apportioned(weights: Sequence[int], total: int) -> list[int]:
-    """`total` seats by weight: one each, the rest by the largest remainder (Hamilton). `total` >= len(weights)."""
-    rest, whole = total - len(weights), sum(weights)
+    """Divides `total` >= len(weights) seats: one each, and the rest by weight and largest remainder (Hamilton)."""
+    rest = total - len(weights)
+    whole = sum(weights)
     seats = [1 + rest * weight // whole for weight in weights]
     by_remainder = sorted(range(len(weights)), key=lambda at: (-(rest * weights[at] % whole), at))
     for at in by_remainder[: total - sum(seats)]:
@@ -98,9 +99,11 @@ def apportioned(weights: Sequence[int], total: int) -> list[int]:
 
 
 def _hashed(ready: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
-    """Each slot goes to the endpoint with the highest score for it (rendezvous hashing: Thaler, Ravishankar, "Using
-    name-based mappings to increase hit rates", 1998), so one that comes or goes moves its own slots only."""
-    columns = zip(*(_scores(each.task_id) for each in ready), strict=True)
+    """Gives each slot to the endpoint with the highest score, so adding or removing one moves only its own slots.
+
+    This is rendezvous hashing (Thaler, Ravishankar, "Using name-based mappings to increase hit rates", 1998).
+    """
+    columns = zip(*(_scores(endpoint.task_id) for endpoint in ready), strict=True)
     return tuple(ready[column.index(max(column))] for column in columns)
 
 
@@ -110,18 +113,18 @@ def _scores(task_id: str) -> array[int]:
 
 
 ServiceElements = dict[tuple[str, bytes], Data]
-AT_IPV6 = "_at_ipv6"  # what names of sets end in that hold ports published at one IPv6 address
+AT_IPV6 = "_at_ipv6"  # the suffix of the sets of ports published at one IPv6 address
 PROTOCOLS = {"tcp": 6, "udp": 17, "sctp": 132}
 
 
 @dataclass(frozen=True, slots=True)
 class Draw:
-    """What a chain does that draws one of a service's slots."""
+    """Describes a chain that picks one of a service's slots."""
 
     what: str  # what leads to the chain: "vip", "published", "published_at" or "published_at_ipv6"
-    kind: str  # of slots_plan
+    kind: str  # RANDOM, TURN or HASH
     count: int
-    vip: str = ""  # whose chain it is; empty: any service's with as many slots
+    vip: str = ""  # the chain's service; empty if all services with this many slots share it
     protocol: str = ""  # of published ports
 
     @property
@@ -137,7 +140,7 @@ HOLD = Draw("held", RANDOM, 0)
 
 @dataclass(slots=True)
 class ServiceRules:
-    """One service in the table of one host."""
+    """Holds one service's part of a host's table."""
 
     elements: ServiceElements = field(default_factory=dict)
     draws: set[Draw] = field(default_factory=set)  # the chains that the elements lead to
@@ -146,16 +149,19 @@ class ServiceRules:
 def service_rules(
     frontend: Frontend, endpoints: Iterable[Endpoint], local: Host, ipv6_prefix: bytes = b""
 ) -> ServiceRules:
-    """One service as `local` balances it. `ipv6_prefix`: of the cluster's addresses.
+    """Returns the rules with which host `local` balances a service. `ipv6_prefix` is the cluster's.
 
     The numbers of slots are 0.. without a gap, since a chain draws one of their count.
     """
     endpoints = list(endpoints)
     rules = ServiceRules()
-    kind, count = draw_of(frontend.balance), 0
+    kind = draw_of(frontend.balance)
+    count = 0
     if frontend.vip:
-        published = slots(frontend.balance, endpoints, local) or _last_resort(e for e in endpoints if e.stopping)
-        chosen = published or _last_resort(each for each in endpoints if each.starting)
+        published = slots(frontend.balance, endpoints, local) or _last_resort(
+            endpoint for endpoint in endpoints if endpoint.stopping
+        )
+        chosen = published or _last_resort(endpoint for endpoint in endpoints if endpoint.starting)
         count = len(published)
         vip = packed(frontend.vip)
         for number, backend in enumerate(chosen):
@@ -165,7 +171,7 @@ def service_rules(
             for number, backend in enumerate(published):
                 rules.elements["port_backends", struct.pack("=II", of_vip, number)] = packed(backend.address)
         if chosen:
-            # Taking turns counts connections, so that each service has a chain of its own for it.
+            # Round robin keeps a counter in the chain, so each such service needs its own.
             _lead(rules, ("vips", vip), Draw("vip", kind, len(chosen), frontend.vip if kind == TURN else ""))
         elif frontend.held:
             _lead(rules, ("vips", vip), HOLD)
@@ -186,7 +192,7 @@ def service_rules(
 
 
 def _last_resort(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
-    return tuple(sorted((each for each in endpoints if not each.avoided), key=_by_task))
+    return tuple(sorted((endpoint for endpoint in endpoints if not endpoint.avoided), key=_by_task))
 
 
 def _lead(rules: ServiceRules, element: tuple[str, bytes], draw: Draw) -> None:
@@ -195,14 +201,16 @@ def _lead(rules: ServiceRules, element: tuple[str, bytes], draw: Draw) -> None:
 
 
 def _straight(rules: ServiceRules, port: Port, endpoints: Iterable[Endpoint], local: Host, ipv6_prefix: bytes) -> None:
-    """A host without a task leaves the port alone; one whose task is not ready refuses."""
-    here = sorted((each for each in endpoints if each.node_id == local.node_id), key=lambda each: each.task_id)
+    """Adds a host-mode port. Leaves it alone without a local task, and refuses connections if none is ready."""
+    here = sorted(
+        (endpoint for endpoint in endpoints if endpoint.node_id == local.node_id), key=lambda each: each.task_id
+    )
     if not here:
         return
     key, at = _key(port)
     if at == AT_IPV6 and not ipv6_prefix:
         return
-    ready = next((each for each in here if each.ready), None)
+    ready = next((endpoint for endpoint in here if endpoint.ready), None)
     if ready is None:
         rules.elements["refused" + at, key] = None
     else:
@@ -211,7 +219,7 @@ def _straight(rules: ServiceRules, port: Port, endpoints: Iterable[Endpoint], lo
 
 
 def _key(port: Port) -> tuple[bytes, str]:
-    """The key of a published port, and what the names of the sets for it end in."""
+    """Returns the key of a published port, and the suffix of the sets that hold it."""
     if port.protocol not in PROTOCOLS:
         raise ValueError(f"published port {port.published}: protocol {port.protocol!r} is not tcp, udp or sctp")
     key = port_key_bytes(port.protocol, port.published)
@@ -221,12 +229,12 @@ def _key(port: Port) -> tuple[bytes, str]:
 
 
 def port_key_bytes(protocol: str, port: int) -> bytes:
-    """Protocol and port, as the sets of published ports have them."""
+    """Encodes a protocol and port as a key for the sets of published ports."""
     return struct.pack(">B3x", PROTOCOLS[protocol]) + _port(port)
 
 
 def _port(number: int) -> bytes:
-    """As a field of a concatenation."""
+    """Encodes a port as a field of a concatenation."""
     return struct.pack(">H2x", number)
 
 

@@ -1,9 +1,9 @@
-"""The fixed part of the nftables table: chains and sets that do not depend on services or tasks; pure.
+"""Builds the nftables chains and sets that do not depend on services or tasks. Pure.
 
-A packet's way: `forged` drops what is forged, `way_in` remembers by which host a connection from outside came in,
-`prerouting`/`output` choose a backend (destination NAT), `limits` and `forward` decide who may talk to whom,
-`postrouting` hides sources where the answer could not find its way back. Each begins by sending IPv6 to a chain of the
-same name with `_ipv6`, which the same functions make.
+A packet passes the chains in this order. `forged` drops spoofed packets. `way_in` records the host where an outside
+connection entered. `prerouting` or `output` chooses a backend (destination NAT). `limits` and `forward` enforce
+isolation. `postrouting` applies source NAT if the reply could not otherwise return. Each chain first sends IPv6 to a
+chain with the suffix `_ipv6`, which the same functions build.
 """
 
 from __future__ import annotations
@@ -56,8 +56,10 @@ _ONE_ADDRESS, _ONE_ADDRESS_IPV6 = (TYPE_ADDRESS, 4), (TYPE_ADDRESS_IPV6, 16)
 
 
 def _port_sets(at: str, key_type: int, key_bytes: int, address: tuple[int, int] = _ONE_ADDRESS) -> dict[str, SetShape]:
-    """Published ports: those of every address (`at` is empty), and those of one address each ("_at"). `address`: the
-    type and the bytes of a task's."""
+    """Returns the sets of ports published at all addresses (`at` is empty) or at one.
+
+    `address` is the type and size of a task's address.
+    """
     kind, address_bytes = address
     return {
         f"published{at}": SetShape(key_type, key_bytes, goes_to_chains=True),
@@ -78,7 +80,7 @@ FIXED_SETS: dict[str, SetShape] = {
     **_port_sets("", _PORT_KEY, 8),
     **_port_sets("_at", concatenation(TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT), 12),
     **_port_sets("_at_ipv6", concatenation(TYPE_ADDRESS_IPV6, TYPE_PROTOCOL, TYPE_PORT), 24, _ONE_ADDRESS_IPV6),
-    # Published ports that the host itself is listened on at (net/firewall/host_ports.py).
+    # Published ports on which a program of the host listens (net/firewall/host_ports.py).
     "host_ports": SetShape(_PORT_KEY, 8),
     "host_ports_ipv6": SetShape(_PORT_KEY, 8),
     "host_ports_at": SetShape(concatenation(TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT), 12),
@@ -107,7 +109,7 @@ FIXED_SETS: dict[str, SetShape] = {
     "confined": ADDRESSES,
     "gone": ADDRESSES,
     "tasks": SetShape(TYPE_ADDRESS, 4, goes_to_chains=True, has_twin=True),
-    # By way of a group's number, since the kernel walks all that an element leads to whenever one is added.
+    # These map to a group number, because the kernel walks every chain behind an element when one is added.
     "ingress": SetShape(TYPE_ADDRESS, 4, TYPE_MARK, 4, has_twin=True),
     "ingress_groups": SetShape(TYPE_MARK, 4, goes_to_chains=True),
     "egress": SetShape(TYPE_ADDRESS, 4, TYPE_MARK, 4, has_twin=True),
@@ -125,7 +127,7 @@ def rule(comment: str, *expressions: bytes) -> Rule:
 
 
 def fixed_chains(config: NetworkConfig, local: Host, tunnel: str, veths: str, dns_peer_count: int) -> dict[str, Chain]:
-    """All chains but those that draw a backend and those per group of networks.
+    """Returns all chains but those that draw a backend and those per group of networks.
 
     `tunnel` is the name of the VXLAN device, `veths` the pattern of the tasks' interfaces.
     """
@@ -139,7 +141,7 @@ def fixed_chains(config: NetworkConfig, local: Host, tunnel: str, veths: str, dn
         ),
         "not_allowed": Chain(
             (
-                # By ICMP clients would wait in vain: the kernel sends few of those to a host a second.
+                # The kernel rate-limits ICMP errors per host, which would leave clients waiting.
                 rule("not in a common network, TCP", _OF_TCP, nft.reject_by_reset()),
                 rule("not in a common network", nft.reject_by_icmp(nft.ADMINISTRATIVELY_PROHIBITED)),
             )
@@ -170,15 +172,17 @@ def fixed_chains(config: NetworkConfig, local: Host, tunnel: str, veths: str, dn
 
 
 def _to_ipv6(name: str, both: tuple[Family, ...]) -> Rule:
-    """A hook's chain sees packets of both families."""
+    """Returns the rule that splits off IPv6, since a base chain sees packets of both families."""
     if len(both) == 1:
         return rule("IPv6 is not ours", _IPV6, nft.verdict(nft.ACCEPT))
     return rule("IPv6", _IPV6, nft.verdict(nft.GOTO, f"{name}_ipv6"))
 
 
 def port_key(family: Family, *, at: bool = False, register: int = nft.WORD_0) -> bytes:
-    """Loads protocol and port asked for, and before them with `at` the address, from a register of a word on. With `at`
-    it stands behind `family.only()`."""
+    """Loads the protocol and destination port into 32-bit registers, starting at `register`.
+
+    With `at`, it loads the destination address first, and must follow `family.only()`.
+    """
     if not at:
         return nft.meta(nft.META_L4PROTO, register) + nft.destination_port(register + 1)
     word = register + family.address_bytes // 4
@@ -191,12 +195,12 @@ def from_own_port() -> bytes:
 
 
 def at_suffix(family: Family) -> str:
-    """What the names of sets end in that hold ports published at one address."""
+    """Returns the suffix of the sets of ports published at one address."""
     return f"_at{family.suffix}"
 
 
 def _from_trusted(family: Family, cidr: str) -> bytes:
-    """A range such as 10.0.0.0/8 includes the tasks, which are never trusted."""
+    """Matches sources in `cidr` except tasks, which are never trusted even if a range like 10.0.0.0/8 has them."""
     overlaps = ipaddress.ip_network(cidr).overlaps(ipaddress.ip_network(family.host_pool))
     return family.from_pool(cidr) + (family.from_pool(family.host_pool, outside=True) if overlaps else b"")
 
@@ -274,7 +278,7 @@ def _mark(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
 
 
 def _unmark(tunnel: str) -> Rule:
-    """VXLAN looks up its outer route with the packet's mark, which would lead into the tunnel again."""
+    """Clears the packet's mark. VXLAN would use it for the outer route, which would lead into the tunnel again."""
     return rule("the outer packet goes its own way", nft.to_interface(tunnel), nft.load(bytes(4)), nft.set_mark())
 
 
@@ -292,7 +296,7 @@ def _balance(family: Family) -> tuple[Rule, ...]:
 
 
 def _this_host(family: Family) -> tuple[Rule, ...]:
-    """What is published at the address asked for comes before what is published at all."""
+    """Returns the rules for published ports. A port of one address takes precedence over one of all addresses."""
     rules = list(_host_ports(family, nft.verdict(nft.ACCEPT)))
     for at, where in ((at_suffix(family), "of one address"), ("", "of every address")):
         key = family.only() + port_key(family, at=bool(at))
@@ -306,11 +310,18 @@ def _this_host(family: Family) -> tuple[Rule, ...]:
 
 
 def _host_ports(family: Family, verdict: bytes) -> tuple[Rule, ...]:
-    """A published port never takes what a program of the host listens on, whoever was there first."""
-    of_one, of_every = family.only() + port_key(family, at=True), port_key(family)
+    """Returns the rules that give the host's own listeners precedence over published ports, whichever came first."""
+    address_key, wildcard_key = family.only() + port_key(family, at=True), port_key(family)
     return (
-        rule("this host's own programs", family.only(), of_every, nft.lookup(f"host_ports{family.suffix}"), verdict),
-        rule("this host's own programs, at one address", of_one, nft.lookup(f"host_ports{at_suffix(family)}"), verdict),
+        rule(
+            "this host's own programs", family.only(), wildcard_key, nft.lookup(f"host_ports{family.suffix}"), verdict
+        ),
+        rule(
+            "this host's own programs, at one address",
+            address_key,
+            nft.lookup(f"host_ports{at_suffix(family)}"),
+            verdict,
+        ),
     )
 
 
@@ -320,7 +331,7 @@ def _refuse_published(family: Family) -> tuple[Rule, ...]:
 
 
 def _name_server(family: Family) -> tuple[Rule, ...]:
-    """Name servers have IPv4 addresses only."""
+    """Accepts packets to the local name server, which has only an IPv4 address."""
     if family.is_ipv6:
         return ()
     return (rule("name server of this host", family.to(GATEWAY_ADDRESS), nft.verdict(nft.ACCEPT)),)
@@ -365,7 +376,7 @@ def _prerouting(family: Family, veths: str, dns_peer_count: int) -> tuple[Rule, 
 
 
 def _fixed(family: Family) -> Rule:
-    """Before all others: within its network such an address is nobody else's."""
+    """Redirects the fixed addresses of services. Precedes balancing: in its network, the service owns the address."""
     key = family.only() + family.source() + family.destination(family.after_address)
     return rule("addresses that services have been given", key, family.redirect_by("fixed"))
 
@@ -389,13 +400,13 @@ def _output(family: Family) -> tuple[Rule, ...]:
 def _input(family: Family, veths: str) -> tuple[Rule, ...]:
     new = nft.connection_has(nft.CT_STATE, nft.STATE_NEW)
     refuse = nft.verdict(nft.JUMP, f"refuse_published{family.suffix}")
-    of_one, of_every = family.only() + port_key(family, at=True), port_key(family)
+    address_key, wildcard_key = family.only() + port_key(family, at=True), port_key(family)
     one = nft.lookup(f"refused{at_suffix(family)}")
     return (
         *_name_server(family),
         *_docker_names(family, veths, nft.verdict(nft.DROP)),  # a packet outside of any connection is not redirected
-        rule("published ports without a ready backend", new, of_every, nft.lookup("refused"), refuse),
-        rule("published ports of one address without a ready backend", new, of_one, one, refuse),
+        rule("published ports without a ready backend", new, wildcard_key, nft.lookup("refused"), refuse),
+        rule("published ports of one address without a ready backend", new, address_key, one, refuse),
         rule(
             "the proxy applies policies in the mesh",
             new,
@@ -415,25 +426,27 @@ def _input(family: Family, veths: str) -> tuple[Rule, ...]:
 
 
 def _by_mark(groups: str) -> bytes:
-    """Follows the number of a group by way of the packet's mark, which the group's chain takes off again: nft 1.0.6
-    aborts at a map's value that is looked up at once."""
+    """Dispatches on a group number through the packet's mark, which the group's chain clears again.
+
+    nft 1.0.6 aborts if a map's value is used directly in another lookup.
+    """
     return nft.set_mark() + nft.meta(nft.META_MARK) + nft.lookup(groups, nft.FIRST, nft.VERDICT)
 
 
 def _limited(family: Family) -> bytes:
-    """Sends what a task with egress policies begins to the chain of its group."""
+    """Sends new connections from a task with egress policies to its group's chain."""
     number = nft.lookup(f"egress{family.suffix}", nft.FIRST, nft.FIRST)
     return family.only() + family.source() + number + _by_mark("egress_groups")
 
 
 def _guarded(family: Family) -> bytes:
-    """Sends what is for a task with ingress policies to the chain of its group."""
+    """Sends packets for a task with ingress policies to its group's chain."""
     number = nft.lookup(f"ingress{family.suffix}", nft.FIRST, nft.FIRST)
     return family.only() + family.destination() + number + _by_mark("ingress_groups")
 
 
 def _metadata_service(family: Family, veths: str) -> tuple[Rule, ...]:
-    """Clouds hand out the host's own credentials there. Names, which some answer at the same address, stay open."""
+    """Blocks cloud metadata services, which hand out the host's credentials. DNS at those addresses stays open."""
     no_names = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", 53), unequal=True)
     refuse = nft.verdict(nft.GOTO, "not_allowed")
     return tuple(
@@ -444,7 +457,7 @@ def _metadata_service(family: Family, veths: str) -> tuple[Rule, ...]:
 
 
 def _limits(family: Family, veths: str, metadata_service: bool) -> tuple[Rule, ...]:
-    """What passes here is what `forward` decides about next; what is refused there anyway passes."""
+    """Returns the egress rules. `forward` runs next, so packets that it refuses anyway are accepted here."""
     accept = nft.verdict(nft.ACCEPT)
     known = nft.connection_has(nft.CT_STATE, nft.STATE_ESTABLISHED | nft.STATE_RELATED)
     return (
@@ -464,21 +477,26 @@ def _vip_without_backends(family: Family) -> Rule:
 
 
 def _gone(family: Family) -> Rule:
-    """Their connections are forgotten (net/conntrack/connections.py), so that what is left of them comes by here.
-    Nothing else would end those that were made to a task's own address when its host is cut off."""
+    """Refuses packets to removed tasks.
+
+    Their conntrack entries are deleted (net/conntrack/connections.py), so later packets reach this rule. Nothing else
+    would end direct connections to a task whose host is cut off.
+    """
     return rule("tasks that are gone", family.destination_in("gone"), nft.verdict(nft.GOTO, "refuse"))
 
 
 def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
-    accept, stranger = nft.verdict(nft.ACCEPT), nft.verdict(nft.GOTO, f"stranger{family.suffix}")
-    admit, not_allowed = nft.verdict(nft.GOTO, f"admit{family.suffix}"), nft.verdict(nft.GOTO, "not_allowed")
+    accept = nft.verdict(nft.ACCEPT)
+    stranger = nft.verdict(nft.GOTO, f"stranger{family.suffix}")
+    admit = nft.verdict(nft.GOTO, f"admit{family.suffix}")
+    not_allowed = nft.verdict(nft.GOTO, "not_allowed")
     invalid = nft.connection_has(nft.CT_STATE, nft.STATE_INVALID) + nft.verdict(nft.DROP)
     known = nft.connection_has(nft.CT_STATE, nft.STATE_ESTABLISHED | nft.STATE_RELATED)
     to_tasks, from_tasks = family.to_pool(family.host_pool), family.from_pool(family.host_pool)
     from_outside = family.from_pool(family.host_pool, outside=True)
     refuse = nft.verdict(nft.GOTO, "refuse")
     no_server = () if family.is_ipv6 else (rule("no other name server", family.to(PEER_DNS_ADDRESS), refuse),)
-    # Else a packet of the other end would begin a cut connection anew, the other way round.
+    # Otherwise a packet from the other end would reopen a cut connection in the opposite direction.
     cut = nft.tcp_begins(no=True)
     tasks = nft.lookup(f"tasks{family.suffix}", nft.FIRST, nft.VERDICT)
     return (
@@ -504,7 +522,7 @@ def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
 
 
 def _admit(family: Family) -> tuple[Rule, ...]:
-    """What comes from outside or by a published port; on the host that it came in by and on the task's."""
+    """Returns the rules for outside and published traffic. They apply on the entry host and on the task's host."""
     return (
         rule("tasks that policies guard", _guarded(family)),
         rule("everyone else's tasks", nft.verdict(nft.ACCEPT)),
@@ -512,7 +530,8 @@ def _admit(family: Family) -> tuple[Rule, ...]:
 
 
 def _postrouting(family: Family, tunnel: str) -> tuple[Rule, ...]:
-    as_tunnel, to_tasks = family.as_tunnel(), family.to_pool(family.host_pool)
+    as_tunnel = family.as_tunnel()
+    to_tasks = family.to_pool(family.host_pool)
     no_server = b""
     if not family.is_ipv6:
         no_server = family.original_destination() + nft.compare(pack_address(PEER_DNS_ADDRESS), unequal=True)

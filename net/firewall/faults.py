@@ -1,4 +1,4 @@
-"""Keeps a fault of the firewall with its service, policy or network; pure, but for the check that it is given.
+"""Confines a firewall fault to its service, policy or network. Pure, except for the check passed in.
 
 | part that cannot be applied | what the firewall does |
 | --- | --- |
@@ -48,7 +48,7 @@ _ABOUT_CONTENT = {
 
 
 class FirewallFaults:
-    """Costs nothing while there is no fault."""
+    """Finds and omits the parts that cannot be applied. Costs nothing while there is no fault."""
 
     def __init__(self) -> None:
         self._boundary = PartFaultBoundary[Owner](PLANNER, _stand_ins)
@@ -84,14 +84,16 @@ class FirewallFaults:
         ]
 
         def attempt(chosen: Chosen) -> None:
-            index, plan, tried = DesiredIndex(), new_plan(), _assembled(desired, owners, chosen, final=False)
+            index = DesiredIndex()
+            plan = new_plan()
+            tried = _assembled(desired, owners, chosen, final=False)
             plan.advance(tried, index, index.advance(tried))
             try:
                 check(plan.ruleset)
             except KernelError as error:
                 if error.code not in _ABOUT_CONTENT:
                     raise Inconclusive(str(error)) from error
-                # What was asked may name the chains of other tenants.
+                # The original message may name the chains of other tenants.
                 raise Rejected(f"nftables refuses it with {errno.errorcode[error.code]}") from error
 
         try:
@@ -108,7 +110,8 @@ def _id_of(owner: Owner) -> str:
 
 
 def _with_keys(desired: DesiredNetwork) -> DesiredNetwork:
-    frontends, networks = _keyed(desired.frontends, model.FRONTEND_KEY), _keyed(desired.networks, model.NETWORK_KEY)
+    frontends = _keyed(desired.frontends, model.FRONTEND_KEY)
+    networks = _keyed(desired.networks, model.NETWORK_KEY)
     return replace(desired, frontends=frontends, networks=networks)
 
 
@@ -117,14 +120,18 @@ def _keyed(values: Collection[T], key: Callable[[T], str]) -> KeyedCollection[T]
 
 
 def _owners(desired: DesiredNetwork, ids: Collection[str]) -> list[Owner]:
-    frontends, networks = _keyed(desired.frontends, model.FRONTEND_KEY), _keyed(desired.networks, model.NETWORK_KEY)
-    found = (frontends.get(each) or networks.get(each) for each in ids)
-    return [*filter(None, found), *(each for each in desired.policies if each.policy_id in ids)]
+    frontends = _keyed(desired.frontends, model.FRONTEND_KEY)
+    networks = _keyed(desired.networks, model.NETWORK_KEY)
+    found = (frontends.get(owner_id) or networks.get(owner_id) for owner_id in ids)
+    return [*filter(None, found), *(policy for policy in desired.policies if policy.policy_id in ids)]
 
 
 def _parts(owners: Iterable[Owner]) -> dict[Part, Owner]:
-    """Policies come last, since they are planned only for the services that are there. A part's input is its whole
-    object, so that any change of that gives the part another chance."""
+    """Splits objects into parts that can fail separately.
+
+    Policies come last, since they are planned only for existing services. A part's input is its whole object, so any
+    change to the object retries the part.
+    """
     parts: dict[Part, Owner] = {}
     policies: list[Policy] = []
     for owner in owners:
@@ -181,19 +188,21 @@ def _service(service: Frontend, chosen: Chosen) -> Frontend:
 
 def _assembled(desired: DesiredNetwork, owners: Collection[Owner], chosen: Chosen, *, final: bool) -> DesiredNetwork:
     """Reduces `owners` to their chosen parts. Unless it is `final`, a policy that is missing has not been tried yet."""
-    services = [each for each in owners if isinstance(each, Frontend)]
-    policies = {each.policy_id: _policy(each, chosen) for each in owners if isinstance(each, Policy)}
-    lost_networks = [each for each in owners if isinstance(each, NetworkInfo) and Part(each.network_id) not in chosen]
-    lost = {each.service_id: each for each in services if Part(each.service_id) not in chosen}
+    services = [owner for owner in owners if isinstance(owner, Frontend)]
+    policies = {owner.policy_id: _policy(owner, chosen) for owner in owners if isinstance(owner, Policy)}
+    lost_networks = [
+        owner for owner in owners if isinstance(owner, NetworkInfo) and Part(owner.network_id) not in chosen
+    ]
+    lost = {service.service_id: service for service in services if Part(service.service_id) not in chosen}
     for owner in owners if final else ():
         policy = owner.policy if isinstance(owner, Frontend) else owner
         if isinstance(policy, Policy) and not policy.dry_run and Part(policy.policy_id, POLICY) not in chosen:
-            lost |= {each.service_id: each for each in desired.frontends if matches(policy.selects, each)}
-    kept = (_service(each, chosen) for each in services if each.service_id not in lost)
+            lost |= {service.service_id: service for service in desired.frontends if matches(policy.selects, service)}
+    kept = (_service(service, chosen) for service in services if service.service_id not in lost)
     reduced = replace(
         desired,
         frontends=_keyed(desired.frontends, model.FRONTEND_KEY).updated(kept, lost.values()),
-        policies=tuple(filter(None, (policies.get(each.policy_id, each) for each in desired.policies))),
+        policies=tuple(filter(None, (policies.get(policy.policy_id, policy) for policy in desired.policies))),
     )
     return _quarantined(reduced, lost, lost_networks) if lost or lost_networks else reduced
 
@@ -201,20 +210,28 @@ def _assembled(desired: DesiredNetwork, owners: Collection[Owner], chosen: Chose
 def _quarantined(
     desired: DesiredNetwork, services: Mapping[str, Frontend], networks: Collection[NetworkInfo]
 ) -> DesiredNetwork:
-    network_ids = {each.network_id for each in networks}
+    network_ids = {network.network_id for network in networks}
 
     def moved(task: LocalTask) -> LocalTask:
-        kept = () if task.service_id in services else tuple(each for each in task.networks if each not in network_ids)
+        kept = (
+            ()
+            if task.service_id in services
+            else tuple(network_id for network_id in task.networks if network_id not in network_ids)
+        )
         return task if kept == task.networks else replace(task, networks=(*kept, QUARANTINE.network_id))
 
-    endpoints = [each for each in desired.endpoints if each.service_id in services]
-    addresses = {each.address for each in endpoints} | {each.vip for each in services.values()}
-    addresses |= {each.address for each in desired.tasks if each.service_id in services}
-    mesh, regions = desired.mesh, desired.regions
+    endpoints = [endpoint for endpoint in desired.endpoints if endpoint.service_id in services]
+    addresses = {endpoint.address for endpoint in endpoints} | {service.vip for service in services.values()}
+    addresses |= {task.address for task in desired.tasks if task.service_id in services}
+    mesh = desired.mesh
+    regions = desired.regions
     if mesh is not None:
-        mesh = model.Mesh(mesh.tasks - addresses, frozenset(each for each in mesh.ports if each[0] not in addresses))
+        mesh = model.Mesh(mesh.tasks - addresses, frozenset(port for port in mesh.ports if port[0] not in addresses))
     if regions is not None:
-        regions = replace(regions, crossings=frozenset(e for e in regions.crossings if addresses.isdisjoint(e[:2])))
+        regions = replace(
+            regions,
+            crossings=frozenset(crossing for crossing in regions.crossings if addresses.isdisjoint(crossing[:2])),
+        )
     return replace(
         desired,
         endpoints=_keyed(desired.endpoints, model.ENDPOINT_KEY).updated(removed=endpoints),

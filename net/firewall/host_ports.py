@@ -1,4 +1,4 @@
-"""Ports on which the host itself is listened on: published ports leave them to the host's own programs."""
+"""Finds the ports on which the host's own programs listen. These take precedence over published ports."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ SETS = ("host_ports", "host_ports_ipv6", "host_ports_at", "host_ports_at_ipv6")
 
 
 class HostPorts:
-    """What the namespace of the calling thread listens on, look by look.
+    """Tracks the listening sockets in the calling thread's network namespace.
 
-    Clients of UDP have ports of the kernel's choice for a moment: what has one counts from the second look on.
+    UDP clients bind ephemeral ports briefly, so such a socket counts only once two consecutive scans have seen it.
     """
 
     def __init__(self) -> None:
@@ -29,30 +29,33 @@ class HostPorts:
 
     @property
     def settled(self) -> bool:
-        """Whether no socket waits for its second look."""
+        """Returns whether no socket awaits a second scan."""
         return self._seen == self.listeners
 
     def look(self) -> bool:
-        """Whether it is another set of listeners than before. Where the kernel does not tell, the last one stays."""
+        """Scans the sockets and returns whether the listeners changed. Keeps the last result if the scan fails."""
         try:
             seen = frozenset(listening("tcp") | listening("udp"))
         except KernelError:
             return False
         chosen_by_kernel = _ephemeral()
         lasting = frozenset(
-            each for each in seen if each.protocol == "tcp" or each.port not in chosen_by_kernel or each in self._seen
+            listener
+            for listener in seen
+            if listener.protocol == "tcp" or listener.port not in chosen_by_kernel or listener in self._seen
         )
         self._seen = seen
-        changed, self.listeners = lasting != self.listeners, lasting
+        changed = lasting != self.listeners
+        self.listeners = lasting
         return changed
 
 
 def host_port_elements(
     listeners: Iterable[Listener], published: Mapping[str, Collection[bytes]]
 ) -> dict[str, dict[bytes, Data]]:
-    """The elements of `SETS`: of the published ports, those that the host itself is listened on at. Pure.
+    """Returns the elements of `SETS`: the published ports on which a program of the host listens.
 
-    `published`: the keys of PUBLISHED_SETS.
+    `published` holds the keys of PUBLISHED_SETS.
     """
     wanted: dict[str, dict[bytes, Data]] = {name: {} for name in SETS}
     keys = {key[-KEY_BYTES:] for elements in published.values() for key in elements}
@@ -72,7 +75,7 @@ def host_port_elements(
 
 
 def _ephemeral() -> range:
-    """Ports that the kernel gives to those who do not choose one (ip-sysctl.rst)."""
+    """Returns the kernel's ephemeral port range (ip-sysctl.rst)."""
     try:
         first, last = _RANGE.read_text().split()
         return range(int(first), int(last) + 1)

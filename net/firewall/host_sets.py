@@ -1,4 +1,4 @@
-"""The sets of the table that have elements for every host of the cluster; pure."""
+"""Maintains the nftables sets that have elements for every host of the cluster. Pure."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _IPV4_KEY_BYTES_MAX = 12  # an address, with or without protocol and port
 
 
 class HostSets:
-    """Elements are counted, since hosts may have an address in common, such as that of Docker's bridge."""
+    """Counts references to each element, since hosts may share an address, such as that of Docker's bridge."""
 
     def __init__(self) -> None:
         self._start()
@@ -37,28 +37,30 @@ class HostSets:
         self._floating: Sequence[_Element] = ()
 
     def advance(self, desired: DesiredNetwork, steps: Steps, *, anew: bool) -> None:
-        """`anew`: the settings or the local host are others than before."""
+        """Adds the set updates to `steps`. Pass `anew` if the settings or the local host have changed."""
         if anew:
             self._start()
         own = desired.local.node_id
-        pairs = [pair for pair in self._hosts.advance(desired.hosts) if all(not e or e.node_id != own for e in pair)]
-        went = [before for before, _ in pairs if before]
-        came = [after for _, after in pairs if after] + ([desired.local] if anew else [])
-        still = not anew and not any(each in self._peers for each in went)
-        self._peers = dns_peers(replace(desired, hosts=[*self._peers, *came]) if still else desired)
+        pairs = [
+            pair for pair in self._hosts.advance(desired.hosts) if all(not host or host.node_id != own for host in pair)
+        ]
+        removed_hosts = [before for before, _ in pairs if before]
+        added_hosts = [after for _, after in pairs if after] + ([desired.local] if anew else [])
+        peers_remain = not anew and not any(host in self._peers for host in removed_hosts)
+        self._peers = dns_peers(replace(desired, hosts=[*self._peers, *added_hosts]) if peers_remain else desired)
         numbered = enumerate(packed(host.tunnel_address) for host in self._peers)
         steps.fixed_set("dns_peers", {struct.pack("=I", number): address for number, address in numbered})
-        count(self._daemon_ports, (port for host in came for port in host.daemon_ports), 1)
-        count(self._daemon_ports, (port for host in went for port in host.daemon_ports), -1)
+        count(self._daemon_ports, (port for host in added_hosts for port in host.daemon_ports), 1)
+        count(self._daemon_ports, (port for host in removed_hosts for port in host.daemon_ports), -1)
         floating = [_of_family("cluster_ports", key) for key in floating_port_keys(desired, self._daemon_ports)]
-        old = [*self._floating, *(each for host in went for each in _elements(desired, host))]
-        new = [*floating, *(each for host in came for each in _elements(desired, host))]
+        old = [*self._floating, *(element for host in removed_hosts for element in _elements(desired, host))]
+        new = [*floating, *(element for host in added_hosts for element in _elements(desired, host))]
         self._floating = floating
-        added = dict(each for each in new if each not in self._uses)
+        added = dict(element for element in new if element not in self._uses)
         count(self._uses, new, 1)
         count(self._uses, old, -1)
         if not anew:
-            steps.elements(dict(each for each in old if each not in self._uses), added)
+            steps.elements(dict(element for element in old if element not in self._uses), added)
             return
         wanted: dict[str, dict[bytes, Data]] = {name: {} for name in _SETS}
         for (name, key), data in added.items():
@@ -82,8 +84,10 @@ def _of_family(name: str, key: bytes) -> _Element:
 
 
 def dns_peers(desired: DesiredNetwork) -> list[Host]:
-    """The hosts whose name servers stand in for this one's: the next ones in the ring of ordinals that know all
-    endpoints. Any other would answer only for names outside the cluster."""
+    """Returns the hosts whose name servers back up this one's: the next ones in the ring of ordinals.
+
+    It prefers hosts that know all endpoints, since others would answer only for names outside the cluster.
+    """
     local = desired.local
     others = [host for host in desired.hosts if host.node_id != local.node_id]
     others = [host for host in others if not host.partial] or others

@@ -1,4 +1,4 @@
-"""The chains and sets that lead calls of the mesh to the host's proxy, and keep all others from its members; pure.
+"""Builds the rules that redirect mesh calls to the host's proxy and block other access to members. Pure.
 
 A host that has no part in the mesh has none of these chains.
 """
@@ -43,19 +43,19 @@ def advance_mesh(mesh: Mesh | None, families: Sequence[Family], veths: str, tunn
         rule(
             "calls of members",
             nft.from_interface(veths),
-            each.source_in("mesh_tasks"),
-            _to_member(each),
-            to_proxy(each, MESH_OUT_PORT),
+            family.source_in("mesh_tasks"),
+            _to_member(family),
+            to_proxy(family, MESH_OUT_PORT),
         )
-        for each in families
+        for family in families
     ]
-    others = tuple(rule("only the mesh reaches members", _to_member(each), _REFUSE) for each in families)
+    others = tuple(rule("only the mesh reaches members", _to_member(family), _REFUSE) for family in families)
     chains = (
         Chain((incoming, *outgoing), Hook("nat", PREROUTING, BEFORE_BALANCING)),
         Chain((incoming,), Hook("nat", OUTPUT, BEFORE_BALANCING)),
         Chain(others, Hook("filter", FORWARD, _BEFORE_POLICIES)),
         Chain(
-            tuple(one for each in families for one in _input(each, veths, tunnel)),
+            tuple(one for family in families for one in _input(family, veths, tunnel)),
             Hook("filter", INPUT, BEFORE_FILTERS),
         ),
     )

@@ -1,4 +1,4 @@
-"""The chains that keep tasks away from the tunnel and from the ports of fairwayd, on every host; pure.
+"""Builds the chains that keep tasks away from the tunnel and from the ports of fairwayd, on every host. Pure.
 
 A task's packet leaves its host with the host's address as its source, and other hosts trust that address. Only the
 task's own host can tell the two apart, so it does most of the checks. They apply to every packet after destination NAT:
@@ -28,13 +28,13 @@ _REPLIES = rule("replies", nft.is_reply(), _ACCEPT)
 
 
 def advance_own_ports(desired: DesiredNetwork, daemon_ports: Sequence[int], steps: Steps) -> None:
-    """`daemon_ports`: at which this fairwayd serves TCP; the cluster may not have heard of them yet."""
+    """Updates the set of this host's ports. The cluster may not know the local TCP `daemon_ports` yet."""
     ports = (*daemon_ports, *desired.local.daemon_ports)
     steps.fixed_set(OWN_PORTS, dict.fromkeys(_port_keys(desired.config, ports)))
 
 
 def floating_port_keys(desired: DesiredNetwork, daemon_ports: Iterable[int]) -> list[bytes]:
-    """Of the sets `cluster_ports`. `daemon_ports`: those of all hosts, since any may hold a floating address."""
+    """Returns the `cluster_ports` keys of floating addresses. Any host may hold one, so pass all hosts' ports."""
     ports = _port_keys(desired.config, daemon_ports)
     return [packed(address) + port for address in desired.floating_addresses for port in ports]
 
@@ -48,7 +48,7 @@ def _port_keys(config: NetworkConfig, daemon_ports: Iterable[int]) -> list[bytes
 
 
 def host_port_keys(config: NetworkConfig, host: Host) -> tuple[bytes, ...]:
-    """Of the sets `cluster_ports`."""
+    """Returns a host's keys in the `cluster_ports` sets."""
     ports = _port_keys(config, host.daemon_ports)
     return tuple(address + port for address in map(packed, addresses_of(config, host)) for port in ports)
 
@@ -66,7 +66,7 @@ def addresses_of(config: NetworkConfig, host: Host) -> list[str]:
 
 
 def own_port_chains(config: NetworkConfig, families: Sequence[Family], tunnel: str, veths: str) -> dict[str, Chain]:
-    """`tunnel` is the name of the VXLAN device, `veths` the pattern of the tasks' interfaces."""
+    """Builds the chains. `tunnel` is the name of the VXLAN device, `veths` the pattern of the tasks' interfaces."""
     return {
         "own_ports_input": Chain(tuple(_input(families, tunnel, veths)), Hook("filter", INPUT, _BEFORE_VOUCHING)),
         "own_ports_forward": Chain(tuple(_forward(config, families, veths)), Hook("filter", FORWARD, _BEFORE_POLICIES)),
@@ -107,7 +107,7 @@ def _forward(config: NetworkConfig, families: Sequence[Family], veths: str) -> I
 
 
 def _source(family: Family) -> Rule:
-    """`postrouting` gives such a flow a random source port, which may be one of ours again."""
+    """Drops task packets that leave from one of our ports. The random port from `postrouting` may be one."""
     return rule(
         "tasks do not send from a port of their host",
         nft.connection_has(nft.CT_STATUS, nft.STATUS_SNAT),

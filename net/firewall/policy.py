@@ -1,13 +1,13 @@
-"""Who may reach whom, decided for one connection: whether it may, and by which rule; pure.
+"""Decides whether a connection is allowed, and by which rule. Pure.
 
-The kernel's chains (`net/firewall/policy_chains.py`) are made from the same parts - which policies concern a service,
-and in which order rules count - and a test compares both over random worlds.
+The kernel's chains (`net/firewall/policy_chains.py`) use the same selection of policies and order of rules. A test
+compares the two on random clusters.
 
-Egress of the source and ingress of the target decide each for itself. Within the default, tasks reach each other by a
-common network that is not closed, and from outside by what is published. Rules that name services open more than that:
-also between apps, and between tenants, where the target's policy names the other tenant. If either tenant is isolated,
-an egress rule of the source must name the target's tenant too. Rules with CIDRs, and rules without peers, only let in
-what the default exposes.
+The source's egress and the target's ingress are decided independently. By default, tasks reach each other over a shared
+network that is not closed, and outside clients reach published ports. Rules that name services can also allow traffic
+between apps, and between tenants if the target's policy names the other tenant. If either tenant is isolated, an egress
+rule of the source must name the target's tenant too. Rules with CIDRs, and rules without peers, admit only what the
+default exposes.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ TASK, HOST, OUTSIDE = "task", "host", "outside"
 
 @dataclass(frozen=True, slots=True)
 class Party:
-    """One end. `address`: of a task its IPv4 one, of others the one that they use."""
+    """Describes one end of a connection. For a task, `address` is always its IPv4 address."""
 
     kind: str
     address: str
@@ -38,7 +38,7 @@ class Party:
 @dataclass(frozen=True, slots=True)
 class Connection:
     source: Party
-    target: Party  # behind balancing
+    target: Party  # after load balancing
     protocol: str  # "tcp", "udp", "sctp"; another one has no ports
     port: int = 0
     ipv6: bool = False
@@ -47,18 +47,18 @@ class Connection:
 
 @dataclass(frozen=True, slots=True)
 class Deciding:
-    """The policies that decide on one direction of a service."""
+    """Holds the policies that decide on one direction of a service."""
 
-    policies: tuple[Policy, ...]  # that enforce; where none does, those that only count
-    counting: bool  # they only count
+    policies: tuple[Policy, ...]  # the enforcing policies, or if there are none, the dry-run ones
+    counting: bool  # they are dry-run policies
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
     direction: str
     allowed: bool
-    rule: str  # that decides, in words
-    would: str = ""  # what policies that only count would have said instead
+    rule: str  # a description of the deciding rule
+    would: str = ""  # what dry-run policies would have decided
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,12 +71,12 @@ class Verdict:
 
     @property
     def rule(self) -> str:
-        """Of the first step that denies, else of the last."""
+        """Returns the rule of the first step that denies, or else that of the last step."""
         return next((step.rule for step in self.steps if not step.allowed), self.steps[-1].rule)
 
 
 class Policies:
-    """All of a cluster, by tenant."""
+    """Indexes the cluster's policies by tenant."""
 
     def __init__(self, policies: Iterable[Policy], isolated_tenants: Iterable[str] = ()) -> None:
         self._isolated = frozenset(isolated_tenants)
@@ -85,20 +85,20 @@ class Policies:
             self._by_tenant[policy.selects.tenant].append(self.with_consent(policy))
 
     def deciding(self, service: Frontend | None, direction: str) -> Deciding | None:
-        """None where no policy has rules for this direction of a service."""
+        """Returns the policies with rules for this direction of a service, or None if there are none."""
         if service is None:
             return None
-        found = [each for each in self._by_tenant.get(service.tenant, ()) if matches(each.selects, service)]
+        found = [policy for policy in self._by_tenant.get(service.tenant, ()) if matches(policy.selects, service)]
         if service.policy is not None:
             found.append(self.with_consent(service.policy))
-        found = [each for each in found if each.rules(direction) is not None]
-        enforcing = tuple(each for each in found if not each.dry_run)
+        found = [policy for policy in found if policy.rules(direction) is not None]
+        enforcing = tuple(policy for policy in found if not policy.dry_run)
         if not found:
             return None
         return Deciding(enforcing or tuple(found), counting=not enforcing)
 
     def with_consent(self, policy: Policy) -> Policy:
-        """The policy as it is enforced: across the boundary of an isolated tenant it admits only those who agree."""
+        """Returns the policy as enforced: across an isolated tenant's boundary it admits only peers that consent."""
         own = policy.selects.tenant
 
         def enforced(peer: Peer) -> Peer:
@@ -113,15 +113,15 @@ class Policies:
         )
 
     def separates(self, one: str, other: str) -> bool:
-        """Whether connections between two tenants need the consent of both."""
+        """Returns whether connections between two tenants need the consent of both."""
         return one != other and (one in self._isolated or other in self._isolated)
 
     def finds(self, selector: Selector, service: Frontend) -> bool:
-        """As `matches`, for the peers of rules."""
+        """Returns whether a peer selector matches the service, and the service gives any required consent."""
         return matches(selector, service) and (not selector.agrees_with or self.agrees(service, selector.agrees_with))
 
     def agrees(self, service: Frontend, tenant: str) -> bool:
-        """Whether an enforced egress rule of the service names the tenant."""
+        """Returns whether an enforced egress rule of the service names the tenant."""
         egress = self.deciding(service, EGRESS)
         policies = egress.policies if egress is not None and not egress.counting else ()
         peers = (peer for policy in policies for rule in policy.egress or () for peer in rule.peers)
@@ -138,7 +138,7 @@ def matches(selector: Selector, service: Frontend | Import) -> bool:
 
 
 class World:
-    """What a verdict depends on beside the connection."""
+    """Evaluates connections against the policies, networks and trusted ranges."""
 
     def __init__(
         self, policies: Policies, networks: Mapping[str, NetworkInfo], trusted_cidrs: Iterable[str] = ()
@@ -159,8 +159,8 @@ class World:
         source, target = connection.source, connection.target
         if itself(connection):
             return Step(EGRESS, True, "a task reaches itself")
-        known = [self._networks[each] for each in source.networks if each in self._networks]
-        if target.kind == OUTSIDE and known and all(each.internal for each in known):
+        known = [self._networks[network_id] for network_id in source.networks if network_id in self._networks]
+        if target.kind == OUTSIDE and known and all(network.internal for network in known):
             return Step(EGRESS, False, f"{source.label} is in internal networks only: there is no way out of them")
         deciding = self._policies.deciding(source.service, EGRESS)
         if deciding is None:
@@ -183,16 +183,16 @@ class World:
         found = self._allowing(deciding, INGRESS, connection)
         if found is not None and not found[1].peers and not default.allowed and not self._in_common(connection):
             return default
-        words = f"{source.label} to {target.label}"
+        description = f"{source.label} to {target.label}"
         if deciding.counting:
-            step = _judged(INGRESS, deciding, found, words)
+            step = _judged(INGRESS, deciding, found, description)
             return Step(INGRESS, True, default.rule, step.would)
         if found is None and (silent := self._without_consent(connection)):
             return Step(INGRESS, False, f"no egress rule of {source.label} names tenant {silent}: both must agree")
-        return _judged(INGRESS, deciding, found, words)
+        return _judged(INGRESS, deciding, found, description)
 
     def _without_consent(self, connection: Connection) -> str:
-        """The target's tenant, where the source would have to name it and does not."""
+        """Returns the target's tenant if the source's egress rules must name it but do not, or else ""."""
         source, target = connection.source.service, connection.target.service
         if source is None or target is None or not self._policies.separates(source.tenant, target.tenant):
             return ""
@@ -201,26 +201,26 @@ class World:
     def _allowing(
         self, deciding: Deciding, direction: str, connection: Connection
     ) -> tuple[Policy, PolicyRule, int] | None:
-        """The first rule that allows a connection, by policy, and its number from 1. One with peers comes first."""
+        """Returns the first allowing rule, with its policy and 1-based number. Prefers rules with peers."""
         other = connection.source if direction == INGRESS else connection.target
         plain = None
         for policy in deciding.policies:
             for number, rule in enumerate(policy.rules(direction) or (), start=1):
-                if rule.ports and not any(each.covers(connection.protocol, connection.port) for each in rule.ports):
+                if rule.ports and not any(port.covers(connection.protocol, connection.port) for port in rule.ports):
                     continue
-                if any(_peer_matches(each, other, self._policies) for each in rule.peers):
+                if any(_peer_matches(peer, other, self._policies) for peer in rule.peers):
                     return policy, rule, number
                 if not rule.peers and plain is None:
                     plain = (policy, rule, number)
         return plain
 
     def _default(self, connection: Connection) -> Step:
-        """Without policies."""
+        """Returns the ingress decision that applies without policies."""
         source, target = connection.source, connection.target
         if connection.published:
             return Step(INGRESS, True, "published ports are open to all")
         if source.kind == OUTSIDE:
-            trusted = next((each for each in self._trusted if within(source.address, each)), "")
+            trusted = next((cidr for cidr in self._trusted if within(source.address, cidr)), "")
             if trusted:
                 return Step(INGRESS, True, f"the cluster trusts {trusted}")
             return Step(INGRESS, False, "from outside only published ports can be reached")
@@ -233,9 +233,9 @@ class World:
         return Step(INGRESS, False, f"{source.label} and {target.label} share no network, and no policy allows it")
 
     def _in_common(self, connection: Connection) -> list[NetworkInfo]:
-        common = [each for each in connection.target.networks if each in connection.source.networks]
-        known = [self._networks[each] for each in common if each in self._networks]
-        return [each for each in known if not (connection.ipv6 and each.ipv6_disabled)]
+        common = [network_id for network_id in connection.target.networks if network_id in connection.source.networks]
+        known = [self._networks[network_id] for network_id in common if network_id in self._networks]
+        return [network for network in known if not (connection.ipv6 and network.ipv6_disabled)]
 
 
 def itself(connection: Connection) -> bool:
@@ -249,11 +249,11 @@ def _peer_matches(peer: Peer, other: Party, policies: Policies) -> bool:
         return other.kind == TASK and other.service is not None and policies.finds(peer.services, other.service)
     if other.kind == TASK or peer.remote is not None or not within(other.address, peer.cidr):
         return False
-    return not any(within(other.address, each) for each in peer.excepted)
+    return not any(within(other.address, cidr) for cidr in peer.excepted)
 
 
 def within(address: str, cidr: str) -> bool:
-    """False where they are of different families."""
+    """Returns whether `address` is in `cidr`. The two may be of different families."""
     network = _network(cidr)
     parsed = ipaddress.ip_address(address)
     return parsed.version == network.version and parsed in network
@@ -265,8 +265,8 @@ def _network(cidr: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
 
 
 def _judged(direction: str, deciding: Deciding, found: tuple[Policy, PolicyRule, int] | None, words: str) -> Step:
-    names = ", ".join(each.name for each in deciding.policies)
-    many = "ies" if len(deciding.policies) > 1 else "y"
+    names = ", ".join(policy.name for policy in deciding.policies)
+    ending = "ies" if len(deciding.policies) > 1 else "y"
     if found is not None:
         policy, _, number = found
         return Step(direction, True, f"rule {number} of policy {policy.name} allows {direction}: {words}")
@@ -274,7 +274,7 @@ def _judged(direction: str, deciding: Deciding, found: tuple[Policy, PolicyRule,
         return Step(
             direction,
             True,
-            f"polic{many} {names} only count{'s' if len(many) == 1 else ''}",
-            f"no rule of polic{many} {names} allows it ({words})",
+            f"polic{ending} {names} only count{'s' if len(ending) == 1 else ''}",
+            f"no rule of polic{ending} {names} allows it ({words})",
         )
-    return Step(direction, False, f"no {direction} rule of polic{many} {names} allows it: {words}")
+    return Step(direction, False, f"no {direction} rule of polic{ending} {names} allows it: {words}")

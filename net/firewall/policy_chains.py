@@ -1,13 +1,14 @@
-"""Policies as chains: what a verdict of `net/firewall/policy.py` is in the kernel; pure.
+"""Compiles policies into chains that enforce the verdicts of `net/firewall/policy.py`. Pure.
 
-A packet that begins a connection goes through `limits`, from a task that policies limit to its group's egress chain,
-and then through `forward` to the ingress chain of the target's group, on the target's host and, for published ports,
-also on the host that it came in by. Egress chains have a hook of their own: what they accept goes on to `forward`, and
-the kernel, which walks every way through the chains of a hook when they change, has fewer to walk. A group is the
-policies that decide on a task's direction and, for ingress, the task's networks. Each rule of a policy has a chain,
-which a group's chain jumps to for each port.
+A group consists of the policies for one direction of a task and, for ingress, the task's networks. Each policy rule has
+a chain, to which the group's chain jumps for each port.
 
-Chains are first made as lines, which say what they mean and which tests interpret, and then as nftables rules.
+A connection's first packet passes `limits`, which leads to the egress chain of the source's group. It then passes
+`forward`, which leads to the ingress chain of the target's group. That happens on the target's host and, for published
+ports, also on the entry host. Egress has its own hook so that accepted packets continue to `forward`. This also makes
+updates faster, since the kernel walks every path through a hook's chains when they change.
+
+Chains are first built as abstract `Line`s, which tests can interpret, and then as nftables rules.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ ACCEPT, GOTO, JUMP, COUNT = "accept", "goto", "jump", "count"
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """Does `action` where everything that is asked for matches. COUNT goes on with the next line."""
+    """Describes a rule that performs `action` if all conditions match. COUNT continues with the next line."""
 
     comment: str
     action: str
@@ -63,7 +64,7 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """A network of a task."""
+    """Describes a network of a task."""
 
     ordinal: int
     closed: bool
@@ -72,7 +73,7 @@ class Membership:
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """What tasks with the same chain have in common. Without networks: a task of another host, for published ports."""
+    """Identifies the tasks that share a chain. Remote tasks behind published ports have no `networks`."""
 
     direction: str
     deciding: Deciding
@@ -88,13 +89,13 @@ Lines = dict[str, list[Line]]
 
 @lru_cache(maxsize=4096)
 def _group_name(group: Group) -> str:
-    parts = [str(group.deciding.counting), *(each.policy_id for each in group.deciding.policies)]
-    parts += [f"{each.ordinal} {each.closed} {each.ipv6_disabled}" for each in group.networks]
+    parts = [str(group.deciding.counting), *(policy.policy_id for policy in group.deciding.policies)]
+    parts += [f"{network.ordinal} {network.closed} {network.ipv6_disabled}" for network in group.networks]
     return f"{group.direction}_{_digest(' '.join(parts))}"
 
 
 def peers_set(selector: Selector) -> str:
-    """The name of the set of addresses of the tasks that a selector finds."""
+    """Returns the name of the set that holds the addresses of a selector's tasks."""
     return f"peers_{_digest(repr(selector) + selector.agrees_with)}"
 
 
@@ -107,7 +108,7 @@ def policy_of_counter(name: str) -> str:
 
 
 def selectors(policy: Policy) -> Iterator[Selector]:
-    """Of the services that its rules name."""
+    """Yields the service selectors in the policy's rules."""
     for rules in (policy.ingress, policy.egress):
         for rule in rules or ():
             for peer in rule.peers:
@@ -116,34 +117,37 @@ def selectors(policy: Policy) -> Iterator[Selector]:
 
 
 def policy_lines(group: Group, *, ipv6: bool) -> Lines:
-    """The chains of one group, for one family, by name without the family's suffix; the rules' chains included."""
+    """Returns the chains of a group and its rules for one family, by name without the family's suffix."""
     return _ingress_lines(group, ipv6) if group.direction == INGRESS else _egress_lines(group)
 
 
 def _ingress_lines(group: Group, ipv6: bool) -> Lines:
-    members = [each for each in group.networks if not (ipv6 and each.ipv6_disabled)]
+    members = [network for network in group.networks if not (ipv6 and network.ipv6_disabled)]
     by_default = [
         ("published", Line("", "", other=PUBLISHED)),
         ("from outside", Line("", "", other=OUTSIDE)),
-        *(_member(each) for each in members if not each.closed),
+        *(_member(network) for network in members if not network.closed),
     ]
-    name, counting = group.chain, group.deciding.counting
+    name = group.chain
+    counting = group.deciding.counting
     lines: list[Line] = [
         Line("hosts themselves", ACCEPT, other=HOST),
         Line("a task reaches itself", ACCEPT, other=ITSELF),
     ]
     chains: Lines = {name: lines}
     if counting:
-        # What the default refuses is refused as ever; of the rest is counted what no rule allows.
-        lines += [Line(words, GOTO, f"{name}_count", other=each.other, name=each.name) for words, each in by_default]
+        # The default still applies. Of the traffic that it allows, count what no rule allows.
+        lines += [
+            Line(comment, GOTO, f"{name}_count", other=line.other, name=line.name) for comment, line in by_default
+        ]
         lines.append(Line("anyone else", GOTO, "stranger"))
         lines = chains[f"{name}_count"] = []
     anyone = f"{name}_anyone"
     lines += _rules(group, chains, anyone)
     lines += _at_the_end(group)
     if any(line.chain == anyone for line in lines):
-        everyone = by_default[:2] + [_member(each) for each in members]
-        chains[anyone] = [Line(words, ACCEPT, other=each.other, name=each.name) for words, each in everyone]
+        everyone = by_default[:2] + [_member(network) for network in members]
+        chains[anyone] = [Line(comment, ACCEPT, other=line.other, name=line.name) for comment, line in everyone]
     return chains
 
 
@@ -164,10 +168,10 @@ def _egress_lines(group: Group) -> Lines:
 
 
 def _rules(group: Group, chains: Lines, anyone: str) -> Iterator[Line]:
-    """For each rule the lines of the group's own chain; `anyone`: the chain for those without peers, "" to accept."""
+    """Yields the group's lines for each rule. Rules without peers jump to `anyone`, or accept if it is empty."""
     for policy in group.deciding.policies:
         for number, rule in enumerate(policy.rules(group.direction) or (), start=1):
-            words = f"rule {number} of {policy.name}"
+            comment = f"rule {number} of {policy.name}"
             if rule.peers:
                 name = f"policy_{policy.policy_id}_{group.direction}_{number}"
                 chains[name] = [_peer_line(peer) for peer in rule.peers if peer.remote is None]
@@ -177,7 +181,7 @@ def _rules(group: Group, chains: Lines, anyone: str) -> Iterator[Line]:
             else:
                 verdict = (ACCEPT, "")
             for port in rule.ports or (None,):
-                yield Line(words + (f", {port}" if port is not None else ""), *verdict, port=port)
+                yield Line(comment + (f", {port}" if port is not None else ""), *verdict, port=port)
 
 
 def _peer_line(peer: Peer) -> Line:
@@ -187,15 +191,15 @@ def _peer_line(peer: Peer) -> Line:
 
 
 def _at_the_end(group: Group) -> list[Line]:
-    names = ", ".join(each.name for each in group.deciding.policies)
-    ids = tuple(each.policy_id for each in group.deciding.policies)
+    names = ", ".join(policy.name for policy in group.deciding.policies)
+    ids = tuple(policy.policy_id for policy in group.deciding.policies)
     if group.deciding.counting:
         return [Line(f"would be denied by {names}", COUNT, policies=ids), Line("goes on", ACCEPT)]
     return [Line(f"denied by {names}", COUNT, policies=ids), Line("no rule allows it", GOTO, "not_allowed")]
 
 
 def nft_chains(group: Group, families: tuple[Family, ...]) -> dict[str, Chain]:
-    """The same as nftables chains."""
+    """Compiles the group's lines into nftables chains."""
     found: dict[str, Chain] = {}
     for family in families:
         for name, lines in policy_lines(group, ipv6=family.is_ipv6).items():
@@ -222,7 +226,7 @@ def _nft_rules(line: Line, direction: str, family: Family) -> Iterator[Rule]:
         return
     match = _port(line.port) + _other(line, direction, family)
     if line.action == COUNT:
-        counters = [nft.count(counter_name(each)) for each in line.policies]
+        counters = [nft.count(counter_name(policy_id)) for policy_id in line.policies]
         for start in range(0, len(counters), RULE_COUNTERS_MAX):
             yield _rule(line.comment, match + b"".join(counters[start : start + RULE_COUNTERS_MAX]))
         prefix = "fairway " + " ".join(line.policies[:LOG_POLICIES_MAX])
@@ -269,13 +273,13 @@ def _other(line: Line, direction: str, family: Family) -> bytes:
             return family.original_destination() + nft.compare(pack_address(PEER_DNS_ADDRESS))
         case "cidr" if line.peer is not None:
             address = family.source() if ingress else family.destination()
-            excepted = b"".join(address + nft.within(_cidr(each), outside=True) for each in line.peer.excepted)
+            excepted = b"".join(address + nft.within(_cidr(cidr), outside=True) for cidr in line.peer.excepted)
             return pool(family.host_pool, outside=True) + pool(_cidr(line.peer.cidr)) + excepted
     raise ValueError(f"{line.other!r} is nothing that a line can ask for")
 
 
 def _cidr(text: str) -> str:
-    """Older versions stored networks with a zone, and the API takes an address without its length."""
+    """Normalizes a CIDR. Older versions stored networks with a zone, and the API accepts a bare address."""
     try:
         return str(parse_network(text))
     except ValueError as error:
@@ -283,7 +287,7 @@ def _cidr(text: str) -> str:
 
 
 def asked_outside(family: Family) -> bytes:
-    """A connection that was redirected and did not ask for a VIP: by a published port."""
+    """Matches connections to a published port: those that were redirected but not addressed to a VIP."""
     redirected = nft.connection_has(nft.CT_STATUS, nft.STATUS_DNAT)
     return redirected + family.original_destination() + nft.within(family.vip_pool, outside=True)
 

@@ -1,4 +1,4 @@
-"""Hears of packets that policies denied, or would have, at the rate that the rules let through."""
+"""Collects a rate-limited log of the packets that policies denied or would have denied."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ DENIALS_MAX = 200
 
 @dataclass(frozen=True, slots=True)
 class Denial:
-    """The first packet of a connection."""
+    """Describes the first packet of a denied connection."""
 
     policy_ids: tuple[str, ...]
     unix_ms: int
@@ -33,19 +33,19 @@ class PolicyLog:
         self.denials: deque[Denial] = deque(maxlen=DENIALS_MAX)
 
     async def run(self) -> None:
-        """Listens until cancelled; raises KernelError where the kernel cannot tell, or somebody else listens."""
+        """Listens until cancelled. Raises KernelError if NFLOG is unavailable or another program has the group."""
         with PacketLog(LOG_GROUP) as packets:
             while True:
                 await packets.wait()
                 unix_ms = time.time_ns() // 1_000_000
-                for each in packets.read():
-                    owner, *ids = each.prefix.split(" ")
+                for packet in packets.read():
+                    owner, *ids = packet.prefix.split(" ")
                     if owner == "fairway" and ids:
-                        self.denials.append(Denial(tuple(ids), unix_ms, *each[1:]))
+                        self.denials.append(Denial(tuple(ids), unix_ms, *packet[1:]))
 
 
 def counts_reply(counts: Mapping[str, tuple[int, int]], denials: Iterable[Denial]) -> ReadPolicyCountsReply:
-    """For other hosts."""
+    """Builds the reply that reports counts and denials to another host."""
     reply = ReadPolicyCountsReply()
     for policy_id, (packets, octets) in sorted(counts.items()):
         reply.counts.add(policy_id=policy_id, packets=packets, bytes=octets)

@@ -1,7 +1,7 @@
-"""Which services policies let a service reach beside those of its networks: whose names it may know; pure.
+"""Computes which services policies let a service reach, and so resolve, outside its networks. Pure.
 
-This is the verdict of `policy_plan.World` asked for every protocol and port at once; a test compares both. Ready-made
-for services that ask: finding it anew for each question would go through all policies.
+This equals the verdict of `policy.World` over all protocols and ports; a test compares the two. Results are cached per
+service, since computing one scans all policies.
 """
 
 from __future__ import annotations
@@ -19,32 +19,34 @@ _Ports = tuple[PolicyPort, ...]  # empty: all, of any protocol
 
 
 class PolicyReach:
-    """Moves on with each desired network."""
+    """Tracks which services can reach each other as the desired network changes."""
 
     def __init__(self, boundary: FaultBoundary = NO_BOUNDARY) -> None:
         self._boundary = boundary
         self._policies = Policies(())
-        self._opening: tuple[Policy, ...] = ()  # applied by themselves, that may open ways into services
-        self._own_opening: dict[str, Policy] = {}  # the same of services, by service id
+        self._opening: tuple[Policy, ...] = ()  # standalone policies that may admit other services
+        self._own_opening: dict[str, Policy] = {}  # such policies that belong to a service, by its id
         self._services: dict[str, Frontend] = {}
         self._by_app: dict[str, dict[str, dict[str, Frontend]]] = defaultdict(lambda: defaultdict(dict))  # by tenant
         self._found: dict[str, frozenset[str]] = {}  # service id -> ids of those it reaches
         self._unasked: dict[str, frozenset[str]] = {}
 
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> None:
-        """`index` is already at `desired`; `change` is what that changed."""
+        """Applies `change`. `index` must already be updated to `desired`."""
         if change.policies:
             self._policies = Policies(desired.policies, desired.isolated_tenants)
             self._opening = tuple(
                 policy for policy in desired.policies if self._boundary.run(policy.policy_id, _opens, policy)
             )
-            self._found, self._unasked = {}, {}
+            self._found = {}
+            self._unasked = {}
         for service_id in change.services:
             before, after = self._services.get(service_id), index.frontends.get(service_id)
             same = before is after or (before and after and as_policies_see(before) == as_policies_see(after))
             if same and service_id not in self._boundary.faults:
                 continue
-            self._found, self._unasked = {}, {}
+            self._found = {}
+            self._unasked = {}
             if before is not None:
                 self._forget(before)
             if after is not None:
@@ -52,8 +54,8 @@ class PolicyReach:
                 if after.policy is not None and self._boundary.run(service_id, _opens, after.policy):
                     self._own_opening[service_id] = after.policy
         if self._boundary.faults:
-            own = (key for key, each in self._services.items() if each.policy is not None)
-            self._boundary.keep_only({*own, *(each.policy_id for each in desired.policies)})
+            own = (key for key, service in self._services.items() if service.policy is not None)
+            self._boundary.keep_only({*own, *(policy.policy_id for policy in desired.policies)})
 
     @property
     def policies(self) -> Policies:
@@ -70,7 +72,7 @@ class PolicyReach:
             del self._by_app[service.tenant]
 
     def of(self, service_id: str) -> frozenset[str]:
-        """Ids of services that one reaches by a rule that names it, on some port; it needs no common network."""
+        """Returns the ids of the services that admit this one by name on some port, even without a shared network."""
         if not self._opening and not self._own_opening:
             return frozenset()
         found = self._found.get(service_id)
@@ -81,7 +83,7 @@ class PolicyReach:
         return found
 
     def unasked(self, service_id: str) -> frozenset[str]:
-        """Those of `of` whose app no egress rule of the service names: it never agreed to know them."""
+        """Returns the services from `of` whose app is not named by any egress rule of this service."""
         reached = self.of(service_id)
         if not reached:
             return reached
@@ -90,7 +92,7 @@ class PolicyReach:
             egress = self._policies.deciding(self._services[service_id], EGRESS)
             rules = [rule for policy in (egress.policies if egress else ()) for rule in policy.egress or ()]
             peers = [peer for rule in rules for peer in rule.peers if peer.services is not None and peer.services.app]
-            found = frozenset(each for each in reached if not _named(peers, self._services[each]))
+            found = frozenset(target_id for target_id in reached if not _named(peers, self._services[target_id]))
             self._unasked[service_id] = found
         return found
 
@@ -106,8 +108,9 @@ class PolicyReach:
                 yield service_id
 
     def _ports_in(self, policy: Policy, source: Frontend) -> list[_Ports]:
-        """Of each ingress rule that names the source; rules without peers open nothing without a common network."""
-        policies, tenant = self._policies, policy.selects.tenant
+        """Returns the ports of each ingress rule that names the source. Rules without peers need a shared network."""
+        policies = self._policies
+        tenant = policy.selects.tenant
         ports = [rule.ports for rule in policy.ingress or () if _named(rule.peers, source)]
         return (
             [] if ports and policies.separates(source.tenant, tenant) and not policies.agrees(source, tenant) else ports
@@ -120,13 +123,13 @@ class PolicyReach:
 
 
 def _opens(policy: Policy) -> bool:
-    """Whether it lets in services that no network lets in. One that only counts opens nothing."""
+    """Returns whether the policy can admit services outside shared networks. A dry-run policy cannot."""
     rules = () if policy.dry_run else policy.ingress or ()
     return any(peer.services is not None for rule in rules for peer in rule.peers)
 
 
 def _ports_out(egress: Deciding | None, target: Frontend) -> Iterator[_Ports]:
-    """Of each way that the source's policies leave open to a target."""
+    """Yields the ports on which the source's egress policies allow traffic to the target."""
     if egress is None or egress.counting:
         yield ()
         return
@@ -141,7 +144,7 @@ def _named(peers: Iterable[Peer], service: Frontend) -> bool:
 
 
 def _meet(ways_in: list[_Ports], ways_out: Iterable[_Ports]) -> bool:
-    """Whether some port of some protocol is in a rule of both."""
+    """Returns whether some port is allowed by both an ingress rule and an egress rule."""
     return any(
         not inside or not outside or any(_overlap(one, other) for one in inside for other in outside)
         for outside in ways_out

@@ -1,9 +1,8 @@
-"""Policies in the table of one host, from one desired network to the next: groups, their chains and elements; pure.
+"""Maintains the policy groups, chains and set elements in a host's table. Pure.
 
-A task's address is an element: of the maps `ingress` and `egress`, which lead to its group's number, where it is on
-this host (or, for `ingress`, behind a published port), and of the set of each selector that finds its service. So a
-task that comes or goes is some elements, whatever the number of policies and tasks. Only the selectors of policies that
-groups on this host have get a set.
+The maps `ingress` and `egress` map each local task's address to its group number. `ingress` also holds remote tasks
+behind published ports. Each selector that a group on this host uses has a set of its tasks' addresses. Adding or
+removing a task therefore changes only a few elements, however many policies and tasks exist.
 """
 
 from __future__ import annotations
@@ -28,13 +27,13 @@ _Elements = dict[tuple[str, bytes], Data]
 
 
 class PolicyElements:
-    """Moves on with each desired network."""
+    """Updates the table's policy parts as the desired network changes."""
 
     def __init__(self) -> None:
-        # Who may reach whom, since this was last set to False; not by tasks or empty networks that came or went.
+        # Whether permissions changed since the last reset. Added or removed tasks and empty networks do not count.
         self.changed = False
         self.policies = Policies(())
-        # What a service was until its last task is gone, also where it is being removed and no frontend any more.
+        # A removed service stays here until its last task is gone.
         self.frontends: dict[str, Frontend] = {}
         self._local: dict[str, list[LocalTask]] = {}  # service id -> tasks of this host
         self._groups: dict[str, dict[tuple[str, str], Group]] = {}  # service id -> (map, address) -> group
@@ -53,49 +52,50 @@ class PolicyElements:
         families: tuple[Family, ...],
         anew: bool,
     ) -> None:
-        """`index` is already at `desired`; `anew`: the families are others than before."""
+        """Adds the updates to `steps`. `index` must already be at `desired`. Pass `anew` if the families changed."""
         touched = set(change.services)
         if change.policies:
             self.policies = Policies(desired.policies, desired.isolated_tenants)
         if change.tasks:
             before, self._local = self._local, _by_service(desired.tasks)
             known = before.keys() | self._local.keys()
-            touched.update(each for each in known if before.get(each) != self._local.get(each))
+            touched.update(service_id for service_id in known if before.get(service_id) != self._local.get(service_id))
         if change.policies or change.networks or anew:
             # Networks matter only to the groups of local tasks.
             touched.update(self._known(index) if change.policies or anew else self._local)
             self.changed |= change.policies or anew or index.has_members(change.networks)
-        regrouped = [self._regroup(each, index) for each in touched]
-        others = anew or (any(regrouped) and self._uses.keys() != self._numbers.keys())
-        if others:
+        regrouped = [self._regroup(service_id, index) for service_id in touched]
+        groups_changed = anew or (any(regrouped) and self._uses.keys() != self._numbers.keys())
+        if groups_changed:
             in_use = self._uses.keys()
             self._number(in_use)
             policies = {policy.policy_id: policy for group in in_use for policy in group.deciding.policies}
-            wanted = {each: peers_set(each) for policy in policies.values() for each in selectors(policy)}
+            wanted = {selector: peers_set(selector) for policy in policies.values() for selector in selectors(policy)}
             if wanted != self._selectors:
                 self._selectors = wanted
                 touched |= self._known(index)
             made = {} if anew else self._chains
             self._chains = {group: made.get(group) or nft_chains(group, families) for group in in_use}
-        self._step(touched, index, steps, others=others)
+        self._step(touched, index, steps, others=groups_changed)
 
     @property
     def groups_in_use(self) -> Collection[Group]:
         return self._uses.keys()
 
     def _number(self, groups: Collection[Group]) -> None:
-        """The lowest that are free; a group keeps its number while it is in use."""
+        """Gives new groups the lowest free numbers. A group keeps its number while it is in use."""
         self._numbers = {group: number for group, number in self._numbers.items() if group in groups}
         taken = set(self._numbers.values())
         free = (number for number in itertools.count(1) if number not in taken)
         self._numbers.update(zip((group for group in groups if group not in self._numbers), free, strict=False))
 
     def _step(self, touched: Iterable[str], index: DesiredIndex, steps: Steps, *, others: bool) -> None:
-        """`others`: there are other groups than before."""
+        """Adds the updates for the touched services to `steps`. `others` means that the groups have changed."""
         removed: _Elements = {}
         added: _Elements = {}
         for service_id in touched:
-            before, after = self._elements.pop(service_id, {}), dict(self._elements_of(service_id, index))
+            before = self._elements.pop(service_id, {})
+            after = dict(self._elements_of(service_id, index))
             if after:
                 self._elements[service_id] = after
             removed.update(item for item in before.items() if after.get(item[0], before) != item[1])
@@ -123,7 +123,7 @@ class PolicyElements:
         return self._elements.keys() | self.frontends.keys() | index.frontends.keys() | self._local.keys()
 
     def _regroup(self, service_id: str, index: DesiredIndex) -> bool:
-        """Whether tasks of a service are in other groups than before."""
+        """Recomputes the groups of a service's tasks, and returns whether they changed."""
         before, after = self.frontends.get(service_id), index.frontends.get(service_id)
         if after is not None:
             self.changed |= before is not None and as_policies_see(before) != as_policies_see(after)
@@ -161,7 +161,9 @@ class PolicyElements:
     def _elements_of(self, service_id: str, index: DesiredIndex) -> Iterator[tuple[tuple[str, bytes], Data]]:
         frontend = self.frontends.get(service_id)
         local = self._local.get(service_id, ())
-        sets = [name for each, name in self._selectors.items() if frontend and self.policies.finds(each, frontend)]
+        sets = [
+            name for selector, name in self._selectors.items() if frontend and self.policies.finds(selector, frontend)
+        ]
         if sets:
             addresses = {endpoint.address for endpoint in index.endpoints_of(service_id)}
             addresses.update(task.address for task in local)
@@ -173,7 +175,7 @@ class PolicyElements:
             yield (direction, packed(address)), struct.pack("=I", self._numbers[group])
         for task in local:
             found = (groups.get((direction, task.address)) for direction in (INGRESS, EGRESS))
-            networks = (index.networks.get(each) for each in task.networks)
+            networks = (index.networks.get(network_id) for network_id in task.networks)
             if any(group is not None and not group.deciding.counting for group in found) or any(
                 network is not None and network.closed for network in networks
             ):
@@ -188,8 +190,10 @@ def _by_service(tasks: Iterable[LocalTask]) -> dict[str, list[LocalTask]]:
 
 
 def _memberships(task: LocalTask, networks: Mapping[str, NetworkInfo]) -> tuple[Membership, ...]:
-    known = [networks[each] for each in task.networks if each in networks]
-    return tuple(Membership(each.ordinal, each.closed, each.ipv6_disabled) for each in sorted(known, key=_ordinal))
+    known = [networks[network_id] for network_id in task.networks if network_id in networks]
+    return tuple(
+        Membership(network.ordinal, network.closed, network.ipv6_disabled) for network in sorted(known, key=_ordinal)
+    )
 
 
 def _ordinal(network: NetworkInfo) -> int:

@@ -1,4 +1,4 @@
-"""The chains and sets that lead calls which may go to another region to the host's proxy; pure.
+"""Builds the rules that redirect calls to the host's proxy if they may go to another region. Pure.
 
 A host without such calls has none of these chains. A call that is not led there finds a virtual address without
 backends, or the local tasks of a service.
@@ -36,7 +36,8 @@ CHAINS = ("regions_prerouting", "regions_input")
 def advance_regions(regions: Regions | None, families: Sequence[Family], veths: str, steps: Steps) -> None:
     crossings = regions.crossings if regions is not None else frozenset()
     for family in families:
-        name, prefix = f"crossings{family.suffix}", family.prefix
+        name = f"crossings{family.suffix}"
+        prefix = family.prefix
         keys = (
             prefix + packed(task) + prefix + packed(vip) + port_key_bytes("tcp", port) for task, vip, port in crossings
         )
@@ -46,10 +47,15 @@ def advance_regions(regions: Regions | None, families: Sequence[Family], veths: 
         steps.remove_chains([name for name in CHAINS if steps.has_chain(name)])
         return
     outgoing = tuple(
-        rule("calls that may leave the region", nft.from_interface(veths), _is_one(each), to_proxy(each, CROSSING_PORT))
-        for each in families
+        rule(
+            "calls that may leave the region",
+            nft.from_interface(veths),
+            _is_one(family),
+            to_proxy(family, CROSSING_PORT),
+        )
+        for family in families
     )
-    incoming = tuple(one for each in families for one in _input(each, veths))
+    incoming = tuple(one for family in families for one in _input(family, veths))
     steps.chain(CHAINS[0], Chain(outgoing, Hook("nat", PREROUTING, BEFORE_BALANCING)))
     steps.chain(CHAINS[1], Chain(incoming, Hook("filter", INPUT, BEFORE_FILTERS)))
 
@@ -65,6 +71,7 @@ def _is_one(family: Family) -> bytes:
 
 
 def _input(family: Family, veths: str) -> Iterator[Rule]:
-    to_it, led_here = family.to_own(CROSSING_PORT), nft.connection_has(nft.CT_STATUS, nft.STATUS_DNAT)
-    yield rule("tasks of this host", to_it, nft.from_interface(veths), led_here, MARK, nft.verdict(nft.ACCEPT))
-    yield rule("nobody else reaches the proxy here", to_it, nft.tcp_begins(), nft.verdict(nft.GOTO, "refuse"))
+    to_port = family.to_own(CROSSING_PORT)
+    redirected = nft.connection_has(nft.CT_STATUS, nft.STATUS_DNAT)
+    yield rule("tasks of this host", to_port, nft.from_interface(veths), redirected, MARK, nft.verdict(nft.ACCEPT))
+    yield rule("nobody else reaches the proxy here", to_port, nft.tcp_begins(), nft.verdict(nft.GOTO, "refuse"))

@@ -1,4 +1,4 @@
-"""From one desired network to the next: the whole nftables table, and what changes in it; pure.
+"""Plans the whole nftables table, and its changes from one desired network to the next. Pure.
 
 The plan keeps an index of what it was last given, so one changed endpoint among 50,000 costs the
 elements of its service, not a rebuild.
@@ -42,7 +42,7 @@ GONE_MAX = 1024
 
 
 class RulesetPlan:
-    """The desired table; `advance` moves it on and tells the difference."""
+    """Holds the desired table. `advance` updates it and returns the difference."""
 
     def __init__(
         self,
@@ -53,8 +53,11 @@ class RulesetPlan:
         sites: str = "fwx1",
         can_log: bool = True,
     ) -> None:
-        """`ports`: at which fairwayd serves TCP; `sites`: the device of the tunnel between sites; `can_log`:
-        whether the kernel can pass packets to fairwayd."""
+        """Starts with an empty plan.
+
+        `ports` are fairwayd's TCP ports, and `sites` is the device of the tunnel between sites. `can_log` says whether
+        the kernel can pass packets to fairwayd.
+        """
         self.ruleset = Ruleset(sets=dict(FIXED_SETS), elements={name: {} for name in FIXED_SETS})
         self._tunnel = tunnel
         self._veths = veths
@@ -63,22 +66,23 @@ class RulesetPlan:
         self._sites = sites
         self._can_log = can_log
         self._services: dict[str, ServiceRules] = {}
-        self._place = ("", "")  # of this host: node and zone
+        self._place = ("", "")  # this host's node id and zone
         self._families: tuple[Family, ...] = ()
-        self._gone: dict[bytes, None] = {}  # addresses that tasks had, the latest last
+        self._gone: dict[bytes, None] = {}  # addresses of removed tasks, oldest first
         self._members: dict[str, Counter[bytes]] = defaultdict(Counter)  # network id -> addresses of its endpoints
         self._local: dict[str, set[str]] = {}  # network id -> addresses of local tasks, of the networks with a set
-        self._fixed: set[str] = set()  # ids of services that have been given addresses
+        self._fixed: set[str] = set()  # ids of services with fixed addresses
         self._hosts = HostSets()
         self._tenants = TenantLimits()
-        self._peer_count = 0  # of name servers, as the chains have it
+        self._peer_count = 0  # the number of fallback name servers in the current chains
         self.policies = PolicyElements()
         self.listeners: frozenset[Listener] = frozenset()  # of the host itself
 
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> RulesetChange:
-        """`index` is already at `desired`; `change` is what that changed."""
+        """Applies `change` and returns the table's difference. `index` must already be updated to `desired`."""
         both = families(desired.config, desired.local) if change.settings else self._families
-        anew, self._families = both != self._families, both
+        anew = both != self._families
+        self._families = both
         steps = Steps(self.ruleset, self._ipv6_prefix, anew=anew)
         self._advance_services(desired.local, index, change, steps, anew)
         self._advance_host_ports(steps)
@@ -111,7 +115,7 @@ class RulesetPlan:
         return steps.finish()
 
     def listen(self, listeners: frozenset[Listener]) -> RulesetChange:
-        """The host itself listens on these from now on."""
+        """Records the host's own listeners and returns the table's difference."""
         self.listeners = listeners
         steps = Steps(self.ruleset, self._ipv6_prefix)
         self._advance_host_ports(steps)
@@ -119,7 +123,7 @@ class RulesetPlan:
 
     @property
     def _ipv6_prefix(self) -> bytes:
-        """What addresses of ours begin with; empty where the cluster has no IPv6."""
+        """Returns the cluster's IPv6 prefix, or b"" without IPv6."""
         return self._families[-1].prefix if self._families else b""
 
     def _advance_host_ports(self, steps: Steps) -> None:
@@ -128,7 +132,7 @@ class RulesetPlan:
             steps.fixed_set(name, wanted)
 
     def _advance_services(self, local: Host, index: DesiredIndex, change: Change, steps: Steps, anew: bool) -> None:
-        """`anew`: the families are others than before."""
+        """Updates the balancing rules. `anew` means that the address families have changed."""
         services = change.services
         if anew or (local.node_id, local.zone) != self._place:
             self._place = (local.node_id, local.zone)
@@ -155,12 +159,16 @@ class RulesetPlan:
             steps.chain(draw.chain, balance_chain(draw, self._families))
         # A port or VIP may pass from one service to another within one change.
         steps.elements(removed, added)
-        # Chains for any service stay once they are there: there are few and they depend on nothing.
+        # Shared chains are never removed: there are few, and they depend on nothing.
         steps.remove_chains({draw.chain for draw in left if draw.vip} - {draw.chain for draw in draws})
 
     def _advance_fixed(self, index: DesiredIndex, change: Change, steps: Steps) -> None:
-        """Where a service has no task, its address leads to its VIP, which refuses: never out into the world."""
-        given = {each for each in change.services if each in index.frontends and index.frontends[each].fixed_addresses}
+        """Updates the fixed addresses. Without a task, one maps to the VIP, so traffic is refused and never leaks."""
+        given = {
+            service_id
+            for service_id in change.services
+            if service_id in index.frontends and index.frontends[service_id].fixed_addresses
+        }
         before = set(self._fixed)
         self._fixed = (self._fixed - change.services) | given
         if not before and not self._fixed:
@@ -174,7 +182,9 @@ class RulesetPlan:
                 network = index.networks.get(network_id)
                 if network is None or network.closed or not leads_to:
                     continue
-                key, name, prefix = packed(address), "fixed", b""
+                key = packed(address)
+                name = "fixed"
+                prefix = b""
                 if len(key) != 4:
                     name, prefix = "fixed_ipv6", self._ipv6_prefix
                     if not prefix:
@@ -187,13 +197,13 @@ class RulesetPlan:
             steps.whole_set(users, dict.fromkeys(wanted), FIXED_SETS[users])
 
     def _advance_gone(self, index: DesiredIndex, change: Change, steps: Steps) -> None:
-        """Until another task has the address; the latest of them, since clients do not wait forever."""
+        """Keeps removed tasks' addresses until reuse. Only the latest stay, since clients do not wait forever."""
         gone = dict(self._gone)
         gone.update((packed(address), None) for address in change.gone if address not in index.addresses)
         for _, address, step in change.memberships:
             if step > 0:
                 gone.pop(packed(address), None)
-        # A task's own host lets packets to it in before anybody hears of its endpoint, which others may do first.
+        # Admit packets to a new local task now, since other hosts may learn of its endpoint before this one does.
         for address in change.taken:
             gone.pop(packed(address), None)
         for key in list(gone)[: max(len(gone) - GONE_MAX, 0)]:
@@ -216,7 +226,11 @@ class RulesetPlan:
             self._local,
             {key: of for key, of in index.local_networks.items() if key in index.networks},
         )
-        whole = {each for each in self._local if anew or each in change.networks or each not in before}
+        whole = {
+            network_id
+            for network_id in self._local
+            if anew or network_id in change.networks or network_id not in before
+        }
         for network_id, addresses in self._local.items():
             if network_id in whole:
                 wanted: dict[bytes, Data] = dict.fromkeys([*self._members.get(network_id, ()), *map(packed, addresses)])
@@ -225,7 +239,8 @@ class RulesetPlan:
                 moved.update((network_id, address) for address in addresses ^ before[network_id])
         for network_id, address in moved:
             if network_id in self._local and network_id not in whole:
-                name, key = f"net_{index.networks[network_id].ordinal}", packed(address)
+                name = f"net_{index.networks[network_id].ordinal}"
+                key = packed(address)
                 member = address in self._local[network_id] or key in self._members.get(network_id, ())
                 if member != (key in self.ruleset.elements[name]):
                     element = {(name, key): None}
@@ -238,13 +253,13 @@ class RulesetPlan:
         groups: set[str] = set()
         for task in index.tasks.values():
             key = packed(task.address)
-            known = [index.networks[each] for each in task.networks if each in index.networks]
+            known = [index.networks[network_id] for network_id in task.networks if network_id in index.networks]
             ordinals = tuple(sorted(network.ordinal for network in known))
             name = group_name(ordinals)
             open_to = {
-                NFPROTO_IPV4: tuple(sorted(each.ordinal for each in known if not each.closed)),
+                NFPROTO_IPV4: tuple(sorted(network.ordinal for network in known if not network.closed)),
                 NFPROTO_IPV6: tuple(
-                    sorted(each.ordinal for each in known if not each.closed and not each.ipv6_disabled)
+                    sorted(network.ordinal for network in known if not network.closed and not network.ipv6_disabled)
                 ),
             }
             for chain_name, chain in group_chains(name, self._families, open_to).items():
@@ -256,12 +271,16 @@ class RulesetPlan:
                 confined[key] = None
         for set_name, wanted in (("hairpins", hairpins), ("confined", confined), ("tasks", tasks)):
             steps.whole_set(set_name, wanted, FIXED_SETS[set_name])
-        used = {f"net_{index.networks[each].ordinal}" for each in index.local_networks if each in index.networks}
+        used = {
+            f"net_{index.networks[network_id].ordinal}"
+            for network_id in index.local_networks
+            if network_id in index.networks
+        }
         steps.keep_only(groups, used)
 
 
 def name_elements(tunnel_address: str) -> dict[bytes, Data]:
-    """Of the map `names_at`: where the name server really is."""
+    """Returns the elements of `names_at`, which redirect port 53 to the name server's real port."""
     return {
         packed(address) + port_key_bytes(protocol, DNS_PORT): packed(address) + struct.pack(">H2x", PORT_BEHIND_RULES)
         for address in (GATEWAY_ADDRESS, tunnel_address)
@@ -270,7 +289,7 @@ def name_elements(tunnel_address: str) -> dict[bytes, Data]:
 
 
 def group_name(ordinals: tuple[int, ...]) -> str:
-    """The name of the chain of a group of networks; long groups by digest."""
+    """Returns the chain name for a group of networks. A long name is replaced by a digest."""
     name = "group_" + "_".join(map(str, ordinals)) if ordinals else "group_none"
     if len(name) > 60:
         name = "group_" + hashlib.sha256(name.encode()).hexdigest()[:32]

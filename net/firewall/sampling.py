@@ -18,7 +18,7 @@ SAMPLES_PER_SECOND_MAX, SAMPLES_BURST_MAX = 100, 20  # of each chain
 
 
 def sampling_chains(tunnel: str) -> dict[str, Chain]:
-    """A NAT chain sees only the first packet of a connection. The proxy also balances over open connections."""
+    """Samples new connections, and all of the host's own packets, since the proxy balances over open connections."""
     sample = rule(
         "tell fairwayd which hosts are in use",
         nft.to_interface(tunnel),

@@ -1,4 +1,4 @@
-"""Chains that depend on services and networks: those that draw a backend, and those that let members in; pure."""
+"""Builds the chains that pick a service's backend, and those that admit a network's members. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def balance_chain(draw: Draw, families: tuple[Family, ...]) -> Chain:
         return Chain((rule("a backend is expected", nft.verdict(nft.DROP)),))
     of_vip = draw.what == "vip"
     rules = (_to_slot(draw, family) if of_vip else _to_slot_and_port(draw, family) for family in families)
-    return Chain(tuple(each for each in rules if each is not None))
+    return Chain(tuple(slot_rule for slot_rule in rules if slot_rule is not None))
 
 
 def _to_slot(draw: Draw, family: Family) -> Rule:
@@ -30,11 +30,11 @@ def _to_slot(draw: Draw, family: Family) -> Rule:
 
 
 def _to_slot_and_port(draw: Draw, family: Family) -> Rule | None:
-    """None where the port is published at an address of the other family."""
+    """Returns the rule for a published port, or None if it is published at an address of the other family."""
     at = draw.what.removeprefix("published")
     if at and at != at_suffix(family):
         return None
-    # `nft` reads a constant in such a key only as a random number below 1, from there on.
+    # `nft` accepts a constant in such a key only as a random number modulo 1 with an offset.
     vip = nft.random_number(1, nft.WORD_0, first=int.from_bytes(packed(draw.vip)))
     return rule(
         f"one of {draw.count} slots of {draw.vip} and its port",
@@ -60,9 +60,9 @@ def _number(draw: Draw, family: Family, register: int) -> bytes:
 
 
 def group_chains(name: str, families: tuple[Family, ...], open_to: dict[int, tuple[int, ...]]) -> dict[str, Chain]:
-    """Let in what shares a network with the destination; everyone else is a stranger.
+    """Returns chains that accept sources sharing a network with the destination, and send the rest to `stranger`.
 
-    `open_to`: the number of a family -> the ordinals of the networks whose members reach each other by it.
+    `open_to` maps a family's number to the ordinals of the networks whose members reach each other over it.
     """
     chains = {}
     for family in families:

@@ -1,6 +1,6 @@
-"""The chains that keep the addresses of the tunnel between sites inside of it, and tasks out of it; pure.
+"""Builds the chains that confine the site tunnel's addresses to the tunnel, and keep tasks out of it. Pure.
 
-Hosts trust such an address as they trust each other's private ones. WireGuard lets a peer send from its own only.
+Hosts trust these addresses like each other's private ones. WireGuard lets a peer send only from its own.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ _ACCEPT, _DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
 
 
 def site_chains(local: Host, families: Sequence[Family], device: str) -> dict[str, Chain]:
-    """Of a stretched cluster. `device`: the name of the tunnel's."""
-    family, pool = underlay_families(families)[":" in local.address], site_pool(local.address)
+    """Returns the chains for a stretched cluster. `device` is the name of the tunnel."""
+    family = underlay_families(families)[":" in local.address]
+    pool = site_pool(local.address)
     inside = nft.from_interface(device)
     not_in, not_out = (
         way(device, unequal=True) + way("lo", unequal=True) for way in (nft.from_interface, nft.to_interface)

@@ -55,11 +55,11 @@ class TenantLimits:
             steps.whole_set(_EXEMPT, dict.fromkeys(map(packed, exempt)), ADDRESSES)
         if anew or change.hosts:
             addresses = [
-                each for host in (desired.local, *desired.hosts) for each in addresses_of(desired.config, host)
+                address for host in (desired.local, *desired.hosts) for address in addresses_of(desired.config, host)
             ]
             _set_by_family(steps, _HOSTS, "underlays", map(packed, (*addresses, *desired.floating_addresses)))
         if anew or change.hosts or ports_changed:
-            ports = [port for each in self._published.values() for port in each]
+            ports = [port for service_ports in self._published.values() for port in service_ports]
             keys = (port_key_bytes(port.protocol, port.published) for port in ports if not port.address)
             steps.whole_set(_PUBLISHED, dict.fromkeys(keys), FIXED_SETS["host_ports"])
             _set_by_family(steps, _OPEN_AT, "cluster_ports", _open_at(desired, ports))
@@ -86,7 +86,7 @@ def _open_at(desired: DesiredNetwork, published: Iterable[Port]) -> Iterator[byt
     yield from (
         packed(port.address) + port_key_bytes(port.protocol, port.published) for port in published if port.address
     )
-    routes = [port_key_bytes(*each) for each in INGRESS_PORTS] if desired.has_routes else []
+    routes = [port_key_bytes(*port) for port in INGRESS_PORTS] if desired.has_routes else []
     yield from (packed(address) + port for address in desired.floating_addresses for port in routes)
     for host in (desired.local, *desired.hosts):
         ports = [port_key_bytes("tcp", host.open_metrics_port)] if host.open_metrics_port else []
@@ -112,7 +112,7 @@ def _unrestricted(families: Sequence[Family], veths: str) -> Iterator[Rule]:
 
 
 def _input(families: Sequence[Family]) -> Iterator[Rule]:
-    """A published port has been redirected by now, unless another program of this host has it."""
+    """Yields the input rules. A published port has been redirected by now, unless a program of this host has it."""
     ipv4 = families[0]
     own = ipv4.only() + ipv4.destination() + nft.compare(ipv4.tunnel_address)
     for address in (ipv4.to(GATEWAY_ADDRESS), own):

@@ -1,6 +1,6 @@
-"""The chain that takes the tunnel's packets from the cluster's hosts only; pure.
+"""Builds the chain that accepts tunnel packets only from the cluster's hosts. Pure.
 
-What comes out of the tunnel counts as let in by another host, so who may send into it decides who reaches tasks.
+Traffic from the tunnel is assumed to have been admitted by another host, so whoever can send into it can reach tasks.
 """
 
 from __future__ import annotations
@@ -27,8 +27,7 @@ def tunnel_packet(config: NetworkConfig) -> bytes:
 
 
 def tunnel_senders(config: NetworkConfig, families: Sequence[Family], wireguard: str) -> Chain:
-    """Drops VXLAN packets of the cluster's network that came in the clear: all of them where hosts encrypt, else those
-    whose source is no host of the cluster.
+    """Drops the cluster's unencrypted VXLAN packets: all if hosts encrypt, and otherwise those from unknown sources.
 
     `wireguard` is the pattern of the devices' names. WireGuard itself lets a peer send from its one address only.
     """
@@ -41,8 +40,12 @@ def tunnel_senders(config: NetworkConfig, families: Sequence[Family], wireguard:
         rules = tuple(
             Rule(
                 "no host of the cluster",
-                each.only() + in_the_clear + each.source() + nft.lookup(f"underlays{each.suffix}", absent=True) + drop,
+                family.only()
+                + in_the_clear
+                + family.source()
+                + nft.lookup(f"underlays{family.suffix}", absent=True)
+                + drop,
             )
-            for each in underlay_families(families)
+            for family in underlay_families(families)
         )
     return Chain(rules, Hook("filter", INPUT, _BEFORE_FILTER))

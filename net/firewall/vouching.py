@@ -1,7 +1,8 @@
-"""The chain that marks packets to this host which other programs' firewalls are to let in; pure.
+"""Builds the chain that marks the inbound packets that other programs' firewalls should accept. Pure.
 
 They get one rule each that accepts this mark (net/neighbours/firewalls_plan.py), instead of a rule for each host and
-port."""
+port.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ from net.nftables.ruleset import INPUT, Chain, Hook, Rule
 
 CHAIN = "vouch"
 OWN_PORTS = "fairway_ports"  # protocols and ports of the tunnel and of fairwayd on this host (own_ports.py)
-BEFORE_FILTERS = -200  # whoever filters does so at 0, or at -150 where it marks as well
+BEFORE_FILTERS = -200  # other programs filter at priority 0, or at -150 if they also set marks
 MARK = (
     nft.meta(nft.META_MARK)
     + nft.mask(nft.host_word(0xFFFF_FFFF ^ ACCEPT_MARK_MASK), bits_set=nft.host_word(ACCEPT_MARK))
@@ -26,7 +27,7 @@ MARK = (
 
 
 def vouch(families: Iterable[Family], tunnel: str, veths: str, wireguard: str) -> Chain:
-    """Names that tasks and hosts ask for, and what hosts of the cluster send each other."""
+    """Returns the chain that marks DNS queries and traffic between the cluster's hosts."""
     to_names = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", PORT_BEHIND_RULES))
     to_us = nft.meta(nft.META_L4PROTO, nft.WORD_0) + nft.destination_port(nft.WORD_1) + nft.lookup(OWN_PORTS)
     rules = []

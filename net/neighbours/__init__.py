@@ -1,1 +1,1 @@
-"""What other programs on this host do with its network: ports, routes and packet filters."""
+"""Inspects the ports, routes and packet filters of other programs on this host."""

@@ -1,4 +1,4 @@
-"""Packet filters of other programs on this host that can drop what Fairway carries; read, never changed.
+"""Lists other programs' packet filters that may drop Fairway's traffic. Never changes them.
 
 Formats: the kernel's `include/uapi/linux/netfilter/nf_tables.h`. What iptables-nft writes is seen here too; the older
 iptables keeps its tables elsewhere, and only their names can be had cheaply.
@@ -22,14 +22,16 @@ _LEGACY = (Path("/proc/net/ip_tables_names"), Path("/proc/net/ip6_tables_names")
 
 
 def other_filters() -> list[str]:
-    """Those that have a policy or a rule that drops or refuses, in words; at most FILTERS_MAX."""
+    """Describes up to FILTERS_MAX chains that drop or reject packets, and legacy iptables tables."""
     with Netlink(NETLINK_NETFILTER) as netlink:
         dropping = _dropping_chains(netlink)
         found = []
         header = _HEADER.pack(0, 0, 0)
         for answer in netlink.dump(Request(_GET_CHAIN, 0, header, "list chains")):
             chain = attribute_map(answer.body, 4)
-            family, table, name = answer.body[0], _text(chain[1]), _text(chain[3])
+            family = answer.body[0]
+            table = _text(chain[1])
+            name = _text(chain[3])
             if table.startswith(OURS_PREFIX):
                 continue
             policy = struct.unpack(">I", chain[5])[0] if 5 in chain else None
@@ -37,7 +39,7 @@ def other_filters() -> list[str]:
                 found.append(f"table {_FAMILIES.get(family, family)} {table}, chain {name} (policy drop)")
             elif (family, table, name) in dropping:
                 found.append(f"table {_FAMILIES.get(family, family)} {table}, chain {name} (has rules that drop)")
-    found += [f"iptables-legacy, table {each}" for each in _legacy()]
+    found += [f"iptables-legacy, table {table}" for table in _legacy()]
     return found[:FILTERS_MAX]
 
 
@@ -46,13 +48,15 @@ def _dropping_chains(netlink: Netlink) -> set[tuple[int, str, str]]:
     for answer in netlink.dump(Request(_GET_RULE, 0, _HEADER.pack(0, 0, 0), "list rules")):
         rule = attribute_map(answer.body, 4)
         table, chain = _text(rule[1]), _text(rule[2])
-        if not table.startswith(OURS_PREFIX) and any(_drops(each) for _, each in attributes(rule.get(4, b""))):
+        if not table.startswith(OURS_PREFIX) and any(
+            _drops(expression) for _, expression in attributes(rule.get(4, b""))
+        ):
             found.add((answer.body[0], table, chain))
     return found
 
 
 def _drops(expression: bytes) -> bool:
-    """Whether an expression is `reject`, or sets the verdict to drop."""
+    """Returns whether an expression is `reject`, or sets the verdict to drop."""
     found = attribute_map(expression)
     name = _text(found.get(1, b""))
     if name == "reject":

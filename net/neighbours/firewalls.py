@@ -1,4 +1,4 @@
-"""Reads other programs' firewalls and keeps the few rules in them that let pass what Fairway carries.
+"""Reads other programs' firewalls, and maintains the rules in them that accept Fairway's traffic.
 
 Formats: the kernel's `include/uapi/linux/netfilter/nf_tables.h`. What iptables-nft writes is seen here too; the older
 iptables keeps its tables elsewhere.
@@ -43,45 +43,50 @@ _RULE_TABLE, _RULE_CHAIN, _RULE_HANDLE, _RULE_EXPRESSIONS, _RULE_POSITION, _RULE
 
 
 class OtherFirewalls:
-    """`prefix` begins the names of our interfaces. Blocking; not safe for several threads at once."""
+    """Maintains our rules in other firewalls. `prefix` starts our interface names. Blocking and not thread-safe."""
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
-        self._mark = opening_mark(table_name(prefix))  # rules of ours are known by it, also after iptables-restore
+        self._mark = opening_mark(table_name(prefix))  # identifies our rules, even after iptables-restore
         self._netlink = Netlink(NETLINK_NETFILTER)
 
     def close(self) -> None:
         self._netlink.close()
 
     def open(self) -> list[str]:
-        """Has other firewalls let Fairway's packets pass; returns what was done, in words. Raises KernelError where
-        one cannot be changed, after the others."""
+        """Makes other firewalls accept Fairway's packets, and describes the changes.
+
+        If a table cannot be changed, raises KernelError after trying the others.
+        """
         add, remove = plan(self._observe(), self._prefix)
         self._change(add, remove)
-        return sorted({f"{each.chain[2]} of table {each.chain[1]} lets the cluster's packets pass" for each in add})
+        return sorted(
+            {f"{opening.chain[2]} of table {opening.chain[1]} lets the cluster's packets pass" for opening in add}
+        )
 
     def close_again(self) -> None:
-        """Takes the rules of ours away, for a host that leaves."""
+        """Removes our rules, when the host leaves its cluster."""
         ours = [(chain.key, rule.handle) for chain in self._observe() for rule in chain.rules if rule.opening >= 0]
         self._change([], ours)
 
     def in_the_way(self) -> list[str]:
-        """Chains that drop what Fairway carries, as they have no rules of ours, in words; not those of `locked`."""
-        chains, owned = self._observe(), self._owned()
-        shut = {each.chain for each in plan(chains, self._prefix)[0]}
-        return [chain_text(chain) for chain in chains if chain.key in shut and chain.key[:2] not in owned]
+        """Describes the chains that lack our rules and so drop Fairway's traffic, except in `locked` tables."""
+        chains = self._observe()
+        owned = self._owned()
+        blocking = {opening.chain for opening in plan(chains, self._prefix)[0]}
+        return [chain_text(chain) for chain in chains if chain.key in blocking and chain.key[:2] not in owned]
 
     def closed_inputs(self) -> list[str]:
-        """Chains that drop the connections to this host that their owner has not allowed, in words."""
+        """Describes the input chains that drop connections by default."""
         return [chain_text(chain) for chain in closed(self._observe()) if chain.hook == INPUT]
 
     def locked(self) -> list[str]:
-        """Tables that drop what Fairway carries and that only their owner may change, as firewalld 2 makes its own."""
-        shut = {each.chain[:2] for each in plan(self._observe(), self._prefix)[0]}
-        return sorted({name for _, name in shut & self._owned()})
+        """Returns the tables that drop Fairway's traffic and that only their owner may change, as in firewalld 2."""
+        blocking = {opening.chain[:2] for opening in plan(self._observe(), self._prefix)[0]}
+        return sorted({name for _, name in blocking & self._owned()})
 
     def _owned(self) -> set[tuple[int, str]]:
-        """Family and name of tables that only their owner may change."""
+        """Returns the family and name of tables that only their owner may change."""
         found = set()
         for answer in self._dump(nft.NFT_MSG_GETTABLE, "list tables"):
             table = attribute_map(answer.body, 4)
@@ -124,7 +129,7 @@ class OtherFirewalls:
         return OtherRule(handle, final=_is_final(expressions))
 
     def _change(self, add: Collection[Opening], remove: Collection[tuple[ChainKey, int]]) -> None:
-        """Each table by itself: its owner may let nobody else change it."""
+        """Changes each table in a separate transaction, since its owner may have locked it."""
         by_table: dict[tuple[int, str], list[Request]] = {}
         for key, handle in remove:
             by_table.setdefault(key[:2], []).append(self._remove(key, handle))
@@ -178,7 +183,7 @@ def locked(prefix: str) -> list[str]:
 
 
 def _is_final(expressions: bytes) -> bool:
-    """Whether a rule drops or refuses everything."""
+    """Returns whether a rule drops or refuses everything."""
     names = []
     for _, expression in attributes(expressions):
         found = attribute_map(expression)

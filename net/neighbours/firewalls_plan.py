@@ -1,8 +1,8 @@
-"""What other programs' firewalls have to let pass for Fairway, and where in them that stands. Pure.
+"""Plans which rules Fairway needs in other programs' firewalls, and where they go. Pure.
 
-An `accept` in our own table does not count against another base chain that drops. So where one of those does (Docker's,
-ufw's, firewalld's, a person's), it gets a few rules of ours, as late as they still take effect: what its owner refuses
-on purpose stays refused. `iptables` shows them as any other rule.
+An `accept` in our table does not override a drop in another base chain, such as Docker's, ufw's, firewalld's or an
+administrator's. Such a chain therefore gets a few of our rules. They go as late as possible, so that what its owner
+rejects on purpose stays rejected. `iptables` lists them like any other rule.
 """
 
 from __future__ import annotations
@@ -25,21 +25,21 @@ _UFW = {INPUT: ("ufw-after-input", "ufw6-after-input"), FORWARD: ("ufw-after-for
 @dataclass(frozen=True)
 class OtherRule:
     handle: int
-    opening: int = -1  # the number of our opening that it is; -1: it is somebody else's
-    final: bool = False  # drops or refuses whatever comes to it
+    opening: int = -1  # its index in `openings`; -1: not our rule
+    final: bool = False  # drops or rejects unconditionally
 
 
 @dataclass(frozen=True)
 class OtherChain:
     key: ChainKey
     hook: int = -1  # -1: none, or of another type than filter
-    drops: bool = False  # what its rules do not decide
+    drops: bool = False  # its default policy is drop
     rules: tuple[OtherRule, ...] = ()
 
 
 @dataclass(frozen=True)
 class Opening:
-    """A rule to add: at the end of a chain, or before a rule of it."""
+    """Describes a rule to add: at the end of a chain, or before a rule of it."""
 
     chain: ChainKey
     number: int
@@ -48,7 +48,7 @@ class Opening:
 
 
 def openings(prefix: str) -> dict[int, tuple[bytes, ...]]:
-    """By hook: what is let pass. Towards the host itself that is what our chain `vouch` has marked."""
+    """Returns our accept rules by hook. The input rule accepts what the `vouch` chain has marked."""
     accept = nft.verdict(nft.ACCEPT)
     vouched = (
         nft.meta(nft.META_MARK) + nft.mask(nft.host_word(ACCEPT_MARK_MASK)) + nft.compare(nft.host_word(ACCEPT_MARK))
@@ -65,14 +65,14 @@ def openings(prefix: str) -> dict[int, tuple[bytes, ...]]:
 
 
 def closed(chains: Collection[OtherChain]) -> Iterator[OtherChain]:
-    """Base chains that drop or refuse what they do not know."""
+    """Yields the base chains that drop or reject by default."""
     for chain in chains:
         if chain.hook in (FORWARD, INPUT) and (chain.drops or any(rule.final for rule in chain.rules)):
             yield chain
 
 
 def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[Opening], list[tuple[ChainKey, int]]]:
-    """(rules to add, rules of ours to remove by their handles). Nothing where all is as it should be."""
+    """Returns the rules to add, and the chains and handles of our rules to remove."""
     wanted = openings(prefix)
     by_key = {chain.key: chain for chain in chains}
     places = {place.key: base.hook for base in closed(chains) for place in [_place(base, by_key)]}
@@ -91,7 +91,7 @@ def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[Opening], li
         remove += [(chain.key, rule.handle) for rule in ours]
         others = [rule for rule in chain.rules[before:] if rule.opening < 0] if before is not None else []
         at = others[0].handle if others else 0
-        add += [Opening(chain.key, number, each, at) for number, each in enumerate(wanted[hook])]
+        add += [Opening(chain.key, number, expressions, at) for number, expressions in enumerate(wanted[hook])]
     return add, remove
 
 
@@ -101,17 +101,17 @@ def chain_text(chain: OtherChain) -> str:
 
 
 def _place(base: OtherChain, chains: dict[ChainKey, OtherChain]) -> OtherChain:
-    """Where rules of ours belong: ufw has chains that follow its user's rules, and logs what comes to the end."""
+    """Returns the chain for our rules. With ufw, that is the one after the user's rules and before its logging."""
     family, table, _ = base.key
     for name in _UFW[base.hook]:
-        enabled = (family, table, name.replace("after", "user")) in chains  # else nothing may lead to what ufw has left
+        enabled = (family, table, name.replace("after", "user")) in chains  # a disabled ufw leaves unused chains
         if enabled and (family, table, name) in chains:
             return chains[family, table, name]
     return base
 
 
 def _before(chain: OtherChain) -> int | None:
-    """The place of the first rule that ours must precede; None: the end will do."""
+    """Returns the index of the first rule that ours must precede, or None to append them."""
     if chain.key[1] == FIREWALLD:
         return next((number for number, rule in enumerate(chain.rules) if rule.opening < 0), None)
     return next((number for number, rule in enumerate(chain.rules) if rule.final), None)

@@ -1,4 +1,4 @@
-"""The networks that this host reaches otherwise than by the cluster's: what address pools must not hide."""
+"""Lists the host's networks outside the cluster, which address pools must not overlap."""
 
 from __future__ import annotations
 
@@ -22,8 +22,11 @@ class HostNetwork(NamedTuple):
 
 
 def host_networks(interface_prefix: str) -> list[HostNetwork]:
-    """IPv4 destinations of the routes of all tables, but for default routes and those by interfaces of ours, whose
-    names begin with `interface_prefix`. The largest first, at most NETWORKS_MAX. Raises KernelError."""
+    """Returns up to NETWORKS_MAX IPv4 route destinations from all tables, largest first.
+
+    Omits default routes and routes through our interfaces, whose names start with `interface_prefix`. Raises
+    KernelError.
+    """
     with Netlink(NETLINK_ROUTE) as netlink:
         answers = netlink.dump(Request(GETROUTE, 0, _HEADER.pack(socket.AF_INET, *[0] * 8), "list routes"))
     ours = tuple(f"{interface_prefix}{kind}" for kind in "txw")

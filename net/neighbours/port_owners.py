@@ -1,4 +1,4 @@
-"""Which programs sockets belong to, read from /proc (proc_pid_fd(5))."""
+"""Finds the programs that own sockets, from /proc (proc_pid_fd(5))."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ class Owner(NamedTuple):
 
 
 def owners(inodes: Collection[int]) -> dict[int, Owner]:
-    """Inode of a socket -> who has it, as far as that can be seen. Walks the files of all processes: some
-    milliseconds for hundreds of them."""
+    """Maps socket inodes to their visible owners. Scans all processes, which takes milliseconds for hundreds."""
     left = set(inodes) - {0}
     found: dict[int, Owner] = {}
     for process in Path("/proc").iterdir() if left else ():
@@ -33,7 +32,7 @@ def owners(inodes: Collection[int]) -> dict[int, Owner]:
 
 
 def own_sockets() -> set[int]:
-    """Inodes of this process's sockets."""
+    """Returns the inodes of this process's sockets."""
     return _sockets(Path("/proc/self"))
 
 

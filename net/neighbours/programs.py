@@ -1,4 +1,4 @@
-"""Other programs that manage a part of this host's network, known by their interfaces and sockets."""
+"""Detects other programs that manage part of this host's network, by their interfaces and sockets."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Program(Enum):
 
 
 def other_programs(interface_prefix: str) -> dict[Program, list[str]]:
-    """Each with the names of the interfaces or processes that show it. Raises KernelError."""
+    """Returns each detected program with the interfaces or processes that reveal it. Raises KernelError."""
     signs = [*_by_interfaces(interface_prefix), *_by_sockets()]
     found = {program: sorted({name for shown, name in signs if shown is program}) for program in Program}
     return {program: names for program, names in found.items() if names}
@@ -44,8 +44,8 @@ def _by_interfaces(interface_prefix: str) -> list[tuple[Program, str]]:
 
 
 def _by_sockets() -> list[tuple[Program, str]]:
-    name_servers = {each.inode for each in listening("udp") if each.port == _DNS_PORT} - own_sockets()
-    kubelets = {each.inode for each in listening("tcp") if each.port == _KUBELET_PORT}
+    name_servers = {listener.inode for listener in listening("udp") if listener.port == _DNS_PORT} - own_sockets()
+    kubelets = {listener.inode for listener in listening("tcp") if listener.port == _KUBELET_PORT}
     return [
         (Program.NAME_SERVER if inode in name_servers else Program.KUBERNETES, owner.program)
         for inode, owner in owners(name_servers | kubelets).items()

@@ -1,1 +1,1 @@
-"""Sockets and messages of rtnetlink."""
+"""Implements the sockets and messages of rtnetlink."""

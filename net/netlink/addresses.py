@@ -1,4 +1,4 @@
-"""Addresses of interfaces, both ways, packed by hand: every task's interface has some.
+"""Encodes and decodes interface addresses without pyroute2, since every task's interface has some.
 
 Formats: the kernel's `include/uapi/linux/if_addr.h`.
 """
@@ -25,16 +25,19 @@ _IFA_F_NODAD = 0x02
 
 
 class Address(NamedTuple):
-    """An address on an interface; ours are all a /32, or an IPv6 one a /128."""
+    """Describes an address on an interface. Ours are all /32 or /128."""
 
     address: str
     scope: int
     device: int
-    prefix_bits: int = 0  # 0: all of the address's
+    prefix_bits: int = 0  # 0: the full length
 
 
 def new_address(item: Address, deprecated: bool = False) -> Request:
-    """A deprecated address works, but glibc then sorts destinations of its family last (RFC 6724, rule 3)."""
+    """Builds a request to add an address.
+
+    A deprecated address works, but glibc then sorts destinations of its family last (RFC 6724, rule 3).
+    """
     packed = pack_address(item.address)
     body = _header(item, _IFA_F_NODAD if len(packed) == 16 else 0)
     body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
@@ -43,19 +46,19 @@ def new_address(item: Address, deprecated: bool = False) -> Request:
 
 
 def delete_address(item: Address) -> Request:
-    # The kernel finds nothing where the length of the prefix is another.
+    # The kernel requires the prefix length to match.
     packed = pack_address(item.address)
     body = _header(item, 0) + attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
     return Request(rtnl.RTM_DELADDR, 0, body, f"remove address {item.address}")
 
 
 def list_addresses(device: int = 0) -> Request:
-    """Of every family; of one device only where its number is given (kernel 4.20)."""
+    """Builds a request to list addresses of all families, optionally of one device (kernel 4.20)."""
     return Request(rtnl.RTM_GETADDR, 0, _HEADER.pack(socket.AF_UNSPEC, 0, 0, 0, device), "list addresses")
 
 
 def read_address(answer: Reply) -> Address | None:
-    """None for what is of another family."""
+    """Decodes an address. Returns None unless it is IPv4 or IPv6."""
     family, bits, _, scope, device = _HEADER.unpack_from(answer.body)
     if family not in (socket.AF_INET, socket.AF_INET6):
         return None
@@ -71,7 +74,7 @@ def _header(item: Address, flags: int) -> bytes:
 
 
 def mtu_bytes_at(netlink: Netlink, address: str) -> int:
-    """Of the interface that has this address; 0: none has."""
+    """Returns the MTU of the interface with this address, or 0 if there is none."""
     for answer in netlink.dump(list_addresses()):
         found = read_address(answer)
         if found is not None and found.address == address:

@@ -1,4 +1,4 @@
-"""Rtnetlink by hand, for what every container asks for: its veth pair, settings of links, look-ups.
+"""Encodes the link requests that every container needs, without pyroute2: veth pairs, settings and lookups.
 
 Formats: the kernel's `include/uapi/linux/{if_link,rtnetlink,ip}.h`.
 """
@@ -56,7 +56,7 @@ class LinkBrief(NamedTuple):
 
 
 def new_veth(name: str, mac: str, peer_mac: str, mtu_bytes: int, peer_namespace: int) -> Request:
-    """A veth pair whose other end is `eth0` in the network namespace of a file descriptor."""
+    """Builds a request for a veth pair whose other end is `eth0` in the network namespace of a file descriptor."""
     peer = (
         _HEADER.pack(0, 0, 0, 0, 0, 0)
         + string(_IFLA_IFNAME, "eth0")
@@ -98,7 +98,7 @@ def set_link(
 
 
 def without_ipv6_address(number: int, name: str) -> Request:
-    """Keeps a link from making itself a link-local IPv6 address; to be asked before it goes up."""
+    """Stops a link from generating a link-local IPv6 address. Send this before the link goes up."""
     body = _HEADER.pack(0, 0, 0, number, 0, 0) + nest(_IFLA_AF_SPEC, _INET6_GENERATE_NONE)
     return Request(NEWLINK, 0, body, f"keep {name} without an IPv6 address")
 
@@ -122,7 +122,7 @@ def list_links() -> Request:
 
 
 def read_link(answer: Reply) -> LinkBrief:
-    """What a look-up of a task's interface needs: a sixth of the time of `tunnel_messages.read_link`."""
+    """Decodes only the fields needed for a task's interface, six times as fast as `tunnels.read_link`."""
     _, _, _, number, flags, _ = _HEADER.unpack_from(answer.body)
     found = attribute_map(answer.body, 16)
     information = attribute_map(found.get(_IFLA_LINKINFO, b""))

@@ -1,4 +1,4 @@
-"""Network namespaces kept alive by a file: made, entered and removed without a child process."""
+"""Creates, enters and removes bind-mounted network namespaces, without a child process."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def is_namespace(path: Path) -> bool:
-    """Whether a namespace is mounted on the file; a plain file is what a reboot leaves."""
+    """Returns whether a namespace is mounted on the file; a plain file is what a reboot leaves."""
     try:
         return path.stat().st_dev != path.parent.stat().st_dev
     except FileNotFoundError:
@@ -59,7 +59,7 @@ def within_namespace(path: Path, within: Callable[[], T]) -> T:
 
 
 def remove_namespace(path: Path) -> None:
-    """Unmounts and removes the file; the namespace itself goes with its last process. Repeatable."""
+    """Unmounts and removes the file. The namespace itself ends with its last process. Idempotent."""
     if is_namespace(path) and _libc.umount2(os.fsencode(path), _MNT_DETACH):
         code = ctypes.get_errno()
         if code not in (errno.EINVAL, errno.ENOENT):

@@ -1,4 +1,4 @@
-"""What the kernel tells by netlink without being asked, as datagrams; only ever a hint to look again."""
+"""Receives netlink notifications. They serve only as hints to check the kernel again."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from net.netlink.socket import SO_RCVBUFFORCE
 
 _DATAGRAMS_MAX = 1024  # read in one go; the rest after the next wait
 _DATAGRAM_BYTES_MAX = 1 << 16
-# The kernel also tells of our own changes. What does not fit counts as somebody else's, and costs a full check.
+# Our own changes are reported too. An overflow counts as an outside change, and costs a full check.
 _RECEIVE_BUFFER_BYTES = 8 << 20
 
 
@@ -22,7 +22,7 @@ class Notifications:
     """Subscribes in the network namespace of the thread that makes it; raises KernelError."""
 
     def __init__(self, protocol: int, groups: int, asked: str) -> None:
-        """`groups`: a bit for each (`nl_groups` of netlink(7)). `asked`: for which purpose, in words for an error."""
+        """Subscribes to the bitmask `groups` (`nl_groups` in netlink(7)). `asked` describes the purpose in errors."""
         self._asked = asked
         kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
         try:
@@ -41,11 +41,11 @@ class Notifications:
         self._socket.close()
 
     async def wait(self) -> None:
-        """Until there is something to read."""
+        """Waits until there is something to read."""
         await trio.lowlevel.wait_readable(self._socket)
 
     def read(self) -> Iterator[bytes | None]:
-        """The datagrams that are there; None where the kernel had to drop some: anything may have changed."""
+        """Yields the pending datagrams. None means that the kernel dropped some, so anything may have changed."""
         for _ in range(_DATAGRAMS_MAX):
             try:
                 data = self._socket.recv(_DATAGRAM_BYTES_MAX)

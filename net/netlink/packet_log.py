@@ -79,7 +79,7 @@ def read_packets(data: bytes) -> Iterator[LoggedPacket]:
 
 
 def read_ends(packet: bytes) -> tuple[str, str, str, int] | None:
-    """(source, target, protocol, port) of an IP packet; IPv6 extension headers are not looked behind."""
+    """Returns an IP packet's source, target, protocol and port. Does not follow IPv6 extension headers."""
     if len(packet) >= 20 and packet[0] >> 4 == 4:
         number, start = packet[9], (packet[0] & 15) * 4
         source, target = (socket.inet_ntop(socket.AF_INET, packet[at : at + 4]) for at in (12, 16))

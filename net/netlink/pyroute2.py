@@ -1,12 +1,12 @@
-"""The message classes of pyroute2 that we use, as a codec only: sockets and loops are ours (`net/netlink/socket.py`).
+"""Imports pyroute2's message classes as a codec. The sockets are our own (`net/netlink/socket.py`).
 
-`import pyroute2` runs the whole library (its database, IPVS, 9P, ...) and adds 8.4 MB to fairwayd. The classes need
-none of that, so they are imported under a bare package of that name, which is taken away again: 1.6 MB and 50 ms. Who
-imports pyroute2 afterwards gets all of it, as ever.
+`import pyroute2` loads the whole library (its database, IPVS, 9P, ...) and adds 8.4 MB to fairwayd. The classes need
+none of that, so they are imported under a temporary empty package of that name, for 1.6 MB and 50 ms. A later `import
+pyroute2` still gets the whole library.
 
-Encoding or decoding a message takes 0.05 to 0.3 ms, by hand 0.004 to 0.05: pyroute2 is for what is few (the tunnel's
-link, addresses, rules, nftables tables, chains and sets), our own packing for what comes in thousands or for every
-container (`route_messages`, `link_messages`, `nft_messages`).
+pyroute2 takes 0.05 to 0.3 ms per message, and our own packing 0.004 to 0.05 ms. So pyroute2 handles the rare messages:
+the tunnel's link, and nftables tables, chains and sets. Messages that come in thousands or for every container are
+packed directly (`routes.py`, `links.py`, `net/nftables/messages.py`).
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ __all__ = [
 
 
 class LinkEvents(Marshal):  # type: ignore[misc]  # pyroute2 has no types
-    """Decodes rtnetlink notifications; of the kinds that are subscribed to only."""
+    """Decodes the kinds of rtnetlink notifications that we subscribe to."""
 
     msg_map: ClassVar[dict[int, Any]] = {
         rtnl.RTM_NEWLINK: ifinfmsg,
@@ -90,12 +90,12 @@ class LinkEvents(Marshal):  # type: ignore[misc]  # pyroute2 has no types
 
 
 def attributes(*pairs: tuple[str, Any]) -> dict[str, Any]:
-    """A nest, as pyroute2 takes it."""
+    """Returns nested attributes in pyroute2's form."""
     return {"attrs": list(pairs)}
 
 
 def encode(kind: type[Any], pairs: Sequence[tuple[str, Any]] = (), **fields: int) -> bytes:
-    """A message's header fields and attributes, without the netlink header (that is `Netlink`'s)."""
+    """Encodes a message's fields and attributes. `Netlink` adds the netlink header."""
     message = kind()
     for name, value in fields.items():
         message[name] = value
@@ -105,7 +105,7 @@ def encode(kind: type[Any], pairs: Sequence[tuple[str, Any]] = (), **fields: int
 
 
 def decode(kind: type[Any], answer: Reply) -> Any:
-    """What the kernel answered, as a message of pyroute2."""
+    """Decodes a kernel reply into a pyroute2 message."""
     header = struct.pack("=IHHII", _HEADER_BYTES + len(answer.body), answer.kind, 0, 0, 0)
     message = kind(header + answer.body)
     message.decode()

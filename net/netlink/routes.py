@@ -1,4 +1,4 @@
-"""Rtnetlink by hand, for what comes in thousands: routes, neighbours and FDB entries, both ways.
+"""Encodes and decodes routes, neighbours and FDB entries without pyroute2, since there can be thousands.
 
 Formats: the kernel's `include/uapi/linux/{rtnetlink,neighbour}.h`. What is read comes back
 as the same tuples that are written, so that planners compare them with set arithmetic.
@@ -43,7 +43,7 @@ _NEIGHBOUR_HEADER = struct.Struct("=BBHiHBB")
 
 
 class Route(NamedTuple):
-    """A route of ours; `gateway` and `source` empty: none, `device` 0: none (unreachable)."""
+    """Describes one of our routes. `gateway` and `source` may be empty, and `device` is 0 if it is unreachable."""
 
     table: int
     destination: str  # CIDR
@@ -52,7 +52,7 @@ class Route(NamedTuple):
     device: int
     source: str
     mtu_bytes: int = 0  # 0: the device's
-    segment_bytes: int = 0  # that TCP asks its peers to keep to; 0: as the MTU allows. It is not read back
+    segment_bytes: int = 0  # the advertised TCP MSS; 0: derived from the MTU. It is not read back
 
     @property
     def key(self) -> tuple[int, str]:
@@ -60,7 +60,7 @@ class Route(NamedTuple):
 
 
 class Neighbour(NamedTuple):
-    """A permanent neighbour: `address` is reached at `mac`."""
+    """Describes a permanent neighbour: `address` is reached at `mac`."""
 
     device: int
     address: str
@@ -72,7 +72,7 @@ class Neighbour(NamedTuple):
 
 
 class Forwarding(NamedTuple):
-    """A static FDB entry of a VXLAN device: frames to `mac` go to the host at `address`."""
+    """Describes a static FDB entry of a VXLAN device: frames to `mac` go to the host at `address`."""
 
     device: int
     mac: str
@@ -88,7 +88,7 @@ def pack_mac(mac: str) -> bytes:
 
 
 def pack_address(address: str) -> bytes:
-    """4 bytes, or 16 of an IPv6 address."""
+    """Returns the 4 bytes of an IPv4 address, or the 16 of an IPv6 address."""
     return socket.inet_pton(socket.AF_INET6, address) if ":" in address else socket.inet_aton(address)
 
 
@@ -97,7 +97,7 @@ def unpack_address(packed: bytes) -> str:
 
 
 def family_of(address: str) -> socket.AddressFamily:
-    """Of an address or a CIDR."""
+    """Returns the family of an address or a CIDR."""
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
@@ -139,13 +139,13 @@ def delete_route(item: Route) -> Request:
 
 
 def list_routes(family: socket.AddressFamily) -> Request:
-    """Routes of all tables with our protocol number; older kernels send others too."""
+    """Builds a request to list our routes in all tables. Older kernels return other routes too."""
     header = _ROUTE_HEADER.pack(family, 0, 0, 0, 0, PROTOCOL, 0, 0, 0)
     return Request(GETROUTE, 0, header, "list routes")
 
 
 def is_to_one_address(answer: Reply) -> bool:
-    """Of a route, far quicker than `read_route`."""
+    """Returns whether the reply is a /32 or /128 route. Much faster than `read_route`."""
     return answer.body[1] == (32 if answer.body[0] == socket.AF_INET else 128)
 
 
@@ -179,7 +179,7 @@ def delete_neighbour(item: Neighbour) -> Request:
 
 
 def list_neighbours(device: int) -> Request:
-    """Of every family."""
+    """Builds a request to list a device's neighbours of all families."""
     header = _NEIGHBOUR_HEADER.pack(socket.AF_UNSPEC, 0, 0, 0, 0, 0, 0)
     return Request(GETNEIGHBOUR, 0, header + u32(8, device), "list neighbours")
 

@@ -1,4 +1,4 @@
-"""Routing rules of ours: written and read by hand, since there is one for each host."""
+"""Encodes and decodes our routing rules directly, since there is one for each host."""
 
 from __future__ import annotations
 
@@ -14,15 +14,14 @@ LOOKUP: int = rules.FR_ACT_TO_TBL
 GOTO: int = rules.FR_ACT_GOTO
 NOP: int = rules.FR_ACT_NOP
 
-_TABLE_COMPAT = 252  # what the header's byte says of a table that does not fit into it
+_TABLE_COMPAT = 252  # stands in the header for a table number that exceeds one byte
 _HEADER = struct.Struct("=B3xB2xB4x")  # fib_rule_hdr: family, table, action
 _WORDS: dict[int, str] = {socket.AF_INET: "routing", socket.AF_INET6: "IPv6 routing"}
 _NUMBERS = {name: number for number, name, _ in fibmsg.nla_map}
 
 
 class Rule(NamedTuple):
-    """A routing rule of ours; `table` 0 where it is not a look-up, `target` 0 where it is not a goto. The two
-    families have rules of their own."""
+    """Describes a routing rule of one family. `table` is 0 unless it is a lookup, and `target` 0 unless a goto."""
 
     preference: int
     mark: int
@@ -42,7 +41,9 @@ def _body(item: Rule) -> bytes:
     if item.target:
         pairs.append(("FRA_GOTO", item.target))
     header = _HEADER.pack(item.family, min(item.table, _TABLE_COMPAT), item.action)
-    return header + u8(_NUMBERS["FRA_PROTOCOL"], PROTOCOL) + b"".join(u32(_NUMBERS[name], each) for name, each in pairs)
+    return (
+        header + u8(_NUMBERS["FRA_PROTOCOL"], PROTOCOL) + b"".join(u32(_NUMBERS[name], value) for name, value in pairs)
+    )
 
 
 def new_rule(item: Rule) -> Request:
@@ -60,8 +61,10 @@ def list_rules(family: socket.AddressFamily) -> Request:
 
 
 def read_rule(answer: Reply) -> Rule | None:
-    """None for a rule that is not ours."""
-    family, table, action = answer.body[0], answer.body[4], answer.body[7]
+    """Decodes a rule. Returns None if it is not ours."""
+    family = answer.body[0]
+    table = answer.body[4]
+    action = answer.body[7]
     found = attribute_map(answer.body, _HEADER.size)
     if family not in (socket.AF_INET, socket.AF_INET6) or found.get(_NUMBERS["FRA_PROTOCOL"]) != bytes([PROTOCOL]):
         return None

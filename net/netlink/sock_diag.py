@@ -48,13 +48,13 @@ def list_sockets(netlink: Netlink, protocol: int, states: int) -> Iterator[Reply
 
 
 def tcp_sockets(netlink: Netlink, states: int) -> list[TcpSocket]:
-    """Raises KernelError."""
-    return [TcpSocket(*_MESSAGE.unpack_from(each.body)) for each in list_sockets(netlink, socket.IPPROTO_TCP, states)]
+    """Returns the TCP sockets in any of the states, given as a bitmask. Raises KernelError."""
+    return [TcpSocket(*_MESSAGE.unpack_from(reply.body)) for reply in list_sockets(netlink, socket.IPPROTO_TCP, states)]
 
 
 def destroy_sockets(netlink: Netlink, sockets: Iterable[TcpSocket]) -> None:
-    """Their owners get an error, and their peers a reset. Raises KernelError."""
-    bodies = (REQUEST.pack(each.family, socket.IPPROTO_TCP, 0, each.identity) for each in sockets)
+    """Destroys sockets. Their owners get an error, and their peers a reset. Raises KernelError."""
+    bodies = (REQUEST.pack(connection.family, socket.IPPROTO_TCP, 0, connection.identity) for connection in sockets)
     for _, refusal in netlink.execute_all([Request(DESTROY, 0, body, "reset a connection") for body in bodies]):
         if refusal.code not in (errno.ENOENT, errno.ESTALE):  # some have just ended by themselves
             raise refusal

@@ -1,4 +1,4 @@
-"""A minimal netlink client: attributes, requests, ACKs and dumps over one socket. pyroute2 serves only as a codec.
+"""Implements a minimal netlink client: attributes, requests, ACKs and dumps. pyroute2 serves only as a codec.
 
 The formats are those of the kernel's `include/uapi/linux/netlink.h`. A request is processed synchronously in `send`, so
 its reply is already queued when `send` returns. Calls block for microseconds, and a large nftables batch for some tens
@@ -103,7 +103,7 @@ def messages(data: bytes) -> Iterator[tuple[int, Reply, int]]:
 
 
 class Netlink:
-    """A netlink socket in the network namespace of the thread that makes it."""
+    """Wraps a netlink socket in the network namespace of the thread that makes it."""
 
     def __init__(self, protocol: int) -> None:
         try:

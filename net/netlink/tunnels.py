@@ -1,4 +1,4 @@
-"""The VXLAN device and what is read of a link in full, by pyroute2's classes: a few messages per check."""
+"""Encodes VXLAN requests and decodes whole links with pyroute2. A check needs only a few such messages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _UP = 1
 
 
 class Link(NamedTuple):
-    """A link as it is; VXLAN fields are 0 or empty where it is of another kind."""
+    """Describes an existing link. The VXLAN fields are 0 or empty for other kinds."""
 
     number: int
     name: str
@@ -28,7 +28,7 @@ class Link(NamedTuple):
 
 
 def new_vxlan(name: str, vxlan_id: int, port: int, local: str, mac: str, mtu_bytes: int) -> Request:
-    """A VXLAN device without learning and without a default destination: unknown frames go nowhere."""
+    """Builds a request for a VXLAN device without learning or a default destination. It drops unknown frames."""
     device = attributes(
         ("IFLA_VXLAN_ID", vxlan_id),
         ("IFLA_VXLAN_LOCAL6" if ":" in local else "IFLA_VXLAN_LOCAL", local),
@@ -49,7 +49,7 @@ def new_vxlan(name: str, vxlan_id: int, port: int, local: str, mac: str, mtu_byt
 
 
 def set_vxlan_local(number: int, name: str, vxlan_id: int, local: str, *, ipv6: bool) -> Request:
-    """Changes a device's own address while it works; empty: any of the host's, of the family that it was made for."""
+    """Changes a running device's source address. Empty means any host address of the device's family."""
     pair = ("IFLA_VXLAN_LOCAL6" if ipv6 else "IFLA_VXLAN_LOCAL", local or ANY[ipv6])
     data = attributes(("IFLA_VXLAN_ID", vxlan_id), pair)
     information = attributes(("IFLA_INFO_KIND", "vxlan"), ("IFLA_INFO_DATA", data))
@@ -58,7 +58,7 @@ def set_vxlan_local(number: int, name: str, vxlan_id: int, local: str, *, ipv6: 
 
 
 def read_link(answer: Reply) -> Link:
-    """Decodes all of a link: 0.3 ms."""
+    """Decodes a whole link, which takes 0.3 ms."""
     message = decode(ifinfmsg, answer)
     information = message.get_attr("IFLA_LINKINFO")
     kind = (information.get_attr("IFLA_INFO_KIND") if information else None) or ""
@@ -83,7 +83,7 @@ def read_link(answer: Reply) -> Link:
 
 
 def _read_settings(message: Any) -> dict[int, int]:
-    """pyroute2 names the settings in the kernel's order; its field `dummy`, the header, stands at 0."""
+    """Returns the IPv4 settings by number. pyroute2 lists them in kernel order, after the header field `dummy`."""
     specification = message.get_attr("IFLA_AF_SPEC")
     found = specification.get_attr("AF_INET") if specification else None
     if not found:

@@ -1,1 +1,1 @@
-"""One nftables table as a value: read, compared, changed."""
+"""Reads, compares and changes an nftables table."""

@@ -1,4 +1,4 @@
-"""nftables expressions by hand: each function returns one, a rule is their concatenation.
+"""Encodes nftables expressions. A rule is a concatenation of them.
 
 Formats: the kernel's `include/uapi/linux/netfilter/nf_tables.h`. Numbers are in network order except
 what a register holds: marks, states and interface indexes are in the host's order there.
@@ -11,7 +11,7 @@ import struct
 from net.netlink.routes import pack_address
 from net.netlink.socket import NLA_F_NESTED, attribute, be32, nest, string, u8
 
-# Registers: the verdict, the first three of 16 bytes, and the first words of 32 bits of all: four make a register.
+# Registers: the verdict, three of 16 bytes, and the 32-bit words that overlay those, four to a register.
 VERDICT, FIRST, SECOND, THIRD = 0, 1, 2, 3
 WORD_0, WORD_1, WORD_2, WORD_3, WORD_4 = 8, 9, 10, 11, 12
 
@@ -39,7 +39,7 @@ def expression(name: str, *parts: bytes) -> bytes:
 
 
 def value(kind: int, data: bytes) -> bytes:
-    """nest(kind, attribute(1, data)), of which every element has two, at once."""
+    """Returns nest(kind, attribute(1, data)) in one step, for speed: every map element has two."""
     padding = -len(data) % 4
     head = _TWO_ATTRIBUTES.pack(8 + len(data) + padding, kind | NLA_F_NESTED, 4 + len(data), 1)
     return head + data + bytes(padding) if padding else head + data
@@ -81,7 +81,7 @@ def compare(data: bytes, *, unequal: bool = False, register: int = FIRST) -> byt
 
 
 def mask(bits: bytes, register: int = FIRST, *, bits_set: bytes = b"") -> bytes:
-    """Keeps `bits`; `bits_set`, none of them among those, are set."""
+    """Keeps only `bits`, and then sets `bits_set`. The two must not overlap."""
     return expression(
         "bitwise",
         be32(1, register),
@@ -105,7 +105,7 @@ def connection(key: int, register: int = FIRST) -> bytes:
 
 
 def of_original(key: int, register: int = FIRST) -> bytes:
-    """Of a connection as it was asked for, before it was redirected."""
+    """Loads a field of the connection's original tuple, from before NAT."""
     return expression("ct", be32(1, register), be32(2, key), u8(3, 0))
 
 
@@ -138,17 +138,17 @@ def lookup(set_name: str, register: int = FIRST, into: int | None = None, *, abs
 
 
 def random_number(below: int, register: int, *, first: int = 0) -> bytes:
-    """One of `below` numbers, from `first` on."""
+    """Loads a random one of `below` numbers, from `first` on."""
     return expression("numgen", be32(1, register), be32(2, below), be32(3, 1), be32(4, first))
 
 
 def next_number(below: int, register: int) -> bytes:
-    """Counts up with each packet that comes by, and starts again at `below`; the rule keeps the count."""
+    """Loads a per-rule packet counter modulo `below`."""
     return expression("numgen", be32(1, register), be32(2, below), be32(3, 0), be32(4, 0))
 
 
 def hashed_number(below: int, source_register: int, length: int, register: int) -> bytes:
-    """The same for the same `length` bytes on every host, which a fixed seed takes care of."""
+    """Loads a hash of `length` bytes modulo `below`. The fixed seed gives every host the same result."""
     return expression(
         "hash",
         be32(1, source_register),
@@ -236,18 +236,18 @@ def tcp_begins(*, no: bool = False) -> bytes:
 
 
 def count(counter: str) -> bytes:
-    """By a counter of the table with this name."""
+    """Counts the packet in the table's named counter."""
     return expression("objref", be32(1, _OBJECT_COUNTER), string(2, counter))
 
 
 def limit(per_second: int, burst: int) -> bytes:
-    """Matches no more packets than that."""
+    """Matches packets up to the given rate and burst."""
     rate = attribute(1, struct.pack(">Q", per_second)) + attribute(2, struct.pack(">Q", 1))
     return expression("limit", rate, be32(3, burst))
 
 
 def log(group: int, prefix: str, length: int) -> bytes:
-    """Sends the first `length` bytes of a packet to who listens to a group of NFLOG, at once."""
+    """Sends the first `length` bytes of a packet to an NFLOG group, without batching."""
     at_once = attribute(4, struct.pack(">H", 1))
     return expression("log", attribute(1, struct.pack(">H", group)), string(2, prefix), be32(3, length), at_once)
 

@@ -1,4 +1,4 @@
-"""The two families of addresses as nftables expressions, so that each rule is written once for both; pure.
+"""Abstracts over IPv4 and IPv6 in nftables expressions, so that each rule is written once. Pure.
 
 Sets that hold addresses of ours have a twin for IPv6 (`net/nftables/twins.py`), whose name ends in the family's suffix.
 """
@@ -19,11 +19,11 @@ _PREFIX_BYTES = 12
 
 @dataclass(frozen=True)
 class Family:
-    """Blocks and pools are CIDRs of the family."""
+    """Builds the expressions for one address family. Its blocks and pools are CIDRs of that family."""
 
     number: int
     suffix: str  # of the names of its chains and sets
-    prefix: bytes  # that begins every address of ours
+    prefix: bytes  # the cluster's IPv6 prefix; empty for IPv4
     source_offset: int  # in the header, in bytes (RFC 791, RFC 8200)
     address_bytes: int
     original_destination_key: int
@@ -39,8 +39,10 @@ class Family:
         return bool(self.prefix)
 
     def only(self) -> bytes:
-        """Matches packets of this family. `nft` shows what comes after it as `ip saddr` and not as bytes of a header,
-        hence it stands also where nothing else comes by."""
+        """Matches packets of this family.
+
+        Rules include it even where it is redundant, because `nft` then shows `ip saddr` instead of raw header bytes.
+        """
         return nft.meta(nft.META_NFPROTO) + nft.compare(bytes([self.number]))
 
     def source(self, register: int = nft.FIRST) -> bytes:
@@ -82,16 +84,16 @@ class Family:
         return nft.of_original(self.original_destination_key)
 
     def redirect(self, port_register: int | None = None) -> bytes:
-        """To the address in the first register."""
+        """Redirects to the address in the first register."""
         return nft.destination_nat(nft.FIRST, port_register, family=self.number)
 
     def redirect_by(self, name: str) -> bytes:
-        """To the address that a map, or its twin, has for what is in the first register."""
+        """Looks up the first register in this family's version of a map, and redirects to the result."""
         return nft.lookup(name + self.suffix, nft.FIRST, nft.FIRST) + self.redirect()
 
     @property
     def after_address(self) -> int:
-        """The register behind an address in the first one."""
+        """Returns the register that follows an address loaded into the first one."""
         return nft.WORD_0 + self.address_bytes // 4
 
     def as_tunnel(self) -> bytes:
@@ -103,7 +105,7 @@ class Family:
 
 
 def families(config: NetworkConfig, local: Host) -> tuple[Family, ...]:
-    """IPv4, and IPv6 where the cluster has it."""
+    """Returns IPv4, and IPv6 if the cluster has it."""
     ipv4 = Family(
         number=NFPROTO_IPV4,
         suffix="",
@@ -138,6 +140,8 @@ def families(config: NetworkConfig, local: Host) -> tuple[Family, ...]:
 
 
 def underlay_families(of_tasks: Sequence[Family]) -> tuple[Family, Family]:
-    """Both families, since hosts may have IPv6 where tasks have none. Only for matching addresses of hosts: the pools
-    are those of IPv4."""
+    """Returns both families, since hosts may have IPv6 even if tasks do not.
+
+    Use them only to match host addresses: both carry the IPv4 pools.
+    """
     return of_tasks[0], replace(of_tasks[0], number=NFPROTO_IPV6, suffix="_ipv6", source_offset=8, address_bytes=16)

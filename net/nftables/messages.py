@@ -1,4 +1,4 @@
-"""nftables messages by hand, for what comes in thousands: elements and rules; and reading of dumps.
+"""Encodes nftables elements and rules without pyroute2, since there can be thousands, and decodes dumps.
 
 Formats: the kernel's `include/uapi/linux/netfilter/nf_tables.h`. One attribute holds 64 KiB at most, so
 elements go in chunks. A rule carries its comment (nftables' user data type 0), which `nft` shows.
@@ -42,13 +42,13 @@ def _request(kind: int, flags: int, body: bytes, asked: str) -> Request:
 
 
 def new_owned_table(table: str) -> Request:
-    """A table that the kernel removes when the socket that made it is closed."""
+    """Builds a request for a table that the kernel removes when the socket that made it is closed."""
     body = string(1, table) + be32(2, _TABLE_OWNER)
     return _request(nft.NFT_MSG_NEWTABLE, NLM_F_CREATE, body, f"make nftables table inet {table}")
 
 
 def new_plain_chain(table: str, name: str) -> Request:
-    """A chain without a hook: services and networks have some each."""
+    """Builds a request for a chain without a hook. These are common, since services and networks have their own."""
     return _request(
         nft.NFT_MSG_NEWCHAIN, NLM_F_CREATE, string(1, table) + string(3, name), f"make nftables chain {name}"
     )
@@ -102,7 +102,7 @@ def list_elements(table: str, name: str) -> Request:
 
 
 def new_counter(table: str, name: str) -> Request:
-    """A counter of packets and bytes, from 0; one that is there goes on counting."""
+    """Builds a request for a packet and byte counter. An existing one keeps its counts."""
     body = string(1, table) + string(2, name) + be32(3, _COUNTER) + nest(4, b"")
     return _request(nft.NFT_MSG_NEWOBJ, NLM_F_CREATE, body, f"make nftables counter {name}")
 
@@ -118,7 +118,7 @@ def list_counters(table: str) -> Request:
 
 
 def read_counter(answer: Reply, table: str) -> tuple[str, int, int] | None:
-    """(name, packets, bytes)."""
+    """Returns a counter's name, packets and bytes, or None if it belongs to another table."""
     found = attribute_map(answer.body, 4)
     if answer.body[0] != FAMILY or _string(found, 1) != table:
         return None
@@ -132,24 +132,25 @@ def get_generation() -> Request:
 
 
 def read_generation(answer: Reply) -> int:
-    """A number that changes with every transaction of anyone in this network namespace."""
+    """Returns the generation, which changes with every transaction in this network namespace."""
     return int.from_bytes(attribute_map(answer.body, 4).get(1, b""), "big")
 
 
 def read_chain(answer: Reply, table: str) -> tuple[str, Hook | None] | None:
-    """The name of a chain, and where it hooks in."""
+    """Returns a chain's name and hook, or None if it belongs to another table."""
     found = attribute_map(answer.body, 4)
     if answer.body[0] != FAMILY or _string(found, 1) != table:
         return None
     if 4 not in found:
         return _string(found, 3), None
     place = attribute_map(found[4])
-    number, priority = int.from_bytes(place[1], "big"), int.from_bytes(place[2], "big", signed=True)
+    number = int.from_bytes(place[1], "big")
+    priority = int.from_bytes(place[2], "big", signed=True)
     return _string(found, 3), Hook(_string(found, 7), number, priority)
 
 
 def read_set(answer: Reply, table: str) -> tuple[str, SetShape] | None:
-    """The name and shape of a set; anonymous ones are none of ours."""
+    """Returns a set's name and shape, or None if it belongs to another table. We create no anonymous sets."""
     found = attribute_map(answer.body, 4)
     if answer.body[0] != FAMILY or _string(found, 1) != table:
         return None
@@ -160,7 +161,7 @@ def read_set(answer: Reply, table: str) -> tuple[str, SetShape] | None:
 
 
 def read_rule(answer: Reply, table: str) -> tuple[str, str] | None:
-    """The chain and the tagged comment ("" without one) of a rule."""
+    """Returns the chain and the tagged comment ("" without one) of a rule."""
     found = attribute_map(answer.body, 4)
     if answer.body[0] != FAMILY or _string(found, 1) != table:
         return None

@@ -1,4 +1,4 @@
-"""An nftables table as a value, and the difference between two of them; pure."""
+"""Represents an nftables table as a value, and computes the difference between two. Pure."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ _FIELD_BITS = 6
 
 
 def concatenation(*types: int) -> int:
-    """nftables' number for a key of several fields: six bits a field."""
+    """Returns nftables' type number for a key of several fields, with six bits per field."""
     number = 0
-    for each in types:
-        number = (number << _FIELD_BITS) | each
+    for field_type in types:
+        number = (number << _FIELD_BITS) | field_type
     return number
 
 
 def fields(number: int) -> tuple[int, ...]:
-    """The fields of a key or of data, from nftables' number for them."""
+    """Splits a concatenated type number into the types of its fields."""
     found: list[int] = []
     while number:
         found.insert(0, number & (1 << _FIELD_BITS) - 1)
@@ -45,7 +45,7 @@ def fields(number: int) -> tuple[int, ...]:
 
 @dataclass(frozen=True)
 class SetShape:
-    """Lengths are in bytes; each field of a concatenation takes a multiple of 4."""
+    """Describes a set's key and data types. Each field of a concatenation takes a multiple of 4 bytes."""
 
     key_type: int
     key_bytes: int
@@ -76,7 +76,7 @@ class Rule:
 
     @cached_property
     def tagged_comment(self) -> str:
-        """The comment and a digest of the rule, by which a dump is compared without decoding it."""
+        """Returns the comment with a digest of the rule, so that dumped rules can be compared without decoding."""
         digest = hashlib.sha256(self.expressions).hexdigest()[:8]
         return f"{self.comment} [{digest}]"
 
@@ -89,7 +89,7 @@ class Chain:
 
 @dataclass
 class Ruleset:
-    """The whole table. Elements of a set are replaced, never mutated, by who changes them."""
+    """Holds the whole table. An element's data is replaced, never mutated."""
 
     chains: dict[str, Chain] = field(default_factory=dict)
     sets: dict[str, SetShape] = field(default_factory=dict)
@@ -99,7 +99,7 @@ class Ruleset:
 
 @dataclass(frozen=True)
 class ObservedRuleset:
-    """What a dump of the table tells; an absent table is an empty one."""
+    """Holds a dump of the table. A missing table appears as an empty one."""
 
     rules: Mapping[str, tuple[str, ...]]  # chain -> tagged comments
     elements: Mapping[str, Elements]  # set -> elements
@@ -110,16 +110,16 @@ class ObservedRuleset:
 
 @dataclass
 class RulesetChange:
-    """Steps from one table to another, carried out in the order of the fields, all or nothing."""
+    """Lists the steps from one table to another. They are applied atomically, in the order of the fields."""
 
-    anew: list[str] = field(default_factory=list)  # why the present table is removed first, in words; empty: it is not
+    anew: list[str] = field(default_factory=list)  # reasons to delete and recreate the whole table, if any
     new_sets: dict[str, SetShape] = field(default_factory=dict)
     new_counters: list[str] = field(default_factory=list)
     new_chains: dict[str, Chain] = field(default_factory=dict)
     removed_elements: dict[str, dict[bytes, Data]] = field(default_factory=dict)
     new_elements: dict[str, dict[bytes, Data]] = field(default_factory=dict)
     rewritten_chains: dict[str, Chain] = field(default_factory=dict)
-    emptied_chains: list[str] = field(default_factory=list)  # that go away: emptied before their sets
+    emptied_chains: list[str] = field(default_factory=list)  # chains to remove, flushed before their sets go
     removed_sets: list[str] = field(default_factory=list)  # before the chains that their elements go to
     removed_chains: list[str] = field(default_factory=list)
     removed_counters: list[str] = field(default_factory=list)
@@ -128,29 +128,29 @@ class RulesetChange:
         return any(vars(self).values())
 
     def describe(self) -> list[str]:
-        """In words, for the log."""
+        """Describes the change for the log."""
         if self.anew:
             return [f"{reason}: the table is made anew" for reason in self.anew]
-        words = self.broken()
-        words += [f"{len(items)} surplus elements in {name}" for name, items in self.removed_elements.items()]
-        words += [f"{len(items)} missing elements in {name}" for name, items in self.new_elements.items()]
-        words += [f"surplus chain {name}" for name in self.removed_chains]
-        words += [f"surplus set {name}" for name in self.removed_sets]
-        words += [f"missing counter {name}" for name in self.new_counters]
-        words += [f"surplus counter {name}" for name in self.removed_counters]
-        return words
+        descriptions = self.broken()
+        descriptions += [f"{len(items)} surplus elements in {name}" for name, items in self.removed_elements.items()]
+        descriptions += [f"{len(items)} missing elements in {name}" for name, items in self.new_elements.items()]
+        descriptions += [f"surplus chain {name}" for name in self.removed_chains]
+        descriptions += [f"surplus set {name}" for name in self.removed_sets]
+        descriptions += [f"missing counter {name}" for name in self.new_counters]
+        descriptions += [f"surplus counter {name}" for name in self.removed_counters]
+        return descriptions
 
     def broken(self) -> list[str]:
-        """Of the words, those about chains and sets that are missing or altered."""
+        """Describes only the missing or altered chains and sets."""
         if self.anew:
             return []
-        words = [f"missing set {name}" for name in self.new_sets]
-        words += [f"missing chain {name}" for name in self.new_chains]
-        return words + [f"other rules in chain {name}" for name in self.rewritten_chains]
+        descriptions = [f"missing set {name}" for name in self.new_sets]
+        descriptions += [f"missing chain {name}" for name in self.new_chains]
+        return descriptions + [f"other rules in chain {name}" for name in self.rewritten_chains]
 
 
 def changed_elements(old: Elements, new: Elements) -> tuple[dict[bytes, Data], dict[bytes, Data]]:
-    """(to remove, to add); an element whose data changed is in both."""
+    """Returns the elements to remove and those to add. One whose data changed is in both."""
     missing = object()
     removed = {key: data for key, data in old.items() if new.get(key, missing) != data}
     added = {key: data for key, data in new.items() if old.get(key, missing) != data}
@@ -158,10 +158,10 @@ def changed_elements(old: Elements, new: Elements) -> tuple[dict[bytes, Data], d
 
 
 def repair(observed: ObservedRuleset, desired: Ruleset) -> RulesetChange:
-    """What brings a dumped table to the desired one.
+    """Returns the change that turns a dumped table into the desired one.
 
-    The kernel changes neither the shape of a set nor the hook of a chain; where another build of fairwayd, or
-    somebody by hand, has left a different one, the table is made anew, in the same transaction.
+    The kernel cannot change a set's shape or a chain's hook. If another fairwayd version or an administrator left a
+    different one, the table is recreated in the same transaction.
     """
     different = [
         f"{kind} {name} is another one"

@@ -1,8 +1,8 @@
-"""What `nft` notes with a set, so that it can list it and read it back: the byte order of numbers, and `typeof` where a
-field has no type by name, such as a drawn number.
+"""Encodes the user data that `nft` needs to list a set and load it again.
 
-Without the note marks are listed back to front, and loaded so. The numbers here are those of libnftnl's udata.h and of
-nftables' `enum expr_types`, `enum proto_desc_id` and header templates, which do not change.
+It gives the byte order of numbers, and `typeof` for fields without a named type, such as a random number. Without it,
+marks are listed and reloaded byte-swapped. The constants come from libnftnl's udata.h and from nftables' `enum
+expr_types`, `enum proto_desc_id` and header templates, which are stable.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _OF_TYPE = {
 
 @lru_cache(maxsize=64)
 def set_note(shape: SetShape) -> bytes:
-    """The user data of a set."""
+    """Returns the user data of a set."""
     key, data = fields(shape.key_type), fields(shape.data_type)
     parts = [_number(_KEY_BYTE_ORDER, _byte_order(key))]
     if data:
@@ -57,4 +57,6 @@ def _byte_order(types: tuple[int, ...]) -> int:
 def _typeof(types: tuple[int, ...]) -> bytes:
     if len(types) == 1:
         return _OF_TYPE[types[0]]
-    return _expression(_CONCATENATION, *(_part(number, _OF_TYPE[each]) for number, each in enumerate(types)))
+    return _expression(
+        _CONCATENATION, *(_part(number, _OF_TYPE[field_type]) for number, field_type in enumerate(types))
+    )

@@ -1,4 +1,4 @@
-"""Collects what changes in the desired nftables table, while it changes it; pure."""
+"""Edits the desired nftables table and records the changes. Pure."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ _POLICY_CHAINS = ("ingress_", "egress_", "policy_")
 
 
 class Steps:
-    """Collects the change while it carries it out on the desired table."""
+    """Applies edits to the desired table and collects them in a RulesetChange."""
 
     def __init__(self, ruleset: Ruleset, ipv6_prefix: bytes = b"", *, anew: bool = False) -> None:
-        """`ipv6_prefix`: of our addresses; `anew`: it was another one before."""
+        """Starts a change. Pass `anew` if the cluster's `ipv6_prefix` has changed."""
         self._ruleset = ruleset
         self._ipv6_prefix = ipv6_prefix
         self._anew = anew
@@ -65,7 +65,7 @@ class Steps:
             self._change.new_elements.setdefault(name, {})[key] = data
 
     def keep_only(self, groups: set[str], network_sets: set[str]) -> None:
-        self.remove_chains([each for each in self._ruleset.chains if each.startswith("group_") and each not in groups])
+        self.remove_chains([name for name in self._ruleset.chains if name.startswith("group_") and name not in groups])
         for name in self._with_twins("net_"):
             if name not in network_sets:
                 del self._ruleset.sets[name]
@@ -79,9 +79,9 @@ class Steps:
     def keep_policy_parts(self, chains: Collection[str], sets: set[str], counters: set[str]) -> None:
         """Removes those chains, sets and counters of policies that are not among these; makes missing counters."""
         self.remove_chains(
-            [each for each in self._ruleset.chains if each.startswith(_POLICY_CHAINS) and each not in chains]
+            [name for name in self._ruleset.chains if name.startswith(_POLICY_CHAINS) and name not in chains]
         )
-        for name in [each for each in self._with_twins("peers_") if each not in sets]:
+        for name in [name for name in self._with_twins("peers_") if name not in sets]:
             del self._ruleset.sets[name]
             self._ruleset.elements.pop(name, None)
             self._change.removed_elements.pop(name, None)
@@ -91,11 +91,11 @@ class Steps:
         self._ruleset.counters = set(counters)
 
     def fixed_set(self, name: str, wanted: dict[bytes, Data]) -> None:
-        """All elements of a set that is always there."""
+        """Replaces all elements of a permanent set."""
         self.whole_set(name, wanted, self._ruleset.sets[name])
 
     def new_set(self, name: str) -> None:
-        """An empty set of addresses, where there is none of that name."""
+        """Creates an empty address set unless one of that name exists."""
         if name not in self._ruleset.sets:
             self.whole_set(name, {}, ADDRESSES)
 
@@ -108,18 +108,19 @@ class Steps:
         return self._change
 
     def _with_twins(self, prefix: str) -> list[str]:
-        """Names of sets that begin so and may have a twin."""
+        """Returns the names of the sets that start with `prefix` and may have an IPv6 copy."""
         return [name for name, shape in self._ruleset.sets.items() if shape.has_twin and name.startswith(prefix)]
 
     def _remove_twins(self) -> None:
-        for name in [each + twins.SUFFIX for each in self._change.removed_sets]:
+        for name in [name + twins.SUFFIX for name in self._change.removed_sets]:
             if self._ruleset.sets.pop(name, None) is not None:
                 self._ruleset.elements.pop(name, None)
                 self._change.removed_sets.append(name)
 
     def _make_twins(self) -> None:
         for name in self._with_twins(""):
-            shape, twin = self._ruleset.sets[name], name + twins.SUFFIX
+            shape = self._ruleset.sets[name]
+            twin = name + twins.SUFFIX
             if self._ipv6_prefix:
                 elements = twins.twin_elements(shape, self._ruleset.elements.get(name, {}), self._ipv6_prefix)
                 self.whole_set(twin, elements, twins.twin_shape(shape))
@@ -127,12 +128,13 @@ class Steps:
                 self.whole_set(twin, {}, twins.twin_shape(shape))
 
     def _advance_twins(self) -> None:
-        """By what has changed in the sets that they belong to."""
+        """Mirrors the changes of the IPv4 sets in their IPv6 copies."""
         removed, added = self._change.removed_elements, self._change.new_elements
-        for name in [each for each, shape in self._change.new_sets.items() if shape.has_twin]:
+        for name in [name for name, shape in self._change.new_sets.items() if shape.has_twin]:
             self.whole_set(name + twins.SUFFIX, {}, twins.twin_shape(self._ruleset.sets[name]))
         for name in {**removed, **added}:
-            shape, twin = self._ruleset.sets.get(name), name + twins.SUFFIX
+            shape = self._ruleset.sets.get(name)
+            twin = name + twins.SUFFIX
             if shape is None or not shape.has_twin:
                 continue
             elements = self._ruleset.elements[twin]

@@ -1,4 +1,4 @@
-"""Our nftables table in the kernel: read it, change it, all or nothing. Other tables are never touched."""
+"""Reads and atomically changes our nftables table in the kernel. Never touches other tables."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from net.nftables.ruleset import Data, Hook, ObservedRuleset, Ruleset, RulesetCh
 
 
 def table_name(prefix: str) -> str:
-    """Of the one table of the daemon whose interfaces' names begin with `prefix`."""
+    """Returns the table name of the daemon whose interface names start with `prefix`."""
     return f"fairway_{prefix}"
 
 
 class Nftables:
-    """One table of family `inet`; not safe for several threads at once."""
+    """Manages one table of family `inet`. Not thread-safe."""
 
     def __init__(self, table: str) -> None:
         self.table = table
@@ -24,7 +24,7 @@ class Nftables:
         self._netlink.close()
 
     def generation(self) -> int:
-        """Changes with every nftables transaction of anyone in this network namespace; about 20 µs."""
+        """Returns a number that changes with every transaction in this network namespace. Takes about 20 µs."""
         answer = self._netlink.get(messages.get_generation())
         return messages.read_generation(answer) if answer else 0
 
@@ -58,14 +58,14 @@ class Nftables:
         )
 
     def counts(self) -> dict[str, tuple[int, int]]:
-        """Counter -> (packets, bytes)."""
+        """Returns the packets and bytes of each counter."""
         listed = (
-            messages.read_counter(each, self.table) for each in self._netlink.dump(messages.list_counters(self.table))
+            messages.read_counter(reply, self.table) for reply in self._netlink.dump(messages.list_counters(self.table))
         )
         return {found[0]: found[1:] for found in listed if found is not None}
 
     def apply(self, change: RulesetChange) -> None:
-        """Carries a change out as one transaction; raises KernelError and then changed nothing."""
+        """Applies a change in one transaction. If it raises KernelError, nothing has changed."""
         if change:
             self._netlink.transaction(messages.BEGIN, _requests(self.table, change), messages.END)
 

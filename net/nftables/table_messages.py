@@ -1,4 +1,4 @@
-"""nftables tables, chains and sets, made and removed by pyroute2's classes: some tens of messages at most."""
+"""Encodes requests for nftables tables, chains and sets with pyroute2. There are a few dozen at most."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _request(kind: int, flags: int, of: type[Any], pairs: list[tuple[str, Any]],
 
 @lru_cache(maxsize=8)
 def new_table(table: str) -> Request:
-    """Part of every transaction, hence remembered."""
+    """Builds a request to create the table. It is cached, since every transaction includes it."""
     pairs = [("NFTA_TABLE_NAME", table)]
     return _request(nft.NFT_MSG_NEWTABLE, NLM_F_CREATE, nft.nft_table_msg, pairs, f"make nftables table inet {table}")
 
@@ -32,7 +32,7 @@ def delete_table(table: str) -> Request:
 
 
 def new_chain(table: str, name: str, chain: Chain) -> Request:
-    """A chain without its rules; one with a hook accepts what its rules do not decide."""
+    """Builds a request for an empty chain. A base chain gets the policy `accept`."""
     pairs: list[tuple[str, Any]] = [("NFTA_CHAIN_TABLE", table), ("NFTA_CHAIN_NAME", name)]
     if chain.hook is not None:
         hook = chain.hook
@@ -47,7 +47,7 @@ def delete_chain(table: str, name: str) -> Request:
 
 
 def new_set(table: str, name: str, shape: SetShape, identifier: int) -> Request:
-    """A set, map or verdict map; `identifier` is its own among the sets of one transaction."""
+    """Builds a request for a set, map or verdict map. `identifier` must be unique within the transaction."""
     pairs: list[tuple[str, Any]] = [
         ("NFTA_SET_TABLE", table),
         ("NFTA_SET_NAME", name),

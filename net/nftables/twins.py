@@ -1,7 +1,7 @@
-"""The IPv6 twins of sets of our addresses: a set of the same name and `_ipv6`, with each address behind the cluster's
-prefix; pure.
+"""Derives the IPv6 copy ("twin") of an address set. Pure.
 
-`nft` has no word for the last 32 bits of an IPv6 address, so rules for IPv6 cannot share the sets of IPv4.
+A twin's name ends in `_ipv6`, and its addresses have the cluster's prefix. IPv6 rules cannot share the IPv4 sets,
+because `nft` has no syntax for the last 32 bits of an address.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def twin_shape(shape: SetShape) -> SetShape:
 
 
 def twin_elements(shape: SetShape, elements: Elements, prefix: bytes) -> dict[bytes, Data]:
-    """`shape`: of the set that the elements are of."""
+    """Converts elements to IPv6. `shape` is that of the IPv4 set."""
     key_places, data_places = _places(shape.key_type), _places(shape.data_type)
     return {
         _behind(prefix, key, key_places): _behind(prefix, data, data_places) if isinstance(data, bytes) else data
@@ -45,9 +45,11 @@ def _behind(prefix: bytes, data: bytes, places: tuple[int, ...]) -> bytes:
 
 @lru_cache(maxsize=64)
 def _places(kind: int) -> tuple[int, ...]:
-    """Where the addresses are in a key or in data."""
-    return tuple(number * _FIELD_BYTES for number, each in enumerate(fields(kind)) if each == TYPE_ADDRESS)
+    """Returns the byte offsets of the addresses in a key or value of this type."""
+    return tuple(number * _FIELD_BYTES for number, field_type in enumerate(fields(kind)) if field_type == TYPE_ADDRESS)
 
 
 def _of_ipv6(kind: int) -> int:
-    return concatenation(*(TYPE_ADDRESS_IPV6 if each == TYPE_ADDRESS else each for each in fields(kind)))
+    return concatenation(
+        *(TYPE_ADDRESS_IPV6 if field_type == TYPE_ADDRESS else field_type for field_type in fields(kind))
+    )

@@ -1,1 +1,1 @@
-"""The network between hosts: VXLAN, WireGuard, addresses and IP forwarding."""
+"""Implements the network between hosts: VXLAN, WireGuard, addresses and IP forwarding."""

@@ -1,4 +1,4 @@
-"""Whether another machine on the link has an address that this host has."""
+"""Detects whether another machine on the link has an address that this host has."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _ADVERTISEMENTS = ((LOAD_BYTE, 20, 58), (LOAD_BYTE, 54, 136))  # ICMPv6 neighbou
 
 
 def interface_of(address: str) -> tuple[str, str]:
-    """(name, MAC) of the interface that has an address; two empty words where none has."""
+    """Returns the name and MAC of the interface with this address, or two empty strings."""
     with Netlink(NETLINK_ROUTE) as netlink:
-        for each in netlink.dump(list_addresses()):
-            found = read_address(each)
+        for reply in netlink.dump(list_addresses()):
+            found = read_address(reply)
             if found is not None and found.address == address:
                 answer = netlink.get(links.get_link_by_index(found.device))
                 if answer is not None:
@@ -32,7 +32,7 @@ def interface_of(address: str) -> tuple[str, str]:
 
 
 def who_else_has(address: str) -> str:
-    """The MAC of another machine that answers for `address`, or an empty word. Blocking, under a second."""
+    """Returns the MAC of another machine that answers for `address`, or "". Blocks for under a second."""
     name, mac = interface_of(address)
     if ":" in address or not name or not mac or mac == "00:00:00:00:00:00":
         return ""
@@ -40,9 +40,9 @@ def who_else_has(address: str) -> str:
 
 
 def who_answers(interface: str, address: str, seconds: float) -> str:
-    """The MAC of another machine that answers a probe for `address` within `seconds`, or an empty word. Blocking."""
+    """Probes for `address`, and returns the MAC of another machine that answers within `seconds`, or "". Blocks."""
     until_s = time.monotonic() + seconds
-    # Also where the link is no Ethernet: nobody can answer there.
+    # An error can also mean that the link is not Ethernet, where nobody can answer.
     with contextlib.suppress(OSError), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as link:
         link.bind((interface, 0))
         own: bytes = link.getsockname()[4]

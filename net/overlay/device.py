@@ -1,4 +1,4 @@
-"""The overlay in the kernel: the VXLAN device with its routes, neighbours, FDB entries and rules."""
+"""Manages the overlay in the kernel: the VXLAN device with its routes, neighbours, FDB entries and rules."""
 
 from __future__ import annotations
 
@@ -47,13 +47,13 @@ _KINDS = {
 
 
 class OverlayDevice:
-    """Not safe for several threads at once."""
+    """Keeps the VXLAN device and its routing in the desired state. Not thread-safe."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.mtu_bytes = 0  # of tasks' interfaces; 0 before the first `apply`
         self.ipv6_prefix = ""  # of tasks' IPv6 addresses; empty: they have none
-        self.ipv6_lacking = ""  # why they have none although the cluster has, in words
+        self.ipv6_lacking = ""  # why tasks have no IPv6 although the cluster does
         self.underlay_bytes = 0  # MTU of the interface below; 0 before the first `apply`
         self.path_mtus: Mapping[str, int] = {}  # of the overlay by node id, where a path carries less
         self.wireguard = 0  # number of the device that the overlay's packets go into; 0: none
@@ -68,19 +68,24 @@ class OverlayDevice:
         self._netlink.close()
 
     def apply(self, desired: DesiredNetwork, *, compare: bool) -> list[str]:
-        """Brings the overlay to the desired state; with `compare`, by what the kernel lists, else by what was
-        applied before. Returns the differences that were repaired, in words. Raises KernelError."""
+        """Brings the overlay to the desired state, and describes the repairs. Raises KernelError.
+
+        With `compare`, it starts from the kernel's state instead of the last applied one.
+        """
         found: list[str] = []
         if compare or self._applied is None:
             found += self._apply_device(desired)
         desired = self._possible(desired)
         basis = (desired.config, desired.local, last_group(desired), self._device, self.wireguard, dict(self.path_mtus))
         hosts = self._hosts.advance(desired.hosts)
-        # Until it is done, nothing is known of the kernel.
-        applied, self._applied = None if compare else self._applied, None
+        # Treat the kernel's state as unknown until every step has succeeded.
+        applied = None if compare else self._applied
+        self._applied = None
         if applied is not None and basis == self._basis:
-            went, came = [host for host, _ in hosts if host], [host for _, host in hosts if host]
-            present, wanted = (overlay_of_hosts(desired, each, self._device, self.path_mtus) for each in (went, came))
+            removed, added = [host for host, _ in hosts if host], [host for _, host in hosts if host]
+            present, wanted = (
+                overlay_of_hosts(desired, group, self._device, self.path_mtus) for group in (removed, added)
+            )
             applied.exchange(present, wanted)
         else:
             if desired.config.stretched:  # before anything is sent to another site: its tunnel may come later
@@ -91,25 +96,26 @@ class OverlayDevice:
         refused = [error for _, error in self._netlink.execute_all(requests) if not _harmless(error)]
         if refused:
             raise refused[0]
-        self._applied, self._basis = applied, basis
+        self._applied = applied
+        self._basis = basis
         return found + words
 
     def differences(self, desired: DesiredNetwork) -> list[str]:
-        """What `apply` with `compare` would repair now, in words; changes nothing."""
+        """Describes what `apply` with `compare` would repair. Changes nothing."""
         link = self._find(self.name)
         if link is None:
             return [Difference(DEVICE, f"missing device {self.name}")]
         config, local = desired.config, desired.local
         shape = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
         words = tunnel_differences(link, *shape, _settings(), self.mtu_bytes or link.mtu_bytes)
-        found = of_kind(DEVICE, (f"device {self.name}: {each}" for part in words for each in part))
+        found = of_kind(DEVICE, (f"device {self.name}: {text}" for part in words for text in part))
         requests, missing = _steps(
             overlay_of(self._possible(desired), link.number, self.wireguard, self.path_mtus), self._observe()
         )
         return [*found, *missing] if requests else list(found)
 
     def remove(self) -> None:
-        """Takes the device, and with it what leads through it, and our routes and rules away."""
+        """Removes the device with its entries, and our routes and rules."""
         present = self._observe()
         requests = [rules.delete_rule(rule) for rule in present.rules]
         guards = {route for route in present.routes if route.kind == ROUTE_UNREACHABLE}
@@ -131,7 +137,8 @@ class OverlayDevice:
         lacking = ipv6_support.lacking(desired, self.mtu_bytes)
         if lacking and lacking != self.ipv6_lacking:
             log.warning("%s", lacking)
-        self.ipv6_lacking, self.ipv6_prefix = lacking, "" if lacking else config.ipv6_prefix
+        self.ipv6_lacking = lacking
+        self.ipv6_prefix = "" if lacking else config.ipv6_prefix
         settings = _settings()
         shape = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
         found: list[str] = []
@@ -174,7 +181,7 @@ class OverlayDevice:
         return found
 
     def _change_source(self, link: Link, desired: DesiredNetwork) -> bool:
-        """Whether the device has the address that it sends from; the family it was made for cannot be changed."""
+        """Sets the device's source address. Returns False if that would change its family, which is impossible."""
         source = tunnel_source(desired)
         if link.vxlan_local == source:
             return True
@@ -210,13 +217,13 @@ class OverlayDevice:
             ) from error
 
     def _observe(self) -> Overlay:
-        """What of ours the kernel has; routes to tasks of this host and to other sites are not among it."""
+        """Reads our overlay objects from the kernel, except routes to local tasks and to other sites."""
         dump = self._netlink.dump
         overlay = Overlay()
         link = self._find(self.name)
         device = link.number if link else 0
         for family in (socket.AF_INET, socket.AF_INET6) if ipv6_support.is_there() else (socket.AF_INET,):
-            overlay.rules.update(rule for each in dump(rules.list_rules(family)) if (rule := rules.read_rule(each)))
+            overlay.rules.update(rule for reply in dump(rules.list_rules(family)) if (rule := rules.read_rule(reply)))
             for answer in dump(routes.list_routes(family)):
                 route = routes.read_route(answer)
                 if (
@@ -246,7 +253,7 @@ class OverlayDevice:
         return tunnels.read_link(answer) if answer else None
 
     def underlay_mtu_bytes(self, desired: DesiredNetwork) -> int:
-        """Of the interface that has the host's address."""
+        """Returns the MTU of the interface that has the host's address."""
         address = desired.local.address
         if found := addresses.mtu_bytes_at(self._netlink, address):
             self._missing_address = ""
@@ -258,16 +265,16 @@ class OverlayDevice:
 
 
 def _settings() -> dict[int, int]:
-    """Per-device IPv4 settings of the tunnel.
+    """Returns the tunnel's per-device IPv4 settings.
 
-    Packets of outside clients come in by it although their way back is another (rp_filter off; where
-    `all` is strict, the larger of both counts and loose is the least there is).
+    Outside clients' packets arrive through the tunnel although the route back differs, so rp_filter must be off. The
+    kernel uses the larger of this value and `all`, so loose mode is the weakest possible if `all` is set.
     """
-    everyone = Path("/proc/sys/net/ipv4/conf/all/rp_filter").read_text().strip()
+    global_filter = Path("/proc/sys/net/ipv4/conf/all/rp_filter").read_text().strip()
     return {
         links.CONF_FORWARDING: 1,
         links.CONF_SEND_REDIRECTS: 0,
-        links.CONF_REVERSE_PATH_FILTER: 0 if everyone == "0" else 2,
+        links.CONF_REVERSE_PATH_FILTER: 0 if global_filter == "0" else 2,
         links.CONF_ACCEPT_LOCAL: 1,
         links.CONF_ROUTE_LOCALNET: 1,
     }
@@ -283,25 +290,25 @@ def _leads_to_task(route: Route, device: int) -> bool:
 
 
 def _steps(wanted: Overlay, present: Overlay) -> tuple[list[Request], list[str]]:
-    """Removals first; addresses before the routes that name them as source.
+    """Returns the requests and their descriptions: removals first, and addresses before the routes that use them.
 
     The routes into WireGuard come before the FDB entries that need them, and go after those, or packets would be lost.
     """
     old_routes, new_routes = replacing(wanted.routes, present.routes)
     old_neighbours, new_neighbours = replacing(wanted.neighbours, present.neighbours)
     old_forwardings, new_forwardings = replacing(wanted.forwardings, present.forwardings)
-    removals = [rules.delete_rule(each) for each in present.rules - wanted.rules]
-    removals += [routes.delete_route(each) for each in old_routes if not is_inner_route(each)]
-    removals += [routes.delete_neighbour(each) for each in old_neighbours]
-    removals += [routes.delete_forwarding(each) for each in old_forwardings]
-    additions = [addresses.new_address(each) for each in wanted.addresses - present.addresses]
-    additions += [routes.new_neighbour(each) for each in new_neighbours]
-    additions += [routes.new_route(each) for each in new_routes if is_inner_route(each)]
-    additions += [routes.new_forwarding(each) for each in new_forwardings]
-    additions += [routes.new_route(each) for each in new_routes if not is_inner_route(each)]
-    additions += [rules.new_rule(each) for each in sorted(wanted.rules - present.rules, reverse=True)]
-    late = [routes.delete_route(each) for each in old_routes if is_inner_route(each)]
-    late += [addresses.delete_address(each) for each in present.addresses - wanted.addresses]
+    removals = [rules.delete_rule(rule) for rule in present.rules - wanted.rules]
+    removals += [routes.delete_route(route) for route in old_routes if not is_inner_route(route)]
+    removals += [routes.delete_neighbour(neighbour) for neighbour in old_neighbours]
+    removals += [routes.delete_forwarding(forwarding) for forwarding in old_forwardings]
+    additions = [addresses.new_address(address) for address in wanted.addresses - present.addresses]
+    additions += [routes.new_neighbour(neighbour) for neighbour in new_neighbours]
+    additions += [routes.new_route(route) for route in new_routes if is_inner_route(route)]
+    additions += [routes.new_forwarding(forwarding) for forwarding in new_forwardings]
+    additions += [routes.new_route(route) for route in new_routes if not is_inner_route(route)]
+    additions += [rules.new_rule(rule) for rule in sorted(wanted.rules - present.rules, reverse=True)]
+    late = [routes.delete_route(route) for route in old_routes if is_inner_route(route)]
+    late += [addresses.delete_address(address) for address in present.addresses - wanted.addresses]
     requests = removals + additions + late
     return requests, [Difference(_kind_of(request), f"had to {request.description}") for request in requests]
 
@@ -313,7 +320,7 @@ def _kind_of(request: Request) -> str:
 
 
 def _harmless(error: KernelError) -> bool:
-    """What was to be removed is gone already."""
+    """Returns whether the error only means that the object to remove is already gone."""
     return error.asked.startswith("remove") and error.code in (
         errno.ENOENT,
         errno.ESRCH,

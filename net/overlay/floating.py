@@ -1,7 +1,7 @@
-"""Floating addresses of this host in the kernel: put on an interface for a while, taken away, announced.
+"""Adds, removes and announces this host's floating addresses.
 
-An address is put there with a lifetime (IFA_CACHEINFO, the kernel's `include/uapi/linux/if_addr.h`) and must be held
-again before it ends, so that it goes by itself where fairwayd hangs, is killed or has lost the cluster.
+Each address has a lifetime (IFA_CACHEINFO, the kernel's `include/uapi/linux/if_addr.h`) and must be renewed. It
+therefore expires if fairwayd hangs, is killed or loses contact with the cluster.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _IFA_F_NODAD = 0x02
 
 
 class FloatingAddresses:
-    """Makes and opens nothing until it is used; not safe for several threads at once."""
+    """Tracks the floating addresses that this host holds. Opens nothing until used. Not thread-safe."""
 
     def __init__(self) -> None:
         self._held: dict[str, int] = {}  # address -> device
@@ -47,9 +47,10 @@ class FloatingAddresses:
         return frozenset(self._held)
 
     def hold(self, wanted: Mapping[str, int], underlay_address: str) -> tuple[list[str], list[str]]:
-        """Keeps exactly `wanted`, each for so many seconds from now; 0: what is there keeps its time.
+        """Holds exactly the `wanted` addresses, each for its number of seconds. 0 leaves the lifetime unchanged.
 
-        Returns the addresses that are newly here, and problems in words. Blocking, some tenths of a millisecond."""
+        Returns the newly added addresses and error messages. Blocks for under a millisecond.
+        """
         taken: list[str] = []
         problems: list[str] = []
         if not wanted and not self._held:
@@ -61,7 +62,7 @@ class FloatingAddresses:
             for address, seconds in sorted(wanted.items()):
                 if not seconds:
                     continue
-                others = [each for each in present if each.address != address]
+                others = [existing for existing in present if existing.address != address]
                 device = device_for(address, others, underlay_address)
                 if device is None:
                     problems.append(f"floating address {address}: no interface of this host has {underlay_address}")
@@ -73,22 +74,24 @@ class FloatingAddresses:
                 except KernelError as error:
                     problems.append(str(error))
                     continue
-                there = any((each.device, each.address) == (device, address) for each in present)
+                there = any((existing.device, existing.address) == (device, address) for existing in present)
                 if address not in self._held or not there:
                     taken.append(address)
                 self._held[address] = self._last_device[address] = device
         return taken, problems
 
     def adopt(self, addresses: Collection[str]) -> None:
-        """Counts those as held that an earlier process has left on an interface. Raises NetworkError."""
+        """Takes over the given addresses if an earlier process left them on an interface. Raises NetworkError."""
         with Netlink(NETLINK_ROUTE) as netlink:
             for found in filter(None, map(_read, netlink.dump(list_addresses()))):
                 if found.address in addresses and found.prefix_bits == 8 * len(pack_address(found.address)):
                     self._held[found.address] = self._last_device[found.address] = found.device
 
     def rival(self, address: str, seconds: float) -> str:
-        """The MAC of another machine that answers for an address that is or was here, or an empty word. Blocks for up
-        to `seconds`; any thread may call it."""
+        """Returns the MAC of another machine that answers for an address that is or was here, or "".
+
+        Blocks for up to `seconds`. Any thread may call it.
+        """
         with contextlib.suppress(OSError):  # its interface is gone
             return who_answers(socket.if_indextoname(self._last_device.get(address, 0)), address, seconds)
         return ""
@@ -111,7 +114,7 @@ class FloatingAddresses:
     def _release(self, netlink: Netlink, address: str, problems: list[str]) -> None:
         device = self._held.pop(address)
         for _, error in netlink.execute_all([_delete_address(address, device)]):
-            if error.code not in (errno.EADDRNOTAVAIL, errno.ENODEV):  # its time was over, or its interface is gone
+            if error.code not in (errno.EADDRNOTAVAIL, errno.ENODEV):  # it expired, or its interface is gone
                 problems.append(str(error))
 
 

@@ -1,4 +1,4 @@
-"""Where a floating address goes on a host, and the frames that tell the neighbours of it; pure.
+"""Chooses the interface for a floating address, and builds the frames that announce it. Pure.
 
 Announcements: IPv4 by ARP (RFC 5227, section 2.3), IPv6 by an unsolicited neighbour advertisement (RFC 4861, sections
 4.4 and 7.2.6), each as a whole Ethernet frame.
@@ -26,7 +26,7 @@ _TARGET_LINK_LAYER_ADDRESS = 2
 
 
 class InterfaceAddress(NamedTuple):
-    """What a host has already."""
+    """Describes an address that the host already has."""
 
     device: int
     address: str
@@ -34,40 +34,45 @@ class InterfaceAddress(NamedTuple):
 
 
 def device_for(address: str, present: Iterable[InterfaceAddress], underlay_address: str) -> int | None:
-    """The interface whose subnet holds `address`, the narrowest if several do, else the underlay's; None: neither.
+    """Returns the interface with the narrowest subnet that contains `address`, or else the underlay's, or None.
 
-    A host's own /32 is no subnet."""
+    A /32 or /128 does not count as a subnet.
+
+    A host's own /32 is no subnet.
+    """
     wanted = ipaddress.ip_address(address)
     best: tuple[int, int] | None = None
     underlay = None
-    for each in present:
-        if each.address == underlay_address:
-            underlay = each.device
-        if (":" in each.address) != (wanted.version == 6) or each.prefix_bits == wanted.max_prefixlen:
+    for existing in present:
+        if existing.address == underlay_address:
+            underlay = existing.device
+        if (":" in existing.address) != (wanted.version == 6) or existing.prefix_bits == wanted.max_prefixlen:
             continue
-        subnet = ipaddress.ip_network(f"{each.address}/{each.prefix_bits}", strict=False)
-        if wanted in subnet and (best is None or each.prefix_bits > best[0]):
-            best = (each.prefix_bits, each.device)
+        subnet = ipaddress.ip_network(f"{existing.address}/{existing.prefix_bits}", strict=False)
+        if wanted in subnet and (best is None or existing.prefix_bits > best[0]):
+            best = (existing.prefix_bits, existing.device)
     return best[1] if best is not None else underlay
 
 
 def valid_seconds(remaining_s: float) -> int:
-    """How long the kernel is to keep an address that may be held for `remaining_s` more; 0: it must go now."""
+    """Returns the kernel lifetime for an address that may be held for `remaining_s`, or 0 if it must go now."""
     return max(int(remaining_s), 0)
 
 
 def announcements(address: str, mac: bytes) -> list[bytes]:
-    """Frames that move the address to `mac` in the neighbours' tables."""
+    """Returns the frames that move the address to `mac` in the neighbours' tables."""
     packed = pack_address(address)
     if len(packed) == 16:
         return [_advertisement(packed, mac)]
-    # Some heed only requests and some only replies.
+    # Some neighbours honour only requests, and some only replies.
     return [_arp(kind, packed, mac) for kind in (_ARP_REQUEST, _ARP_REPLY)]
 
 
 def probe(address: str, mac: bytes) -> bytes:
-    """A frame that asks who has the address. It has no source address, so that nobody learns from it (RFC 5227,
-    section 2.1.1; RFC 4862, section 5.4.2)."""
+    """Builds a frame that asks who has the address.
+
+    It has no source address, so that it updates no caches (RFC 5227, section 2.1.1; RFC 4862, section 5.4.2).
+    """
     packed = pack_address(address)
     if len(packed) == 16:
         return _icmpv6(_NEIGHBOUR_SOLICITATION, bytes(4) + packed, bytes(16), _SOLICITED_NODES + packed[13:], mac)
@@ -75,8 +80,9 @@ def probe(address: str, mac: bytes) -> bytes:
 
 
 def claimant(frame: bytes, address: str) -> bytes:
-    """The MAC that a frame names as having the address; empty where it says nothing of it."""
-    packed, kind = pack_address(address), int.from_bytes(frame[12:14])
+    """Returns the MAC that claims the address in this frame, or b""."""
+    packed = pack_address(address)
+    kind = int.from_bytes(frame[12:14])
     if kind == _ETHERTYPE_ARP and frame[28:32] == packed:
         return frame[22:28]
     advertises = frame[20:21] + frame[54:55] == bytes([socket.IPPROTO_ICMPV6, _NEIGHBOUR_ADVERTISEMENT])

@@ -1,4 +1,4 @@
-"""The addresses that a host has on interfaces of its own."""
+"""Lists and watches the addresses on the host's own interfaces."""
 
 from __future__ import annotations
 
@@ -15,12 +15,11 @@ from net.netlink.pyroute2 import rtnl
 from net.netlink.socket import NETLINK_ROUTE, Netlink
 
 ADDRESSES_MAX = 64
-REST_S = 0.5  # between two looks: every task that starts adds an address
+REST_S = 0.5  # between two scans, since every starting task adds an address
 
 
 def host_addresses(interface_prefix: str) -> list[str]:
-    """Those that others may see it by, sorted; not of interfaces whose name begins with the prefix of ours. At most
-    ADDRESSES_MAX. Raises KernelError."""
+    """Returns up to ADDRESSES_MAX global addresses, sorted, except on Fairway's interfaces. Raises KernelError."""
     with Netlink(NETLINK_ROUTE) as netlink:
         answers = netlink.dump(messages.list_addresses())
     found = set()
@@ -37,10 +36,10 @@ def host_addresses(interface_prefix: str) -> list[str]:
 
 
 async def wait_addresses_changed(interface_prefix: str, known: Sequence[str]) -> None:
-    """Until `host_addresses` are others than `known`. Raises KernelError."""
+    """Waits until `host_addresses` differs from `known`. Raises KernelError."""
     groups = rtnl.RTMGRP_IPV4_IFADDR | rtnl.RTMGRP_IPV6_IFADDR
-    with contextlib.closing(Notifications(NETLINK_ROUTE, groups, "listen to changes of addresses")) as told:
+    with contextlib.closing(Notifications(NETLINK_ROUTE, groups, "listen to changes of addresses")) as notifications:
         while await trio.to_thread.run_sync(host_addresses, interface_prefix) == list(known):
             await trio.sleep(REST_S)
-            await told.wait()
-            list(told.read())
+            await notifications.wait()
+            list(notifications.read())

@@ -1,8 +1,8 @@
-"""Forwarding of the host: turned on, and put back as it was when the host leaves its cluster, unless others need it.
+"""Enables IP forwarding, and restores it when the host leaves its cluster, unless other programs need it.
 
-Where IPv6 forwarding is on, the kernel forgets the routers that advertise themselves and listens to none, except on
-interfaces whose `accept_ra` is 2 (Documentation/networking/ip-sysctl.rst): a host that has its own default route from
-them would lose it. So those that are to listen (1) are set to that first.
+With IPv6 forwarding on, the kernel forgets and ignores router advertisements except on interfaces whose `accept_ra` is
+2 (Documentation/networking/ip-sysctl.rst). A host could lose its default route that way, so interfaces with the value 1
+are set to 2 first.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ _LISTENS, _LISTENS_WHERE_FORWARDING = "1", "2"
 
 
 class Forwarding:
-    """`state_file` keeps what the switches were before fairwayd touched them: path -> value."""
+    """Changes the forwarding sysctls, and records their original values by path in `state_file`."""
 
     def __init__(self, state_file: Path) -> None:
         self._state_file = state_file
 
     def turn_on(self, *, ipv6: bool) -> list[str]:
-        """Returns what was off ("IPv4", "IPv6"); raises NetworkError where it cannot be turned on."""
+        """Enables forwarding, and returns the families that had it off ("IPv4", "IPv6"). Raises NetworkError."""
         off = []
         if _read(_IPV4) != "1":
             off.append("IPv4")
@@ -53,7 +53,7 @@ class Forwarding:
         return off
 
     def restore(self) -> None:
-        """Puts back what was there before; without a record leaves it on, and where others have come to rely on it."""
+        """Restores the original values. Leaves forwarding on if none are recorded or other programs now need it."""
         before = self._remembered()
         for ipv6, name in ((False, "IPv4"), (True, "IPv6")):
             family = [path for path in before if path.startswith(str(_ADVERTISEMENTS)) == ipv6]
@@ -92,8 +92,10 @@ class Forwarding:
 
 
 def needed_by_others(*, ipv6: bool) -> str:
-    """Why forwarding is not ours alone, in words; empty: it is. Docker and VPNs turn it on where it is off, and do not
-    look again. An interface needs that of IPv6 where it has an address by which others reach it."""
+    """Returns why other programs need forwarding, or "" if they do not.
+
+    Docker and VPNs enable it once and never check again. An interface needs IPv6 forwarding if it has a global address.
+    """
     with Netlink(NETLINK_ROUTE) as netlink:
         links = filter(None, map(read_link, netlink.dump(list_links())))
         forwarding = {link.name for link in links if link.kind in _FORWARDING_KINDS}
@@ -110,7 +112,7 @@ def needed_by_others(*, ipv6: bool) -> str:
 
 
 def _with_ipv6_address() -> set[str]:
-    """Interfaces that have one beyond their link."""
+    """Returns the interfaces with a global IPv6 address."""
     try:
         lines = [line.split() for line in _IPV6_ADDRESSES.read_text().splitlines()]
     except FileNotFoundError:  # no IPv6 here
@@ -119,7 +121,7 @@ def _with_ipv6_address() -> set[str]:
 
 
 def _listening() -> list[Path]:
-    """The switches of all interfaces, and of those to come, that take routers' advertisements."""
+    """Returns the `accept_ra` files that are set to 1, including the default for new interfaces."""
     paths = _ADVERTISEMENTS.glob("*/accept_ra")
     return [path for path in paths if path.parent.name != "all" and _read(path) == _LISTENS]
 

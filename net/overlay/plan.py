@@ -1,4 +1,4 @@
-"""Links, routes, neighbours and rules that a host needs for the others; pure."""
+"""Plans the links, routes, neighbours and rules with which a host reaches the others. Pure."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from net.netlink.rules import GOTO, LOOKUP, NOP, Rule
 from net.netlink.tunnels import Link
 from net.overlay.wireguard_plan import remote_address, routes_of
 
-# Outer Ethernet-less: IP, UDP and VXLAN headers, and the inner Ethernet header (RFC 7348, section 5).
+# The outer IP, UDP and VXLAN headers, and the inner Ethernet header (RFC 7348, section 5).
 TUNNEL_OVERHEAD_BYTES, TUNNEL_OVERHEAD_IPV6_BYTES = 50, 70
 RETURN_TABLE_FIRST = 0x46570000  # "FW": the table of host N is this plus N
 PREFERENCE_SKIP, PREFERENCE_RETURN, PREFERENCE_END = 9000, 9001, 9002
@@ -40,7 +40,7 @@ _PREFERENCE_UNKNOWN_HOST = PREFERENCE_GROUPS + 65_536 // GROUP_HOSTS
 
 @dataclass
 class Overlay:
-    """Everything but the device itself; sets compare with what the kernel lists."""
+    """Holds all overlay objects except the device, as sets that can be compared with the kernel's."""
 
     addresses: set[Address] = field(default_factory=set)
     routes: set[Route] = field(default_factory=set)
@@ -66,7 +66,7 @@ K = TypeVar("K", bound=HasKey)
 
 
 class _Family(NamedTuple):
-    """How one of the two families says what a host needs."""
+    """Converts the cluster's IPv4 addresses and blocks to one address family."""
 
     number: int
     everywhere: str
@@ -85,9 +85,13 @@ def _families(ipv6_prefix: str) -> list[_Family]:
 def overlay_of(
     desired: DesiredNetwork, device: int, wireguard: int = 0, path_mtus: Mapping[str, int] = _NO_PATH_MTUS
 ) -> Overlay:
-    """What the VXLAN device number `device` needs; `wireguard`: the device below it, where hosts encrypt.
+    """Plans the overlay for the VXLAN device with index `device`.
 
-    `path_mtus`: by node id, of hosts that no packet of the device's full size reaches."""
+    `wireguard` is the device below it if hosts encrypt. `path_mtus` has the MTU, by node id, of each path that cannot
+    carry full-size packets.
+
+    `path_mtus`: by node id, of hosts that no packet of the device's full size reaches.
+    """
     overlay = overlay_of_hosts(desired, desired.hosts, device, path_mtus)
     overlay.addresses.add(Address(GATEWAY_ADDRESS, SCOPE_LINK, device))
     for family in _families(desired.config.ipv6_prefix):
@@ -98,7 +102,7 @@ def overlay_of(
 
 
 def pool_guards(desired: DesiredNetwork) -> set[Route]:
-    """The routes that keep packets for the cluster's addresses off the default route."""
+    """Returns the routes that keep packets for the cluster's addresses off the default route."""
     pools = (family.block(desired.config.host_pool) for family in _families(desired.config.ipv6_prefix))
     return {Route(TABLE_MAIN, pool, ROUTE_UNREACHABLE, "", 0, "") for pool in pools}
 
@@ -106,7 +110,7 @@ def pool_guards(desired: DesiredNetwork) -> set[Route]:
 def overlay_of_hosts(
     desired: DesiredNetwork, hosts: Iterable[Host], device: int, path_mtus: Mapping[str, int]
 ) -> Overlay:
-    """The part of `overlay_of` that is there for these hosts alone."""
+    """Returns the part of `overlay_of` that is specific to these hosts."""
     overlay = Overlay()
     others = [host for host in hosts if host.node_id != desired.local.node_id]
     for family in _families(desired.config.ipv6_prefix):
@@ -130,7 +134,8 @@ def _group_rules(last: int, family: _Family) -> Iterator[Rule]:
 
 
 def _add_local(overlay: Overlay, desired: DesiredNetwork, family: _Family, device: int) -> None:
-    config, local = desired.config, desired.local
+    config = desired.config
+    local = desired.local
     source = family.address(local.tunnel_address)
     overlay.addresses.add(Address(source, SCOPE_GLOBAL, device))
     overlay.routes |= {
@@ -145,7 +150,8 @@ def _add_local(overlay: Overlay, desired: DesiredNetwork, family: _Family, devic
 
 
 def _add_host(overlay: Overlay, host: Host, source: str, family: _Family, device: int, path_mtu: int) -> None:
-    tunnel, table = family.address(host.tunnel_address), RETURN_TABLE_FIRST + host.ordinal
+    tunnel = family.address(host.tunnel_address)
+    table = RETURN_TABLE_FIRST + host.ordinal
     too_small = family.number == socket.AF_INET6 and 0 < path_mtu < IPV6_MTU_BYTES_MIN
     mtu = IPV6_MTU_BYTES_MIN if too_small else path_mtu
     if too_small:  # large packets would vanish; a client that is refused at once falls back to IPv4
@@ -160,7 +166,7 @@ def _add_host(overlay: Overlay, host: Host, source: str, family: _Family, device
 
 
 def mtu_bytes(configured: int, underlay: int, address: str) -> int:
-    """Of the VXLAN device and of every task; `address` is the host's own on the underlay."""
+    """Returns the MTU of the VXLAN device and of every task. `address` is the host's underlay address."""
     overhead = TUNNEL_OVERHEAD_IPV6_BYTES if ":" in address else TUNNEL_OVERHEAD_BYTES
     return configured or max(576, underlay - overhead)
 
@@ -168,7 +174,7 @@ def mtu_bytes(configured: int, underlay: int, address: str) -> int:
 def tunnel_differences(
     link: Link, vxlan_id: int, port: int, local: str, mac: str, settings: dict[int, int], mtu: int
 ) -> tuple[list[str], list[str]]:
-    """(what can only be mended by making the device anew, what can be set), in words."""
+    """Describes the differences that require recreating the device, and those that can be fixed in place."""
     anew = []
     if link.kind != "vxlan":
         anew.append(f"it is of kind {link.kind or 'unknown'}")
@@ -193,12 +199,12 @@ def tunnel_differences(
 
 
 def may_change_local(present: str, wanted: str) -> bool:
-    """A device stays with one family for good; of one whose address is empty (any) it is not known which."""
+    """Returns whether the addresses may share a family, which a device cannot change. An empty one may be either."""
     return not present or not wanted or (":" in present) == (":" in wanted)
 
 
 def replacing(desired: set[K], observed: Iterable[K]) -> tuple[list[K], list[K]]:
-    """(to remove, to write); what is replaced under the same key needs no removal."""
+    """Returns the items to remove and those to write. One replaced under the same key needs no removal."""
     present = set(observed)
     write = desired - present
     keys = {item.key for item in write}

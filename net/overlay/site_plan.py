@@ -1,4 +1,4 @@
-"""The routes and sizes of the tunnel between sites; pure."""
+"""Plans the routes and sizes of the tunnel between sites. Pure."""
 
 from __future__ import annotations
 
@@ -13,21 +13,23 @@ INTERNET_MTU_BYTES = 1500  # no path between sites carries more, whatever a host
 SEGMENT_BYTES_MAX = 1280 - 80 - 60
 
 _HALVES = {pool: tuple(map(str, ip_network(pool).subnets())) for pool in (SITE_POOL, SITE_POOL_IPV6)}
-SITE_DESTINATIONS = frozenset(each for pool, halves in _HALVES.items() for each in (pool, *halves))
+SITE_DESTINATIONS = frozenset(cidr for pool, halves in _HALVES.items() for cidr in (pool, *halves))
 
 
 def guard_route(address: str) -> Route:
-    """What the device does not take, because it is not there, is never sent in the clear to some default gateway.
-    `address`: any of the hosts' family."""
+    """Returns the route that keeps traffic from reaching a default gateway unencrypted if the tunnel is missing.
+
+    `address` only selects the family.
+    """
     return Route(TABLE_MAIN, site_pool(address), ROUTE_UNREACHABLE, "", 0, "")
 
 
 def site_routes(address: str, device: int) -> list[Route]:
-    """Two halves, which are more specific than the guard. `address`: this host's, inside."""
+    """Routes both halves of the pool into the tunnel, overriding the guard. `address` is this host's inner one."""
     halves = _HALVES[site_pool(address)]
     return [Route(TABLE_MAIN, half, ROUTE_UNICAST, "", device, address, 0, SEGMENT_BYTES_MAX) for half in halves]
 
 
 def device_mtu_bytes(underlay_bytes: int, address: str) -> int:
-    """`underlay_bytes`: of the host's interface; 0: not known."""
+    """Returns the tunnel's MTU. `underlay_bytes` is the MTU of the host's interface, or 0 if unknown."""
     return min(underlay_bytes or INTERNET_MTU_BYTES, INTERNET_MTU_BYTES) - wireguard_bytes(address)

@@ -1,4 +1,4 @@
-"""The WireGuard device through which a host reaches other sites, with its routes.
+"""Manages the WireGuard device through which a host reaches other sites, with its routes.
 
 It lies below the overlay and apart from it: consensus and the session need it before the host knows anything else of
 its network, and its key never changes.
@@ -37,14 +37,14 @@ class SitePeer:
 @dataclass(frozen=True, slots=True, repr=False)
 class DesiredTunnel:
     private_key: bytes
-    address: str  # of this host, inside
+    address: str  # this host's, inside the tunnel
     underlay_address: str  # of this host, on its interface
     peers: Collection[SitePeer]  # `KeyedCollection` by PEER_KEY, so that one change among thousands costs little
     complete: bool = True  # else the device keeps peers that are not listed, with their sessions and endpoints
 
 
 class SiteTunnel:
-    """Blocking; not safe for several threads at once. Its methods raise NetworkError."""
+    """Keeps the tunnel in the desired state. Blocking and not thread-safe. Its methods raise NetworkError."""
 
     def __init__(self, prefix: str, run_folder: Path) -> None:
         self._name = site_interface(prefix)
@@ -58,23 +58,33 @@ class SiteTunnel:
         self._links.close()
 
     def apply(self, desired: DesiredTunnel, *, compare: bool) -> None:
-        """With `compare`, by what the device has, else by what it was told before."""
-        left, self._left = self._left, None
-        basis, changes = replace(desired, peers=()), self._peers.advance(desired.peers)
+        """Configures the tunnel. With `compare`, starts from the device's state instead of the last applied one."""
+        previous = self._left
+        self._left = None
+        basis = replace(desired, peers=())
+        changes = self._peers.advance(desired.peers)
         put = [after for _, after in changes if after]
-        removed = {before.peer.public_key for before, _ in changes if before} - {each.peer.public_key for each in put}
-        if left is not None and left[0] == basis and not compare:
-            implementation = left[1]
+        removed = {before.peer.public_key for before, _ in changes if before} - {
+            site_peer.peer.public_key for site_peer in put
+        }
+        if previous is not None and previous[0] == basis and not compare:
+            implementation = previous[1]
         else:
             implementation, observed = self._mend(desired)
-            told = {each.node_id for each in put}
-            put += [e for e in desired.peers if e.node_id not in told and (left is None or not _has(observed, e.peer))]
+            updated_ids = {site_peer.node_id for site_peer in put}
+            put += [
+                site_peer
+                for site_peer in desired.peers
+                if site_peer.node_id not in updated_ids and (previous is None or not _has(observed, site_peer.peer))
+            ]
             if desired.complete:
-                removed = observed.peers.keys() - {each.peer.public_key for each in desired.peers}
+                removed = observed.peers.keys() - {site_peer.peer.public_key for site_peer in desired.peers}
         if removed:
             implementation.set_peers(self._name, (), removed)
-        for seconds in sorted({each.keepalive_seconds for each in put}):
-            implementation.set_peers(self._name, [e.peer for e in put if e.keepalive_seconds == seconds], (), seconds)
+        for seconds in sorted({site_peer.keepalive_seconds for site_peer in put}):
+            implementation.set_peers(
+                self._name, [site_peer.peer for site_peer in put if site_peer.keepalive_seconds == seconds], (), seconds
+            )
         self._left = basis, implementation
 
     def remove(self) -> None:
@@ -105,7 +115,7 @@ class SiteTunnel:
 
 
 def remove_guard_routes(netlink: Netlink) -> None:
-    """Both the tunnel and the overlay add them, so both remove them. Raises KernelError."""
+    """Removes the guard routes. The tunnel and the overlay both add them, so both call this. Raises KernelError."""
     guards = [routes.delete_route(guard_route(pool)) for pool in (SITE_POOL, SITE_POOL_IPV6)]
     for _, error in netlink.execute_all(guards):
         if error.code not in (errno.ENOENT, errno.ESRCH, errno.EOPNOTSUPP, errno.EAFNOSUPPORT):
@@ -113,7 +123,7 @@ def remove_guard_routes(netlink: Netlink) -> None:
 
 
 def _require_free_port() -> None:
-    """A device that is down takes its port without trying it."""
+    """Raises NetworkError if the port is taken. A device that is down accepts any port without binding it."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as trial:
         try:
             trial.bind(("", SITE_PORT))
@@ -122,6 +132,6 @@ def _require_free_port() -> None:
 
 
 def _has(observed: Observed, peer: Peer) -> bool:
-    """Its endpoint is not compared: that follows the address that the peer's packets come from."""
+    """Returns whether the device has the peer. Ignores the endpoint, which follows the peer's source address."""
     there = observed.peers.get(peer.public_key)
     return there is not None and there.inner == peer.allowed[0]

@@ -1,7 +1,7 @@
-"""The WireGuard devices of one host: made, told their peers, compared, mended, taken away.
+"""Creates, configures, repairs and removes a host's WireGuard devices.
 
-The kernel's WireGuard where it has one, else `wireguard-go`. Where neither works `problem` says why, and nothing is
-sent to other hosts: never in the clear.
+It uses the kernel's WireGuard if available, and otherwise `wireguard-go`. If neither works, `problem` says why and
+nothing is sent to other hosts. There is no fallback to plaintext.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ GREET_KEEPALIVE_SECONDS = 25
 
 @dataclass
 class _Known:
-    """A device as it was left."""
+    """Holds the last applied state of a device."""
 
     epoch: int
     public_key: bytes
@@ -42,11 +42,11 @@ class _Known:
     implementation: Implementation
     told: dict[bytes, Peer] = field(default_factory=dict)
     greeted: list[Peer] = field(default_factory=list)  # whose keepalives are still to be turned off
-    awaited: set[bytes] = field(default_factory=set)  # keys of peers that are to shake hands first
+    awaited: set[bytes] = field(default_factory=set)  # keys of peers that should start the handshake
 
 
 class WireGuard:
-    """Blocking; not safe for several threads at once, and in the network namespace of the thread that makes it."""
+    """Manages the devices in the creating thread's network namespace. Blocking and not thread-safe."""
 
     def __init__(self, prefix: str, keys: WireGuardKeys, run_folder: Path) -> None:
         self.problem = ""
@@ -61,20 +61,20 @@ class WireGuard:
         self._links.close()
 
     def public_keys(self) -> dict[int, bytes]:
-        """By epoch, of the devices that are ready to receive. Any thread may ask, also during another call."""
+        """Returns the keys of the devices that are ready to receive, by epoch. Thread-safe."""
         return {known.epoch: known.public_key for known in self._known.copy().values()}
 
     def number(self, epoch: int) -> int:
-        """Of the device of an epoch; 0 where it is not ready."""
+        """Returns the index of an epoch's device, or 0 if it is not ready."""
         known = self._known.get(device_name(self._prefix, epoch)) if epoch else None
         return known.number if known is not None and known.epoch == epoch else 0
 
     def prepare(
         self, desired: DesiredNetwork, underlay_mtu_bytes: Callable[[], int], *, compare: bool
     ) -> list[Difference]:
-        """Makes what is wanted ready; with `compare` by what is there, else by what was left before.
+        """Sets up the desired devices, and returns the repaired differences. Records failures in `problem`.
 
-        Returns the differences that were mended. What cannot be mended is in `problem`.
+        With `compare`, it starts from the devices' state instead of the last applied one.
         """
         found: list[Difference] = []
         problems = []
@@ -83,8 +83,8 @@ class WireGuard:
             try:
                 if compare or known is None or known.epoch != device.epoch:
                     mtu_bytes = underlay_mtu_bytes() - overhead_bytes(desired)
-                    known, words = self._mend(device, mtu_bytes)
-                    found += [Difference(DEVICE, f"device {device.name}: {each}") for each in words]
+                    known, repairs = self._mend(device, mtu_bytes)
+                    found += [Difference(DEVICE, f"device {device.name}: {text}") for text in repairs]
                 self._tell(device, known, in_use=device.epoch == desired.config.encryption.sending)
             except (NetworkError, OSError) as error:
                 self._known.pop(device.name, None)
@@ -96,7 +96,7 @@ class WireGuard:
         return found
 
     def retire(self, desired: DesiredNetwork) -> None:
-        """Takes away what is not wanted any more, keys included; after nothing is sent by it."""
+        """Removes obsolete devices and their keys. Call it once nothing is sent through them."""
         epochs = desired.config.encryption.epochs
         wanted = {device_name(self._prefix, epoch) for epoch in epochs}
         for name in set(wireguard_interfaces(self._prefix)) - wanted:
@@ -106,45 +106,47 @@ class WireGuard:
         self._keys.keep_only(epochs)
 
     def remove(self) -> None:
-        """All devices and keys: this host leaves its cluster."""
+        """Removes all devices and keys, when the host leaves its cluster."""
         for name in wireguard_interfaces(self._prefix):
             self._remove(name)
         self._keys.keep_only(())
         self.problem = ""
 
     def _mend(self, device: Device, mtu_bytes: int) -> tuple[_Known, list[str]]:
-        words = []
+        repairs = []
         link, observed, implementation, made = self._links.ensure(device.name)
         if made:
             self._known.pop(device.name, None)
-            words.append("it was missing")
+            repairs.append("it was missing")
         private_key = self._keys.private(device.epoch)
         if (observed.private_key, observed.port) != (private_key, device.port):
             implementation.set_identity(device.name, private_key, device.port)
             observed = observed._replace(peers={} if observed.private_key != private_key else observed.peers)
             self._known.pop(device.name, None)
-            words.append(f"it did not have the key of epoch {device.epoch} and port {device.port}")
-        words += self._links.mend(link, device.inner, mtu_bytes)
+            repairs.append(f"it did not have the key of epoch {device.epoch} and port {device.port}")
+        repairs += self._links.mend(link, device.inner, mtu_bytes)
         known = self._known.get(device.name)
         if known is None or known.number != link.number:
             implementation.came_up(device.name, device.port)
             known = _Known(device.epoch, self._keys.public(device.epoch), link.number, implementation)
         elif observed.peers.keys() != known.told.keys():
-            words.append("its peers were changed")
+            repairs.append("its peers were changed")
         known.told = {key: peer for key, peer in known.told.items() if key in observed.peers}
         self._calm(device.name, known)
         self._drop(device, known, observed)
-        return known, words
+        return known, repairs
 
     def _tell(self, device: Device, known: _Known, *, in_use: bool) -> None:
-        """Tells the device of hosts that came or went, and greets new ones.
+        """Updates the device's peers, and starts handshakes with new ones by enabling keepalives.
 
-        Without the keepalive, which shakes hands, the first packets of each pair would wait for that. Two handshakes
-        that cross spoil each other, and WireGuard tries again only after 5 s. So of two hosts that learn of new keys
-        together, the one with the lower key greets at once and the other when it begins to send by them."""
+        Otherwise the first packets would wait for the handshake. Two simultaneous handshakes cancel each other, and
+        WireGuard retries only after 5 s. So the host with the lower key starts at once, and the other when it begins to
+        send with the new keys.
+        """
         change = peer_change(device.peers, known.told, known.told)
         if change.put or change.removed or (in_use and known.awaited):
-            own, new = known.public_key, known.awaited | {peer.public_key for peer in change.put}
+            own = known.public_key
+            new = known.awaited | {peer.public_key for peer in change.put}
             known.awaited = {key for key in new if key < own and not in_use}
             now = new - known.awaited - device.distant
             if quiet := [peer for peer in change.put if peer.public_key not in now]:
@@ -157,18 +159,18 @@ class WireGuard:
 
     @staticmethod
     def _drop(device: Device, known: _Known, observed: Observed) -> None:
-        """Peers that nobody knows of: of an epoch before, or of another's hand."""
-        strangers = [key for key in observed.peers if key not in device.peers]
-        if strangers:
-            known.implementation.set_peers(device.name, (), strangers)
+        """Removes unknown peers, left by an earlier epoch or added by another program."""
+        unknown_keys = [key for key in observed.peers if key not in device.peers]
+        if unknown_keys:
+            known.implementation.set_peers(device.name, (), unknown_keys)
             known.told = {key: peer for key, peer in known.told.items() if key in device.peers}
 
     @staticmethod
     def _calm(name: str, known: _Known) -> None:
-        """Keepalives are only for the handshake at the start: a thousand idle hosts stay quiet."""
-        still = [peer for peer in known.greeted if peer.public_key in known.told]
-        if still:
-            known.implementation.set_peers(name, still, ())
+        """Disables the keepalives that triggered the first handshakes, so that idle hosts send nothing."""
+        remaining = [peer for peer in known.greeted if peer.public_key in known.told]
+        if remaining:
+            known.implementation.set_peers(name, remaining, ())
         known.greeted = []
 
     def _remove(self, name: str) -> None:

@@ -1,7 +1,7 @@
-"""WireGuard by `wireguard-go`, for kernels without it: one process a device, configured through its Unix socket.
+"""Runs `wireguard-go` on kernels without WireGuard: one process per device, configured over its Unix socket.
 
-The processes are not the daemon's: each has a session of its own and goes on when fairwayd ends in whatever way. A
-file tells the next fairwayd which process it was; whether a device lives is asked at its socket.
+Each process has its own session and outlives fairwayd. A file records it for the next fairwayd, and its socket shows
+whether the device is alive.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from net.overlay import wireguard_uapi as uapi
 from net.overlay.wireguard_plan import Observed, Peer
 from net.processes import start_time
 
-# Gives sockets of another process larger buffers: wireguard-go takes the kernel's default, which a burst overflows.
+# wireguard-go uses the kernel's default socket buffers, which a burst overflows.
 
 
 BUFFER_BYTES = 8 << 20  # some thousand packets: 10 ms at 5 Gbit/s
@@ -33,7 +33,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def enlarge_udp_buffers(pid: int, port: int) -> int:
-    """Of the process's UDP sockets that are bound to `port`; how many there are. 0 where the kernel does not let us."""
+    """Enlarges the buffers of the process's UDP sockets on `port`. Returns their number, or 0 if not permitted."""
     count = 0
     for descriptor in _copies(pid):
         with socket.socket(fileno=descriptor) as copy:
@@ -51,7 +51,7 @@ def enlarge_udp_buffers(pid: int, port: int) -> int:
 
 
 def _copies(pid: int) -> Iterator[int]:
-    """A descriptor of our own for each of the process's sockets; the caller closes them."""
+    """Yields a duplicate descriptor for each of the process's sockets. The caller closes them."""
     process = _libc.syscall(_PIDFD_OPEN, pid, 0)
     if process < 0:
         return
@@ -75,11 +75,11 @@ END_SECONDS_MAX = 2.0
 ANSWER_SECONDS_MAX = 5.0
 SOCKETS_SECONDS_MAX = 0.5
 _POLL_SECONDS = 0.005
-_ANSWER_BYTES_MAX = 16 << 20  # some 300 a peer
+_ANSWER_BYTES_MAX = 16 << 20  # about 300 bytes per peer
 
 
 class UserSpace:
-    """Blocking; not safe for several threads at once. `run_folder` must not outlive a boot."""
+    """Manages wireguard-go processes. Blocking and not thread-safe. `run_folder` must not survive a reboot."""
 
     kind = "tun"
 
@@ -89,7 +89,7 @@ class UserSpace:
 
     @staticmethod
     def lacking() -> str:
-        """Why it cannot be used here, in words; empty where it can."""
+        """Returns why wireguard-go cannot be used here, or "" if it can."""
         if shutil.which(PROGRAM) is None:
             return f"{PROGRAM} is not installed: apt-get install {PROGRAM}"
         if not Path("/dev/net/tun").exists():
@@ -113,7 +113,7 @@ class UserSpace:
         )
         self._children[name] = process
         started = start_time(process.pid)
-        with contextlib.suppress(OSError):  # then it is found by its socket all the same, and ended by it
+        with contextlib.suppress(OSError):  # without a record, it can still be found and stopped through its socket
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._record(name).write_text(json.dumps({"pid": process.pid, "started": started}) + "\n")
         deadline = time.monotonic() + START_SECONDS_MAX
@@ -132,9 +132,9 @@ class UserSpace:
             time.sleep(_POLL_SECONDS)
 
     def observe(self, name: str) -> Observed | None:
-        """The device as its process tells; None where nobody answers."""
+        """Returns the device's state, or None if its process does not answer."""
         with contextlib.suppress(KeyError):
-            self._children[name].poll()  # one that has ended leaves no zombie
+            self._children[name].poll()  # reaps it if it has exited
         try:
             return uapi.read_device(self._ask(name, uapi.GET))
         except (OSError, ValueError):
@@ -144,11 +144,11 @@ class UserSpace:
         self._set(name, uapi.set_request(private_key=private_key, port=port))
 
     def set_peers(self, name: str, put: Iterable[Peer], removed: Iterable[bytes], keepalive_seconds: int = 0) -> None:
-        """One message. Where it turns keepalives on, the device shakes hands with those peers at once."""
+        """Updates the peers in one message. Enabling keepalives starts a handshake with those peers at once."""
         self._set(name, uapi.set_request(put=put, removed=removed, keepalive_seconds=keepalive_seconds))
 
     def came_up(self, name: str, port: int) -> None:
-        """Once the device's sockets are there, which come a little after it is up, their buffers are enlarged."""
+        """Enlarges the buffers of the device's sockets, which appear shortly after it comes up."""
         pid = self._recorded(name)
         deadline = time.monotonic() + SOCKETS_SECONDS_MAX
         while pid is not None and not enlarge_udp_buffers(pid, port) and time.monotonic() < deadline:
@@ -161,7 +161,7 @@ class UserSpace:
             _end(pid, self._children.get(name))
         self._children.pop(name, None)
         with contextlib.suppress(OSError):
-            (SOCKETS / f"{name}.sock").unlink()  # a wireguard-go that we have no record of ends by this
+            (SOCKETS / f"{name}.sock").unlink()  # this also stops a wireguard-go that we have no record of
         with contextlib.suppress(OSError):
             self._record(name).unlink()
 
@@ -191,10 +191,11 @@ class UserSpace:
         return self._folder / f"{name}.json"
 
     def _recorded(self, name: str) -> int | None:
-        """The process that was started for a device, if that one still lives."""
+        """Returns the pid recorded for a device, if that process is still running."""
         try:
             record = json.loads(self._record(name).read_text())
-            pid, started = int(record["pid"]), int(record["started"])
+            pid = int(record["pid"])
+            started = int(record["started"])
         except (OSError, ValueError, KeyError, TypeError):
             return None
         return pid if started and start_time(pid) == started else None

@@ -1,4 +1,4 @@
-"""WireGuard in the kernel, over generic netlink.
+"""Configures the kernel's WireGuard over generic netlink.
 
 Formats: the kernel's `include/uapi/linux/{genetlink,wireguard}.h`. Packed by hand: a host has a thousand peers.
 """
@@ -53,7 +53,7 @@ def find_family() -> Request:
 
 
 def read_family(answer: Reply) -> int:
-    """The number that the kernel gave to WireGuard's messages."""
+    """Returns WireGuard's generic netlink family id."""
     number: int = struct.unpack("=H", attribute_map(answer.body, _HEADER.size)[_FAMILY_ID])[0]
     return number
 
@@ -66,7 +66,7 @@ def set_identity(family: int, name: str, private_key: bytes, port: int) -> Reque
 def set_peers(
     family: int, name: str, put: Iterable[Peer], removed: Iterable[bytes], keepalive_seconds: int = 0
 ) -> list[Request]:
-    """As many messages as it takes, each of at most PEERS_A_MESSAGE_MAX peers."""
+    """Builds the requests that update peers, with at most PEERS_A_MESSAGE_MAX in each."""
     packed = [_removed(key) for key in removed] + [_peer(peer, keepalive_seconds) for peer in put]
     return [
         Request(
@@ -84,8 +84,9 @@ def get_device(family: int, name: str) -> Request:
 
 
 def read_device(answers: Sequence[Reply]) -> Observed:
-    """A long list of peers comes in several messages, and one peer may be spread over two."""
-    private_key, port = b"", 0
+    """Decodes a device. A long list of peers spans several messages, and one peer may span two."""
+    private_key = b""
+    port = 0
     peers: dict[bytes, Peer] = {}
     for answer in answers:
         found = attribute_map(answer.body, _HEADER.size)
@@ -102,7 +103,7 @@ def read_device(answers: Sequence[Reply]) -> Observed:
 
 
 class InKernel:
-    """Blocking; not safe for several threads at once. NetworkError where the kernel has no WireGuard."""
+    """Manages kernel devices. Blocking and not thread-safe. Raises NetworkError if the kernel has no WireGuard."""
 
     kind = "wireguard"
 
@@ -132,11 +133,11 @@ class InKernel:
         self._open().execute(set_identity(self._family, name, private_key, port))
 
     def set_peers(self, name: str, put: Iterable[Peer], removed: Iterable[bytes], keepalive_seconds: int = 0) -> None:
-        """See UserSpace."""
+        """Updates the peers, like `UserSpace.set_peers`."""
         self._ask_all(set_peers(self._family_number(), name, put, removed, keepalive_seconds))
 
     def came_up(self, name: str, port: int) -> None:
-        """Nothing is left to do."""
+        """Does nothing, since a kernel device needs no further setup."""
 
     def remove(self, name: str) -> None:
         answer = self._route.get(links.get_link(name))
@@ -189,7 +190,7 @@ def _peer(peer: Peer, keepalive_seconds: int) -> bytes:
 
 
 def _socket_address(address: str, port: int) -> bytes:
-    """struct sockaddr_in or sockaddr_in6."""
+    """Encodes a struct sockaddr_in or sockaddr_in6."""
     if ":" in address:
         packed = socket.inet_pton(socket.AF_INET6, address)
         return struct.pack("=H", socket.AF_INET6) + struct.pack(">HI16s", port, 0, packed) + bytes(4)
@@ -197,10 +198,13 @@ def _socket_address(address: str, port: int) -> bytes:
 
 
 def _read_peer(found: dict[int, bytes]) -> Peer:
-    endpoint, port, inner = "", 0, ""
+    endpoint = ""
+    port = 0
+    inner = ""
     data = found.get(_PEER_ENDPOINT, b"")
     if len(data) >= 8:
-        family, port = struct.unpack_from("=H", data)[0], struct.unpack_from(">H", data, 2)[0]
+        family = struct.unpack_from("=H", data)[0]
+        port = struct.unpack_from(">H", data, 2)[0]
         part = data[8:24] if family == socket.AF_INET6 else data[4:8]
         endpoint = socket.inet_ntop(family, part)
     for _, allowed in attributes(found.get(_PEER_ALLOWED_IPS, b"")):

@@ -1,4 +1,4 @@
-"""The private keys of a host's WireGuard devices: made here, kept here in files of mode 0600, never sent or logged."""
+"""Generates a host's WireGuard private keys and stores them with mode 0600. They are never sent or logged."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ KEY_BYTES = 32
 
 
 class WireGuardKeys:
-    """A folder with one file for each epoch."""
+    """Stores one key file per epoch in a folder."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._private: dict[int, bytes] = {}
 
     def private(self, epoch: int) -> bytes:
-        """The 32 bytes of the key of an epoch, made at its first use. Raises NetworkError."""
+        """Returns an epoch's 32-byte key, generating it on first use. Raises NetworkError."""
         if epoch not in self._private:
             path = self._path(epoch)
             try:
@@ -52,7 +52,7 @@ def public_key(private: bytes) -> bytes:
 
 
 def _read(path: Path) -> bytes | None:
-    """None where there is none, or one that is not whole."""
+    """Returns the stored key, or None if it is missing or incomplete."""
     try:
         data = path.read_bytes()
     except FileNotFoundError:
@@ -61,7 +61,7 @@ def _read(path: Path) -> bytes | None:
 
 
 def _make(path: Path) -> bytes:
-    """A new key, on the disk before it is used: others are told the public one, and a restart must not change it."""
+    """Generates a key and stores it durably, since a restart must not change a key that peers already know."""
     key = X25519PrivateKey.generate().private_bytes_raw()
     durable.make_folder(path.parent, 0o700)
     durable.write(path, key)

@@ -1,4 +1,4 @@
-"""WireGuard devices as network interfaces: the kernel's where it has WireGuard, else those of `wireguard-go`."""
+"""Manages WireGuard interfaces, in the kernel if possible and otherwise with `wireguard-go`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from net.overlay.wireguard_plan import (
 
 
 class Implementation(Protocol):
-    """The kernel's WireGuard or wireguard-go. Every method but `observe` raises NetworkError."""
+    """Abstracts over the kernel's WireGuard or wireguard-go. Every method but `observe` raises NetworkError."""
 
     kind: str  # of the link
 
@@ -37,7 +37,7 @@ class Implementation(Protocol):
 
 
 class WireGuardLinks:
-    """Blocking; not safe for several threads at once. Every method raises NetworkError."""
+    """Creates, repairs and removes links. Blocking and not thread-safe. Every method raises NetworkError."""
 
     def __init__(self, run_folder: Path) -> None:
         self._netlink = Netlink(NETLINK_ROUTE)
@@ -49,7 +49,7 @@ class WireGuardLinks:
         self._in_kernel.close()
 
     def ensure(self, name: str) -> tuple[Link, Observed, Implementation, bool]:
-        """The device, and whether it had to be made."""
+        """Returns the device's link, state and implementation, and whether it had to be created."""
         link, observed, implementation = self._observe(name)
         if link is not None and observed is not None and implementation is not None:
             return link, observed, implementation, False
@@ -60,8 +60,8 @@ class WireGuardLinks:
         return link, observed, implementation, True
 
     def mend(self, link: Link, inner: str, mtu_bytes: int) -> list[str]:
-        """Brings it up with this address; returns what differed, in words."""
-        words = []
+        """Brings the link up with this address and MTU, and describes what differed."""
+        repairs = []
         present = {
             address
             for answer in self._netlink.dump(addresses.list_addresses(link.number))
@@ -74,7 +74,7 @@ class WireGuardLinks:
             if ipv6_support.is_there():
                 self._netlink.execute(links.without_ipv6_address(link.number, link.name))
             self._netlink.execute(links.set_link(link.number, link.name, mtu_bytes=mtu_bytes, settings=settings))
-            words.append(
+            repairs.append(
                 f"it was not up with an MTU of {mtu_bytes} bytes" if down else f"rp_filter was {present_filter}"
             )
         if ":" in inner:
@@ -82,15 +82,17 @@ class WireGuardLinks:
         wanted = Address(inner, SCOPE_GLOBAL, link.number)
         if wanted not in present:
             self._netlink.execute(addresses.new_address(wanted))
-            words.append(f"it did not have the address {inner}")
-        return words
+            repairs.append(f"it did not have the address {inner}")
+        return repairs
 
     def _observe(self, name: str) -> tuple[Link | None, Observed | None, Implementation | None]:
         answer = self._netlink.get(links.get_link(name))
         if answer is None:
             return None, None, None
         link = tunnels.read_link(answer)
-        by_kind: dict[str, Implementation] = {each.kind: each for each in (self._in_kernel, self._user_space)}
+        by_kind: dict[str, Implementation] = {
+            implementation.kind: implementation for implementation in (self._in_kernel, self._user_space)
+        }
         implementation = by_kind.get(link.kind)
         if implementation is None:
             raise NetworkError(f"make WireGuard device {name}: there is a device {name} of kind {link.kind}; remove it")
@@ -121,6 +123,6 @@ class WireGuardLinks:
 
 
 def _reverse_path_filter() -> int:
-    """While keys change, packets come in by one device and leave by the other (see net/overlay/device.py)."""
-    everyone = Path("/proc/sys/net/ipv4/conf/all/rp_filter").read_text().strip()
-    return 0 if everyone == "0" else 2
+    """Returns the weakest rp_filter (see device.py). During a rotation, replies leave by the other device."""
+    global_filter = Path("/proc/sys/net/ipv4/conf/all/rp_filter").read_text().strip()
+    return 0 if global_filter == "0" else 2

@@ -1,8 +1,8 @@
-"""Which WireGuard devices a host has, and what has to be told to them; pure.
+"""Plans a host's WireGuard devices and their peers. Pure.
 
-An epoch is one set of keys of the whole cluster. Its device is one of two, by whether its number is even or odd, so
-that the next epoch's stands beside the present one's. Inside, each host has one address, the same in every epoch, that
-the VXLAN device sends to; which device the packets take is a matter of a route.
+An epoch is one set of keys for the whole cluster. Even and odd epochs use different devices, so that the next epoch can
+coexist with the current one. The VXLAN device sends to each host's inner address, which is the same in every epoch. A
+route selects the WireGuard device.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ INNER_HALVES_IPV6 = ("fdfa:6972:7761:7900::/113", "fdfa:6972:7761:7900::8000/113
 
 # IP, UDP, WireGuard's header and its tag (https://www.wireguard.com/protocol/).
 OVERHEAD_BYTES, OVERHEAD_IPV6_BYTES = 60, 80
-GREETED_ALL_PEERS_MAX = 32  # of more, only those with endpoints are greeted: all pairs would be too many handshakes
+GREETED_ALL_PEERS_MAX = 32  # with more peers, only those with endpoints get an early handshake, to limit the load
 
 
 class Peer(NamedTuple):
-    """Another host's device of one epoch."""
+    """Describes another host's device of one epoch."""
 
     public_key: bytes
     endpoint: str  # underlay address; empty: it dials in
@@ -37,13 +37,13 @@ class Peer(NamedTuple):
 
     @property
     def allowed(self) -> tuple[str, int]:
-        """`inner` as address and prefix length."""
+        """Returns `inner` as address and prefix length."""
         address, _, bits = self.inner.partition("/")
         return address, int(bits or (128 if ":" in address else 32))
 
 
 class Observed(NamedTuple):
-    """A device as the kernel or wireguard-go shows it."""
+    """Describes a device as the kernel or wireguard-go shows it."""
 
     private_key: bytes  # empty: none
     port: int
@@ -52,7 +52,7 @@ class Observed(NamedTuple):
 
 @dataclass
 class Device:
-    """A device as it has to be, but for its private key."""
+    """Describes the desired state of a device, except for its private key."""
 
     name: str
     epoch: int
@@ -63,7 +63,7 @@ class Device:
 
 
 class PeerChange(NamedTuple):
-    """What is to be told to a device."""
+    """Lists the peers to set and to remove."""
 
     put: list[Peer]
     removed: list[bytes]
@@ -78,7 +78,7 @@ def device_port(encryption: Encryption, epoch: int) -> int:
 
 
 def inner_address(host: Host) -> str:
-    """A host's address inside, of its underlay address's family: a VXLAN device sends by one family only."""
+    """Returns a host's address inside WireGuard. It has the underlay's family, since VXLAN uses only one."""
     return _inner_address(host.ordinal, ipv6=":" in host.address)
 
 
@@ -88,23 +88,23 @@ def _inner_address(ordinal: int, *, ipv6: bool) -> str:
 
 
 def overhead_bytes(desired: DesiredNetwork) -> int:
-    """What WireGuard takes of every packet; counted as soon as it is being prepared, before anybody sends by it."""
+    """Returns WireGuard's total overhead per packet. It counts from when encryption is prepared, before its use."""
     layers = bool(desired.config.encryption.epochs) + desired.config.stretched
     return layers * wireguard_bytes(desired.local.address)
 
 
 def wireguard_bytes(address: str) -> int:
-    """What one device takes of a packet to an address of this family."""
+    """Returns one device's overhead per packet for this address's family."""
     return OVERHEAD_IPV6_BYTES if ":" in address else OVERHEAD_BYTES
 
 
 def remote_address(desired: DesiredNetwork, host: Host) -> str:
-    """Where the VXLAN device sends the frames of a host: never to its underlay address while hosts encrypt."""
+    """Returns where the VXLAN device sends the frames of a host: never to its underlay address while hosts encrypt."""
     return inner_address(host) if desired.config.encryption.sending else host.address
 
 
 def tunnel_source(desired: DesiredNetwork) -> str:
-    """The VXLAN device's own address; empty while WireGuard is there: it may be either, as the route says."""
+    """Returns the VXLAN device's source address. With WireGuard it is "", so that the route chooses."""
     return "" if desired.config.encryption.epochs or desired.config.stretched else desired.local.address
 
 
@@ -113,8 +113,10 @@ def accepts_clear(encryption: Encryption) -> bool:
 
 
 def devices_of(desired: DesiredNetwork, prefix: str, with_endpoints: Container[str] = ()) -> list[Device]:
-    """Those of every epoch that is received, the one that is sent by first. `with_endpoints`: node ids of the hosts
-    that this one knows an endpoint on."""
+    """Returns a device for each receiving epoch, with the sending one first.
+
+    `with_endpoints` has the node ids of the hosts on which this one knows an endpoint.
+    """
     encryption = desired.config.encryption
     epochs = sorted(encryption.epochs, key=encryption.sending.__ne__)
     return [_device(desired, epoch, prefix, with_endpoints) for epoch in epochs]
@@ -141,10 +143,10 @@ def is_inner_route(route: Route) -> bool:
 
 
 def routes_of(desired: DesiredNetwork, device: int) -> set[Route]:
-    """The way to the inner addresses; `device`: the number of the one that is sent by, 0 where it is not there.
+    """Returns the routes to the inner addresses. `device` is the sending device's index, or 0 if it is missing.
 
-    Two halves lead into the device and the whole leads nowhere: what the device does not take, because it has
-    just gone, is never sent in the clear to some default gateway.
+    Both halves of the pool lead into the device, and the whole pool is unreachable. So if the device disappears,
+    nothing is sent unencrypted to a default gateway.
     """
     if not desired.config.encryption.epochs:
         return set()
@@ -158,8 +160,11 @@ def routes_of(desired: DesiredNetwork, device: int) -> set[Route]:
 
 
 def peer_change(wanted: Mapping[bytes, Peer], present: Mapping[bytes, Peer], told: Mapping[bytes, Peer]) -> PeerChange:
-    """`told`: what the device was last told by this process. A peer's endpoint may differ from that rightly: it
-    follows the address that the peer's packets come from."""
+    """Returns the peer updates that a device needs.
+
+    Endpoints are compared with `told`, which this process last configured. The device's own may legitimately differ,
+    since they follow each peer's source address.
+    """
 
     def as_wanted(key: bytes, peer: Peer) -> bool:
         there = present.get(key)

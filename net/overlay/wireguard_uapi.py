@@ -1,4 +1,4 @@
-"""WireGuard's text protocol for user-space devices, both ways; pure.
+"""Encodes and decodes WireGuard's text protocol for user-space devices. Pure.
 
 Format: https://www.wireguard.com/xplatform/#configuration-protocol (keys in hexadecimal, lines of key=value, an empty
 line at the end).
@@ -22,7 +22,7 @@ def set_request(
     removed: Iterable[bytes] = (),
     keepalive_seconds: int = 0,
 ) -> bytes:
-    """Leaves what is not named as it is; `keepalive_seconds` (0: none) is for the peers of `put`."""
+    """Builds a request that changes only the given values. `keepalive_seconds` (0: off) applies to `put`."""
     lines = ["set=1"]
     if private_key:
         lines.append(f"private_key={private_key.hex()}")
@@ -43,7 +43,7 @@ def set_request(
 
 
 def read_errno(answer: bytes) -> int:
-    """The errno (0: none) that ends an answer; ValueError where none does."""
+    """Returns the errno that ends an answer, or 0 for success. Raises ValueError if it is missing."""
     line = answer.decode().rstrip("\n").rpartition("\n")[2]
     name, _, value = line.partition("=")
     if name != "errno":
@@ -52,8 +52,9 @@ def read_errno(answer: bytes) -> int:
 
 
 def read_device(answer: bytes) -> Observed:
-    """What a device answers to GET. Of several allowed addresses the first is taken."""
-    private_key, port = b"", 0
+    """Parses the answer to GET. Keeps only each peer's first allowed address."""
+    private_key = b""
+    port = 0
     peers: dict[bytes, Peer] = {}
     key = b""
     for line in answer.decode().splitlines():

@@ -1,1 +1,1 @@
-"""Paths between hosts: loss, MTU, and what a trace sees."""
+"""Probes the paths between hosts for loss and MTU, and gathers data for traces."""

@@ -1,4 +1,4 @@
-"""Tries a path for real: connects and asks for names, from a task's own network namespace; each in bounded time."""
+"""Makes test connections and DNS queries from a task's network namespace, each with a timeout."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _WORDS = {
 
 
 async def connect(namespace: Path | None, protocol: str, address: str, port: int) -> ConnectResult:
-    """From a namespace, or from the host itself; a TCP connection is closed again at once."""
+    """Tries to connect from a namespace, or from the host if it is None. Closes the connection at once."""
     result = ConnectResult(address=address, port=port)
     kind = plain_socket.SOCK_DGRAM if protocol == "udp" else plain_socket.SOCK_STREAM
     began = trio.current_time()
@@ -90,9 +90,10 @@ async def _open(namespace: Path | None, address: str, kind: int) -> trio.socket.
 
 
 def _addresses(data: bytes) -> list[str]:
-    """Of the answer section; MalformedMessage where it cannot be read."""
+    """Returns the IPv4 addresses in the answer section. Raises MalformedMessage."""
     _, _, questions, answers, _, _ = struct.unpack_from(">HHHHHH", data)
-    offset, found = 12, []
+    offset = 12
+    found = []
     for _ in range(questions):
         offset = message.read_name(data, offset)[1] + 4
     for _ in range(answers):
@@ -103,7 +104,7 @@ def _addresses(data: bytes) -> list[str]:
 
 
 async def answers(server: str, seconds_max: float) -> bool:
-    """Whether a name server answers anything at all to a question for the root's name servers."""
+    """Returns whether a name server answers anything at all to a question for the root's name servers."""
     identifier = int.from_bytes(os.urandom(2), "big")
     for _ in range(NAME_ATTEMPTS):
         with trio.move_on_after(seconds_max / NAME_ATTEMPTS):

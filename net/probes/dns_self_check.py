@@ -1,4 +1,4 @@
-"""Whether this host's name server answers, asked as a task would ask it: what is served is not always what is heard."""
+"""Queries this host's name server as a task would, since a running server may still be unreachable."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class DnsSelfCheck:
         self._failures = 0
 
     async def check(self, domain: str) -> tuple[list[str], bool]:
-        """(differences in words, whether to serve anew)."""
+        """Returns the problems found, and whether to restart the name server."""
         if not domain:
             return [], False
         answer = await path_attempts.resolve(None, domain)

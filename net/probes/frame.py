@@ -1,4 +1,4 @@
-"""The datagrams by which hosts probe each other's paths; pure.
+"""Encodes and decodes the datagrams with which hosts probe each other's paths. Pure.
 
 A request is a header of 24 bytes, filled up with zeros to the size that is to be tried; the answer is the same
 header alone with another kind. So an answer is never longer than what asked for it, and it says of the way there
@@ -33,7 +33,7 @@ class Frame(NamedTuple):
 
 
 def request(nonce: bytes, size_bytes: int) -> bytes:
-    """A request whose UDP payload has `size_bytes`; ValueError where no datagram has."""
+    """Builds a request with a UDP payload of `size_bytes`. Raises ValueError if that is out of range."""
     if not FRAME_BYTES_MIN <= size_bytes <= FRAME_BYTES_MAX:
         raise ValueError(f"a probe has {FRAME_BYTES_MIN} to {FRAME_BYTES_MAX} bytes, not {size_bytes}")
     return _HEADER.pack(_MAGIC, REQUEST, nonce).ljust(size_bytes, b"\0")
@@ -48,7 +48,7 @@ def answer(nonce: bytes, content: bytes = b"") -> bytes:
 
 
 def read(data: bytes) -> Frame | None:
-    """None for what is no probe."""
+    """Parses a probe's header. Returns None for any other data."""
     if len(data) < FRAME_BYTES_MIN:
         return None
     magic, kind, nonce = _HEADER.unpack_from(data)

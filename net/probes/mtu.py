@@ -1,6 +1,6 @@
-"""Finds out how large packets the path to each host carries, and has the routes say so.
+"""Discovers the path MTU to each host, and sets it on the routes.
 
-Without it a path with a smaller MTU, whose routers do not say so, swallows every large packet of a connection for ever.
+Otherwise a path with a smaller MTU, whose routers send no ICMP errors, would drop every large packet forever.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ from proto.process import ticker
 
 log = logging.getLogger(__name__)
 
-# Seconds until an address answered a packet of so many bytes that must not be cut, or None: (address, bytes, seconds).
+# Takes (address, bytes, timeout) and sends an unfragmentable packet. Returns the round trip in seconds, or None.
 Probe = Callable[[str, int, float], Awaitable[float | None]]
 # (desired, MTU of the overlay, MTU of the underlay's interface); None before the first is applied.
 Sizes = Callable[[], tuple[DesiredNetwork, int, int] | None]
 
 
 class PathMtu:
-    """Of one host. `apply` gets the MTU of the overlay's routes by node id; hosts with a whole path are not in it."""
+    """Probes this host's paths. `apply` receives the route MTUs by node id, only for paths with a reduced MTU."""
 
     def __init__(self, probe: Probe, sizes: Sizes, apply: Callable[[Mapping[str, int]], Awaitable[None]]) -> None:
         self.reduced: dict[str, Reduced] = {}  # by node id
@@ -47,11 +47,12 @@ class PathMtu:
         self._sizes = sizes
         self._apply = apply
         self._applied: dict[str, int] = {}
-        self._unanswered = False  # a path of the last round
+        self._unanswered = False  # a probe of the last round got no answer
 
     async def run(self) -> None:
-        """Looks until cancelled."""
-        number, due = 0, 0.0
+        """Probes until cancelled."""
+        number = 0
+        due = 0.0
         seen: object = None
         while True:
             await ticker.sleep(ROUND_SECONDS)
@@ -66,7 +67,7 @@ class PathMtu:
                 number += 1
 
     async def round(self, number: int, desired: DesiredNetwork, overlay_bytes: int, underlay_bytes: int) -> None:
-        """Looks at some paths at the same time, and has the routes follow."""
+        """Probes a sample of the paths concurrently, and updates the routes."""
         others = ring(desired.local, desired.hosts)
         known = {host.node_id for host in others}
         for node_id in self.reduced.keys() - known:
@@ -75,7 +76,7 @@ class PathMtu:
         async with trio.open_nursery() as nursery:
             for host in sample(others, number, self.reduced):
                 nursery.start_soon(self._look, host, largest)
-        wanted = {node_id: route_mtu_bytes(desired, each.packet_bytes) for node_id, each in self.reduced.items()}
+        wanted = {node_id: route_mtu_bytes(desired, path.packet_bytes) for node_id, path in self.reduced.items()}
         if wanted != self._applied:
             await self._apply(wanted)
             self._applied = wanted
@@ -88,8 +89,8 @@ class PathMtu:
         self._unanswered = True
         now = trio.current_time()
         if before is not None and before.packet_bytes < largest:
-            rested = now - before.searched_at_seconds < SEARCH_AGAIN_SECONDS
-            if rested and await self._answers(host, before.packet_bytes) is not None:
+            searched_recently = now - before.searched_at_seconds < SEARCH_AGAIN_SECONDS
+            if searched_recently and await self._answers(host, before.packet_bytes) is not None:
                 return
         least = least_bytes(host)
         rtt_seconds = await self._answers(host, least)
@@ -117,7 +118,7 @@ class PathMtu:
     async def _answers(
         self, host: Host, packet_bytes: int, seconds: float = PROBE_SECONDS_MAX, copies: int = COPIES
     ) -> float | None:
-        """Seconds until the first of several copies was answered: a lost packet is not a swallowed one."""
+        """Returns the first answer's round-trip time, or None. Sends several copies to tell loss from a size limit."""
         found: list[float] = []
         if host.in_other_site:  # the probe travels inside of the tunnel between sites
             packet_bytes -= wireguard_bytes(host.address)

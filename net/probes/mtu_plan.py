@@ -1,8 +1,8 @@
-"""How large the packets may be that a path between two hosts carries: what is tried, and what follows; pure.
+"""Chooses the packet sizes for path MTU discovery, and derives route MTUs from the results. Pure.
 
-Sizes are of whole IP packets on the underlay. A path is whole while the largest packet that the overlay makes gets
-through. One that takes small packets and swallows large ones is searched in sections; until it is whole again it is
-looked at in every round, and searched anew now and then, since it may have grown a little.
+Sizes are those of whole IP packets on the underlay. If a path carries small packets but not the overlay's largest, its
+limit is found by repeatedly dividing the range. Until it recovers, it is probed in every round, and searched again
+occasionally in case the limit has grown.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ ROUND_SECONDS = 2.0
 HOSTS_A_ROUND_MAX = 8
 REDUCED_A_ROUND_MAX = 8
 SEARCH_AGAIN_SECONDS = 30.0
-COPIES = 3  # of a size that are sent before it counts as swallowed
+COPIES = 3  # probes of a size that must be lost before it counts as too large
 SECTIONS = 8  # a search of three steps finds a size among 512
 PROBE_SECONDS_MAX = 0.5
 SEARCH_PROBE_SECONDS_MIN, SEARCH_PROBE_ROUND_TRIPS = 0.1, 10
 
 # What every path carries (RFC 791: 576 for a host to take; RFC 8200: 1280).
 PACKET_BYTES_MIN, PACKET_BYTES_IPV6_MIN = 576, 1280
-_WIREGUARD_BLOCK_BYTES = 16  # a packet is filled up to a multiple of it
+_WIREGUARD_BLOCK_BYTES = 16  # packets are padded to a multiple of this
 
 
 @dataclass(frozen=True, slots=True)
 class Reduced:
-    """A path that is not whole."""
+    """Describes a path that cannot carry full-size packets."""
 
     packet_bytes: int  # the largest that got through
     searched_at_seconds: float
 
 
 def sample(others: Sequence[Host], round_number: int, reduced: Collection[str]) -> list[Host]:
-    """Whom to look at in a round: the next ones in the rotation, and those (node ids) whose path is reduced."""
+    """Returns the hosts to probe in a round: the next in the rotation, and those with node ids in `reduced`."""
     count = min(HOSTS_A_ROUND_MAX, len(others))
     chosen = [others[(round_number * count + index) % len(others)] for index in range(count)] if count else []
     known = {host.node_id for host in chosen}
@@ -49,7 +49,7 @@ def sample(others: Sequence[Host], round_number: int, reduced: Collection[str]) 
 
 
 def largest_bytes(desired: DesiredNetwork, overlay_mtu_bytes: int, underlay_mtu_bytes: int) -> int:
-    """Of the packets that the overlay makes; what is larger than the interface takes is cut by the kernel."""
+    """Returns the overlay's largest packet size. The kernel fragments anything above the interface's MTU."""
     return min(overlay_mtu_bytes + _overhead_bytes(desired), underlay_mtu_bytes)
 
 
@@ -58,12 +58,12 @@ def least_bytes(host: Host) -> int:
 
 
 def search_probe_seconds(rtt_seconds: float) -> float:
-    """How long an answer is waited for within a search, after one took so long: a search has several steps."""
+    """Returns a probe's timeout from the round-trip time. It is short, since a search has several steps."""
     return min(PROBE_SECONDS_MAX, max(SEARCH_PROBE_SECONDS_MIN, SEARCH_PROBE_ROUND_TRIPS * rtt_seconds))
 
 
 def sections(through_bytes: int, swallowed_bytes: int) -> list[int]:
-    """The sizes to try next, ascending, between one that gets through and one that does not; empty: it is found."""
+    """Returns ascending sizes to try between one that passes and one that fails, or [] if the limit is found."""
     width = swallowed_bytes - through_bytes
     if width <= 1:
         return []
@@ -73,13 +73,13 @@ def sections(through_bytes: int, swallowed_bytes: int) -> list[int]:
 def narrowed(
     tried: Sequence[int], answered: Collection[int], through_bytes: int, swallowed_bytes: int
 ) -> tuple[int, int]:
-    """(gets through, is swallowed) after `tried` of which `answered` were answered."""
+    """Returns the largest size that passed, and the smallest larger one that failed."""
     through = max([through_bytes, *answered])
     return through, min([swallowed_bytes, *(size for size in tried if size > through)])
 
 
 def route_mtu_bytes(desired: DesiredNetwork, packet_bytes: int) -> int:
-    """The MTU of the overlay's routes to a host whose path carries packets of so many bytes."""
+    """Returns the MTU of the overlay's routes to a host whose path MTU is `packet_bytes`."""
     encryption = overhead_bytes(desired)
     inside = packet_bytes - encryption
     if encryption:

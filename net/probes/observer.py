@@ -1,4 +1,4 @@
-"""What this host sees of a path of which one end is its own: look-ups in the kernel and live probes, time-bounded."""
+"""Inspects this host's end of a path, with kernel lookups and time-limited probes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from proto.doctor_pb2 import (
     TunnelObservation,
 )
 
-# Seconds until an address answered a packet of so many bytes, or None.
+# Takes (address, bytes), and returns the round trip in seconds or None.
 Probe = Callable[[str, int], Awaitable[float | None]]
 
 PROBES = 3
@@ -47,7 +47,7 @@ _FULL_FRACTION = 0.98
 
 
 class PathObserver:
-    """Of one host; `differences` compares with the kernel without repairing: (words, the ruleset's change)."""
+    """Observes paths from this host. `differences` returns overlay and ruleset drift without repairing it."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class PathObserver:
         self._differences = differences
 
     async def observe(self, desired: DesiredNetwork, request: ObservePathRequest) -> PathObservation:
-        """Everything that the request asks for; what cannot be seen is left out or said in words."""
+        """Gathers the requested observations. Unavailable ones are omitted or replaced by an explanation."""
         found = PathObservation()
         differences = await self._compare(request, found)
         namespace: Path | None = None
@@ -95,11 +95,11 @@ class PathObserver:
 
     async def _compare(self, request: ObservePathRequest, found: PathObservation) -> Collection[str]:
         try:
-            words, change = await self._differences()
+            descriptions, change = await self._differences()
         except NetworkError as error:
             found.differences.append(str(error))
             return ()
-        found.differences.extend([*words, *change.describe()])
+        found.differences.extend([*descriptions, *change.describe()])
         found.broken_rules.extend(change.broken())
         for vip in request.vips:
             found.vip_differences.extend(about(vip, change))
@@ -107,7 +107,7 @@ class PathObserver:
         found.recent_drift.extend(
             f"{time.time() - at:.0f} s ago: {drift}" for at, drift in self._counters.recent_drift if at > since
         )
-        return words
+        return descriptions
 
     def _look_up(
         self,
@@ -141,7 +141,7 @@ class PathObserver:
                     found.peers.append(_peer(netlink, tunnel_interface(self._prefix), hosts[node_id], differences))
 
     async def _resolve(self, namespace: Path | None, name: str, domain: str, found: PathObservation) -> None:
-        """As it stands, and then below the cluster's domain, which tasks have in their search list."""
+        """Resolves the name as given, and then below the cluster's domain, which is in the tasks' search list."""
         answer = await path_attempts.resolve(namespace, name)
         if not answer.addresses and "." in name and domain and not name.endswith(domain):
             below = await path_attempts.resolve(namespace, f"{name}.{domain}")
@@ -164,7 +164,7 @@ class PathObserver:
                     (peer.overlay, host.tunnel_address, SMALL_BYTES),
                     (peer.overlay_large, host.tunnel_address, large_bytes or SMALL_BYTES),
                 ):
-                    # A route knows where the path carries less than the device.
+                    # Use the route's MTU if it is smaller than the device's.
                     result.size_bytes = min(size_bytes, result.size_bytes or size_bytes)
                     nursery.start_soon(probed, self._probe, address, result)
 
@@ -185,30 +185,30 @@ async def probed(probe: Probe, address: str, result: ProbeResult) -> None:
 
 
 def payload_bytes(address: str, packet_bytes: int) -> int:
-    """Of a UDP datagram in an IP packet of `packet_bytes`."""
+    """Returns the payload size of a UDP datagram in an IP packet of `packet_bytes`."""
     return packet_bytes - _IP_UDP_BYTES[6 if ":" in address else 4]
 
 
 def about(vip: str, change: RulesetChange) -> list[str]:
-    """What of a ruleset's change concerns a VIP, in words."""
+    """Describes the parts of a ruleset change that concern a VIP."""
     key = pack_address(vip)
-    words = []
+    descriptions = []
     for verb, sets in (("lacks", change.new_elements), ("has too much:", change.removed_elements)):
         for name, elements in sets.items():
             count = sum(1 for each in elements if key in each)
             if count:
-                words.append(f"the kernel {verb} {count} entries of {vip} in {name}")
-    words += [f"chain {name} has other rules" for name in change.rewritten_chains]
-    return words
+                descriptions.append(f"the kernel {verb} {count} entries of {vip} in {name}")
+    descriptions += [f"chain {name} has other rules" for name in change.rewritten_chains]
+    return descriptions
 
 
 def connection_count() -> tuple[int, int]:
-    """(entries, most that fit) of the kernel's table of connections; 0 where it does not tell."""
+    """Returns the size and capacity of the conntrack table, or 0 where unavailable."""
     return _number(_CONNTRACK / "nf_conntrack_count"), _number(_CONNTRACK / "nf_conntrack_max")
 
 
 def conntrack_full() -> bool:
-    """Whether that table has (almost) no room: new connections are dropped."""
+    """Returns whether the conntrack table is nearly full. A full one drops new connections."""
     count, limit = connection_count()
     return limit > 0 and count >= _FULL_FRACTION * limit
 
@@ -233,12 +233,21 @@ def _peer(netlink: Netlink, tunnel: str, host: Host, differences: Collection[str
         found.error = f"the device {tunnel} is missing"
         return found
     number = links.read_link(answer).number
-    neighbours = (routes.read_neighbour(each) for each in netlink.dump(routes.list_neighbours(number)))
-    macs = {each.address: each.mac for each in neighbours if each is not None and each.device == number}
-    entries = (routes.read_forwarding(each) for each in netlink.dump(routes.list_forwardings(number)))
-    places = {each.mac: each.address for each in entries if each is not None and each.device == number}
-    # What is right depends on more than the host (encryption, families): the comparison has worked that out.
-    wrong = {(each.kind, word) for each in differences if isinstance(each, Difference) for word in each.split()}
+    neighbours = (routes.read_neighbour(reply) for reply in netlink.dump(routes.list_neighbours(number)))
+    macs = {
+        neighbour.address: neighbour.mac
+        for neighbour in neighbours
+        if neighbour is not None and neighbour.device == number
+    }
+    entries = (routes.read_forwarding(reply) for reply in netlink.dump(routes.list_forwardings(number)))
+    places = {entry.mac: entry.address for entry in entries if entry is not None and entry.device == number}
+    # The correct values also depend on encryption and families, so reuse the comparison's result.
+    wrong = {
+        (difference.kind, word)
+        for difference in differences
+        if isinstance(difference, Difference)
+        for word in difference.split()
+    }
     found.neighbour = macs.get(host.tunnel_address, "")
     found.neighbour_right = bool(found.neighbour) and (NEIGHBOUR, host.tunnel_address) not in wrong
     found.forwarding = places.get(host.tunnel_mac, "")
@@ -252,14 +261,14 @@ def _peer(netlink: Netlink, tunnel: str, host: Host, differences: Collection[str
 
 
 def underlay_neighbour(netlink: Netlink, address: str) -> str:
-    """What the kernel believes to be the MAC of an address on the underlay, where that is suspicious; in words."""
+    """Describes an underlay address's neighbour entry if it is static or has failed. Otherwise returns ""."""
     device = look_up(netlink, address).device
     answer = netlink.get(links.get_link(device)) if device else None
     if answer is None:
         return ""
-    for each in netlink.dump(routes.list_neighbours(links.read_link(answer).number)):
-        _, _, _, _, state, _, _ = _NEIGHBOUR_HEADER.unpack_from(each.body)
-        found = attribute_map(each.body, _NEIGHBOUR_HEADER.size)
+    for reply in netlink.dump(routes.list_neighbours(links.read_link(answer).number)):
+        _, _, _, _, state, _, _ = _NEIGHBOUR_HEADER.unpack_from(reply.body)
+        found = attribute_map(reply.body, _NEIGHBOUR_HEADER.size)
         if found.get(1) != pack_address(address):
             continue
         if state & _PERMANENT:

@@ -24,7 +24,7 @@ _PACKET_BYTES_MAX = 128
 
 class Pings:
     def __init__(self, stack: contextlib.ExitStack) -> None:
-        """Works until `stack` closes. Raises KernelError or OSError."""
+        """Opens the sockets, which `stack` closes. Raises KernelError or OSError."""
         self._samples = stack.enter_context(PacketLog(LOG_GROUP))
         kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
         self._socket = stack.enter_context(socket.socket(socket.AF_INET, kind, socket.IPPROTO_ICMP))
@@ -36,7 +36,7 @@ class Pings:
 
     def destinations(self) -> set[str]:
         """Returns a sample of the addresses on other hosts that were sent to since the last call."""
-        return {each.target for each in self._samples.read()}
+        return {packet.target for packet in self._samples.read()}
 
     def send(self, address: str, now_s: float) -> None:
         message = _MESSAGE.pack(_REQUEST, 0, self._identifier, now_s)

@@ -1,4 +1,4 @@
-"""Which hosts are probed when, and what the answers mean; pure.
+"""Decides which hosts are probed when, and what the answers mean. Pure.
 
 Every host probes a rotating sample of the others, so that the cost does not grow with the cluster: in the ring of
 ordinals, period P takes the next `count` hosts after those of period P-1. So each host is also probed by `count` others
@@ -27,7 +27,7 @@ ATTEMPTS_SUSPICIOUS = 8
 
 @dataclass(frozen=True, slots=True)
 class PathState:
-    """What the rounds of probes of one path said so far."""
+    """Summarizes the probe results of one path."""
 
     lost_rounds: int = 0  # in a row
     failing: bool = False
@@ -35,7 +35,7 @@ class PathState:
     lossy: bool = False  # answers, but not always
 
     def after(self, *answered: bool) -> PathState:
-        """After one more round of attempts, which ends with the first that is answered; that ends a failure at once."""
+        """Returns the state after one more round. A round stops at its first answer, which ends a failure at once."""
         rounds = 0 if answered[-1] else min(self.lost_rounds + 1, ROUNDS_UNTIL_FAILED)
         failing = rounds >= ROUNDS_UNTIL_FAILED
         outcomes = (*self.outcomes, *(answered[-1:] if self.failing else answered))
@@ -50,19 +50,19 @@ class PathState:
 
     @property
     def suspicious(self) -> bool:
-        """Whether to look again in every period."""
+        """Returns whether to probe this path in every period."""
         return self.failing or self.lossy or not all(self.outcomes[-ATTEMPTS_SUSPICIOUS:])
 
 
 def ring(local: Host, hosts: Iterable[Host]) -> list[Host]:
-    """The other hosts in the order of their ordinals, beginning after the local one."""
+    """Returns the other hosts in the order of their ordinals, beginning after the local one."""
     others = sorted((host for host in hosts if host.node_id != local.node_id), key=lambda host: host.ordinal)
     after = [host for host in others if host.ordinal > local.ordinal]
     return after + [host for host in others if host.ordinal <= local.ordinal]
 
 
 def sample(others: Sequence[Host], period: int, suspects: Collection[str]) -> list[Host]:
-    """Whom to probe in a period: the rotation, then hosts of `suspects` (node ids) that are not in it."""
+    """Returns the hosts to probe in a period: the rotation, then others whose node ids are in `suspects`."""
     count = min(PEERS_PER_PERIOD_MAX, len(others))
     if not count:
         return []

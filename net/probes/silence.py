@@ -17,7 +17,7 @@ TIMEOUT_S_MIN, TIMEOUT_S_MAX, TIMEOUT_ROUND_TRIPS = 0.19, 2.0, 3
 FAST_PINGS_MAX, SLOW_PING_INTERVAL_S = 60, 1.0
 AWAITED_HOSTS_MAX = 256
 SPARED_S_MIN, SPARED_S_MAX = 1.0, 600.0
-RECURRING_S_MAX = 10.0  # after that time, a suspicion that ends within this one doubles it
+RECURRING_S_MAX = 10.0  # the grace period doubles if another suspicion ends this soon after it
 
 
 @dataclass(slots=True)
@@ -39,7 +39,7 @@ class Silence:
     @property
     def due_s(self) -> float:
         """Returns when `step` has something to do."""
-        return min((each.due_s for each in self._awaited.values()), default=math.inf)
+        return min((awaited.due_s for awaited in self._awaited.values()), default=math.inf)
 
     def used(self, address: str, now_s: float) -> None:
         """Notes that a packet was sent to the host, which now has to show that it is there."""
@@ -71,15 +71,15 @@ class Silence:
 
     def step(self, now_s: float) -> list[str]:
         """Updates `silent`, and returns the hosts to ping now. Pass in all answers first."""
-        due = [(address, each) for address, each in self._awaited.items() if each.due_s <= now_s]
-        for address, each in due:
-            if each.pings >= PINGS_MIN and now_s - each.since_s >= self._timeout_s(address):
+        due = [(address, awaited) for address, awaited in self._awaited.items() if awaited.due_s <= now_s]
+        for address, awaited in due:
+            if awaited.pings >= PINGS_MIN and now_s - awaited.since_s >= self._timeout_s(address):
                 if address not in self._round_trip_s:
                     del self._awaited[address]
                 elif now_s >= self._spared.get(address, (now_s, 0.0))[0]:
                     self.silent.add(address)
-            each.pings += 1
-            each.due_s = now_s + (PING_INTERVAL_S if each.pings < FAST_PINGS_MAX else SLOW_PING_INTERVAL_S)
+            awaited.pings += 1
+            awaited.due_s = now_s + (PING_INTERVAL_S if awaited.pings < FAST_PINGS_MAX else SLOW_PING_INTERVAL_S)
         return [address for address, _ in due if address in self._awaited]
 
     def _timeout_s(self, address: str) -> float:
@@ -101,6 +101,6 @@ B = TypeVar("B", bound=Backend)
 
 def avoided(endpoints: Iterable[B], silent_node_ids: Collection[str]) -> list[B]:
     """Returns the ready endpoints on silent hosts whose services have a ready endpoint on another host."""
-    ready = [each for each in endpoints if each.ready] if silent_node_ids else []
-    served = {each.service_id for each in ready if each.node_id not in silent_node_ids}
-    return [each for each in ready if each.node_id in silent_node_ids and each.service_id in served]
+    ready = [endpoint for endpoint in endpoints if endpoint.ready] if silent_node_ids else []
+    served = {endpoint.service_id for endpoint in ready if endpoint.node_id not in silent_node_ids}
+    return [endpoint for endpoint in ready if endpoint.node_id in silent_node_ids and endpoint.service_id in served]

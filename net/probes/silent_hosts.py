@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 
 
 class SilentHosts:
-    """`probe` asks the daemon at an address for an echo, and returns None if there is none."""
+    """Tracks silent hosts. `probe` asks the daemon at an address for an echo, and returns None without one."""
 
     def __init__(
         self,
@@ -32,7 +32,10 @@ class SilentHosts:
         open_pings: Callable[[contextlib.ExitStack], Pings] = Pings,
     ) -> None:
         self.node_ids: frozenset[str] = frozenset()
-        self._hosts, self._probe, self._counters, self._open_pings = hosts, probe, counters, open_pings
+        self._hosts = hosts
+        self._probe = probe
+        self._counters = counters
+        self._open_pings = open_pings
         self._has_endpoints = has_endpoints
         self._silence = Silence()
         self._changed = Signal()
@@ -68,7 +71,8 @@ class SilentHosts:
                             await pings.wait_for_traffic()
 
     def _poll(self, pings: Pings) -> None:
-        silence, now_s = self._silence, trio.current_time()
+        silence = self._silence
+        now_s = trio.current_time()
         self._follow_hosts()
         for address, sent_s in pings.answers():
             silence.answered(address, sent_s, now_s)
@@ -83,9 +87,10 @@ class SilentHosts:
     def _follow_hosts(self) -> None:
         if (hosts := self._hosts()) is self._listed:
             return
-        before, self._listed = self._by_address, hosts
-        self._by_address = {each.tunnel_address: each for each in hosts}
-        self._blocks = sorted((pack_address(each), each) for each in self._by_address)
+        before = self._by_address
+        self._listed = hosts
+        self._by_address = {host.tunnel_address: host for host in hosts}
+        self._blocks = sorted((pack_address(address), address) for address in self._by_address)
         for address, host in before.items():
             if address not in self._by_address or self._by_address[address].node_id != host.node_id:
                 self._silence.remove(address)
@@ -113,13 +118,13 @@ class SilentHosts:
         self._publish()
 
     def _publish(self) -> None:
-        silent = {self._by_address[each].node_id: self._by_address[each].name for each in self._silence.silent}
+        silent = {self._by_address[address].node_id: self._by_address[address].name for address in self._silence.silent}
         if silent.keys() == self.node_ids:
             return
         for node_id in sorted(silent.keys() - self.node_ids):
             self._counters.silent_host_count += 1
             log.warning("%s does not answer pings; new connections avoid its tasks where others exist", silent[node_id])
-        if back := sorted(each.name for each in self._listed if each.node_id in self.node_ids - silent.keys()):
+        if back := sorted(host.name for host in self._listed if host.node_id in self.node_ids - silent.keys()):
             log.info("new connections no longer avoid %s", ", ".join(back))
         self.node_ids = frozenset(silent)
         self._changed.set()

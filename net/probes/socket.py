@@ -1,8 +1,7 @@
-"""Probes of a path by UDP: asks other hosts for an echo, and answers theirs.
+"""Sends UDP echo probes to other hosts, and answers theirs.
 
-The responder listens on all addresses of the host, so that a probe of its underlay address goes the underlay's way and
-one of its tunnel address the overlay's; it answers from the address that was asked. It answers only hosts of the
-cluster, and no more of them than ANSWERS_PER_SECOND_MAX.
+The responder listens on all addresses, so that both the underlay and the overlay can be probed, and replies from the
+probed address. It answers only the cluster's hosts, at most ANSWERS_PER_SECOND_MAX times a second.
 """
 
 from __future__ import annotations
@@ -31,14 +30,14 @@ log = logging.getLogger(__name__)
 PROBE_SECONDS_MAX = 1.0
 PROBES_OPEN_MAX = 256
 ANSWERS_PER_SECOND_MAX = 2_000
-_WIREGUARD_PORTS = (Encryption().port, Encryption().port + 1)  # by default, among those that the kernel hands out
+_WIREGUARD_PORTS = (Encryption().port, Encryption().port + 1)  # the defaults lie in the ephemeral port range
 _ADDRESSES_KEPT_MAX = 256
 _NOTE_COST = 0.25  # in answers: a leader gets one from every host
 _DATAGRAMS_A_WAKE_MAX = 64
 _REQUESTS_A_WAKE_MAX = 512
 # Waking up costs several times as much as an answer, so at a high rate requests are gathered.
 _GATHERING_PER_SECOND_MIN, _GATHERING_SECONDS = 30, 0.08
-_RECEIVE_BUFFER_BYTES = 4 << 20  # a pulse of each of 5,000 hosts
+_RECEIVE_BUFFER_BYTES = 4 << 20  # one heartbeat from each of 5,000 hosts
 _RETRY_SECONDS_FIRST, _RETRY_SECONDS_MAX = 0.5, 30.0
 
 # linux/in.h and linux/in6.h; Python's socket module names few of them.
@@ -70,7 +69,7 @@ OnNote = Callable[[bytes], bytes | None]
 
 @dataclass(slots=True)
 class _Open:
-    """A probe that waits for its answer."""
+    """Tracks a probe that waits for its answer."""
 
     address: str
     sent_s: float
@@ -80,9 +79,10 @@ class _Open:
 
 
 class ProbeSocket:
-    """One per host. `may_ask` names the addresses that are answered: those of the cluster's hosts.
+    """Sends and answers a host's probes. `may_ask` returns the addresses to answer: those of the cluster's hosts.
 
-    `on_note` gets what another host says by `tell`, and returns the answer, if there is one."""
+    `on_note` receives what another host sends with `tell`, and returns the reply or None.
+    """
 
     def __init__(
         self, may_ask: Callable[[], Collection[str]], port: int = PROBE_PORT, on_note: OnNote | None = None
@@ -100,7 +100,7 @@ class ProbeSocket:
         self._allowed_at_s = time.monotonic()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Answers others and hears answers, until cancelled. `probe` works while this runs."""
+        """Answers probes and receives replies until cancelled. `probe` works only while this runs."""
         async with contextlib.AsyncExitStack() as stack, trio.open_nursery() as nursery:
             for family in _families():
                 for dont_fragment in (False, True):
@@ -117,10 +117,10 @@ class ProbeSocket:
         dont_fragment: bool = False,
         timeout_seconds: float = PROBE_SECONDS_MAX,
     ) -> float | None:
-        """Seconds until `address` answered; None where it did not in time, or nothing can be sent there.
+        """Returns the round-trip time in seconds, or None on a timeout or if the packet cannot be sent.
 
-        `size_bytes`: of the UDP payload, 24 at least; the packet has 28 more over IPv4 and 48 over IPv6. With
-        `dont_fragment` a packet larger than the interface's MTU is not sent at all, and no router cuts it.
+        `size_bytes` is the UDP payload, at least 24. Headers add 28 bytes over IPv4 and 48 over IPv6. With
+        `dont_fragment`, routers do not fragment the packet, and one above the interface's MTU is not sent.
         """
         nonce = os.urandom(frames.NONCE_BYTES)
         async with self._room:
@@ -128,7 +128,7 @@ class ProbeSocket:
         return asked.rtt_seconds
 
     async def tell(self, address: str, content: bytes, timeout_seconds: float) -> bytes | None:
-        """The answer of that host's `on_note`, or None. Nothing here proves who wrote either."""
+        """Sends a note, and returns the reply of that host's `on_note` or None. Neither is authenticated."""
         nonce = os.urandom(frames.NONCE_BYTES)
         try:
             return (await self._ask(address, nonce, frames.note(nonce, content), False, timeout_seconds)).content
@@ -159,7 +159,7 @@ class ProbeSocket:
                 try:
                     data, source = asker.recvfrom(frames.NOTE_BYTES_MAX)
                 except OSError:
-                    break  # none is left, or an ICMP error of an earlier probe, which will be found missing
+                    break  # nothing is left, or an ICMP error for an earlier probe, which will time out
                 frame = frames.read(data)
                 waiting = self._open.get(frame.nonce) if frame is not None and frame.kind == frames.ANSWER else None
                 if waiting is not None and source[1] == self._port and _plain(source[0]) == waiting.address:
@@ -180,13 +180,15 @@ class ProbeSocket:
                     await self._answer_all(responder)
             except OSError as error:
                 log.warning("answer probes at UDP port %d: %s; next try in %.1f s", self._port, error, backoff.delay)
-            if not started:  # asking works all the same
+            if not started:  # sending probes still works
                 started = True
                 task_status.started()
             await trio.sleep(backoff.next())
 
     async def _answer_all(self, responder: plain_socket.socket) -> None:
-        since_s, since_count, gathering = time.monotonic(), self._note_count, False
+        since_s = time.monotonic()
+        since_count = self._note_count
+        gathering = False
         while True:
             if gathering:
                 await trio.sleep(_GATHERING_SECONDS)
@@ -198,7 +200,7 @@ class ProbeSocket:
                 since_s, since_count = since_s + passed_s, self._note_count
 
     def _answer_waiting(self, responder: plain_socket.socket) -> None:
-        """A bounded number of requests that wait, without giving way."""
+        """Answers a bounded number of pending requests without yielding to other tasks."""
         known = self._may_ask()
         for _ in range(_REQUESTS_A_WAKE_MAX):
             try:
@@ -219,15 +221,16 @@ class ProbeSocket:
             if content is None:
                 continue
             from_address = _answer_from(ancillary)
-            with contextlib.suppress(OSError):  # the asker's way back is down: it will find the answer missing
+            with contextlib.suppress(OSError):  # the return path is down; the sender will time out
                 responder.sendmsg([frames.answer(frame.nonce, content)], from_address, 0, source)
                 self.answered_count += 1
 
     def _allow(self, cost: float) -> bool:
-        """A token bucket that holds one second's worth."""
+        """Takes `cost` from a token bucket that holds one second's worth. Returns False if too little is left."""
         now_s = time.monotonic()
         earned = (now_s - self._allowed_at_s) * ANSWERS_PER_SECOND_MAX
-        self._allowed, self._allowed_at_s = min(self._allowed + earned, float(ANSWERS_PER_SECOND_MAX)), now_s
+        self._allowed = min(self._allowed + earned, float(ANSWERS_PER_SECOND_MAX))
+        self._allowed_at_s = now_s
         if self._allowed < cost:
             return False
         self._allowed -= cost
@@ -235,7 +238,7 @@ class ProbeSocket:
 
 
 def _families() -> list[int]:
-    """IPv6 only where the kernel has it and it is not turned off (ipv6.disable=1)."""
+    """Returns IPv4, and IPv6 unless the kernel lacks it or was booted with ipv6.disable=1."""
     if Path("/proc/net/if_inet6").exists():
         return [plain_socket.AF_INET, plain_socket.AF_INET6]
     return [plain_socket.AF_INET]
@@ -276,7 +279,7 @@ def _responder(family: int, port: int) -> plain_socket.socket:
 
 
 def _answer_from(ancillary: list[tuple[int, int, bytes]]) -> list[tuple[int, int, bytes]]:
-    """The control message that makes the answer leave from the address that was asked (ip(7), ipv6(7))."""
+    """Returns the control message that makes the answer leave from the address that was asked (ip(7), ipv6(7))."""
     for level, kind, data in ancillary:
         if (level, kind) == (plain_socket.IPPROTO_IP, _IP_PKTINFO):
             _, _, asked = _INFO_4.unpack(data[: _INFO_4.size])
@@ -290,5 +293,5 @@ def _answer_from(ancillary: list[tuple[int, int, bytes]]) -> list[tuple[int, int
 
 @functools.lru_cache(_ADDRESSES_KEPT_MAX)
 def _plain(address: str) -> str:
-    """Without the zone of a link-local address, in the one form that Python gives."""
+    """Returns the address in canonical form, without a link-local zone."""
     return str(ipaddress.ip_address(address.partition("%")[0]))

@@ -1,1 +1,1 @@
-"""The HTTP proxy of a host: plans the configuration of Envoy, runs it, and reads its statistics."""
+"""Plans the configuration of a host's Envoy proxy, runs it, and reads its statistics."""

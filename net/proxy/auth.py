@@ -1,4 +1,4 @@
-"""The filters that authenticate the requests of a route. Pure."""
+"""Builds the filters that authenticate the requests of a route. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from spec.http.files import text_in
 from spec.http.htpasswd import SHA1, read_users
 
 AUTH_MS_MAX = 5_000
-CHECKER_CONNECTIONS_MAX, CHECKER_WAITING_MAX = 256, 10_000  # for each file, so that none takes another's place
+CHECKER_CONNECTIONS_MAX, CHECKER_WAITING_MAX = 256, 10_000  # per file, so that none starves another
 FILES_KEPT_MAX = 256
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 _ABOUT_THE_REQUEST = {
@@ -28,16 +28,16 @@ _ABOUT_THE_REQUEST = {
     "x-forwarded-host": "%REQ(:authority)%",
     "x-forwarded-uri": "%REQ(:path)%",
     "x-forwarded-for": syntax.CLIENT_ADDRESS,
-    # As nginx tells it. Services that know both believe these first.
+    # These are nginx's names. Services that know both sets prefer them.
     "x-real-ip": syntax.CLIENT_ADDRESS,
     "x-original-method": "%REQ(:method)%",
     "x-original-uri": "%REQ(:path)%",
     "x-original-url": "%REQ(x-forwarded-proto)%://%REQ(:authority)%%REQ(:path)%",
 }
-# Envoy reports its own failure to a gRPC request with status 200, which its filter takes for a yes. So the question
-# has no Content-Type until it is on its way, and never that of gRPC.
+# Envoy reports its own failure to a gRPC request with status 200, which the filter would treat as approval. So the auth
+# request gets its Content-Type only as it is sent upstream, and never that of gRPC.
 _CONTENT_TYPE = "x-fairway-content-type"
-# The filter asks with the method of the request, takes only 200 for a yes, and only the last of a repeated header.
+# The filter reuses the request's method, accepts only 200, and keeps only the last of a repeated header.
 _ASK_WITH_GET = 'headers:replace(":method", "GET")'
 _QUESTION = """\
 function envoy_on_request(it)
@@ -60,9 +60,9 @@ function envoy_on_response(it)
   for name, joined in pairs(repeated) do headers:replace(name, joined) end
 end
 """
-# Of any other, such as "a.test:1@b.test", the login service may read another name than the routes did.
+# In any other form, such as "a.test:1@b.test", the login service and the routes may see different host names.
 _HOST = r"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]*)?"
-# Envoy knows one spelling, and finds it anywhere in the header. A service must not read a token that it passed over.
+# Envoy matches one spelling of "Bearer", anywhere in the header. A service must not see a token that Envoy skipped.
 _ONE_BEARER = """\
 function envoy_on_request(it)
   local value = it:headers():get("authorization") or ""
@@ -74,12 +74,12 @@ function envoy_on_request(it)
   end
 end
 """
-# Nobody has its private key: it is a digest.
+# This public key is a digest, so nobody has its private key.
 _NO_KEYS = '{"keys":[{"kty":"OKP","crv":"Ed25519","x":"47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU"}]}'
 
 
 def authentication(parts: Parts, entry: Entry) -> Iterator[Json]:
-    """Raises Lacking."""
+    """Yields a route's authentication filters. Raises Lacking."""
     route = entry.route
     if entry.label != MESH_LABEL and (vouched := parts.vouched.removed_on(entry.service, route)):
         yield _without(vouched)
@@ -94,7 +94,7 @@ def authentication(parts: Parts, entry: Entry) -> Iterator[Json]:
 
 def _without(names: Sequence[str]) -> Json:
     steps = [
-        {"remove_on_match": {"key_matcher": _name(each)}} if header_prefix(each) else {"remove": each} for each in names
+        {"remove_on_match": {"key_matcher": _name(name)}} if header_prefix(name) else {"remove": name} for name in names
     ]
     both = {"request_mutations": steps, "request_trailers_mutations": steps}
     return http_filter("header_mutation.v3.HeaderMutation", mutations=both)
@@ -116,10 +116,10 @@ def _names(names: Sequence[str]) -> Json:
 
 @functools.lru_cache(FILES_KEPT_MAX)
 def _users(tenant: str, content: bytes) -> tuple[str, str]:
-    """The name of the password checker's file, or none where Envoy can do it alone; and the users for either."""
+    """Returns the password checker's file name, or "" if Envoy can check all hashes, and the encoded users."""
     hashes = read_users(content).hashes
-    if hashes and all(each.startswith(SHA1) for each in hashes.values()):
-        return "", "\n".join(f"{user}:{each}" for user, each in hashes.items())
+    if hashes and all(hashed.startswith(SHA1) for hashed in hashes.values()):
+        return "", "\n".join(f"{user}:{hashed}" for user, hashed in hashes.items())
     text = json.dumps(hashes)
     return checker.FILE_PREFIX + hashlib.sha256(f"{tenant} {text}".encode()).hexdigest()[:32], text
 
@@ -181,8 +181,9 @@ def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
 
 
 def _for_questions(parts: Parts, cluster: str, method: str) -> str:
-    """A copy of the cluster, since routes to the same service must get its answers unchanged."""
-    name, plain = f"{cluster}/auth{method}", parts.clusters[cluster]
+    """Adds a copy of the cluster for auth requests, since routes to the service must get unchanged responses."""
+    name = f"{cluster}/auth{method}"
+    plain = parts.clusters[cluster]
     question = _QUESTION.format(name=_CONTENT_TYPE, more=method and _ASK_WITH_GET)
     script = http_filter("lua.v3.Lua", default_source_code={"inline_string": question + _ANY_2XX})
     filters = [script, http_filter("upstream_codec.v3.UpstreamCodec")]
@@ -193,7 +194,7 @@ def _for_questions(parts: Parts, cluster: str, method: str) -> str:
 
 def _jwt(parts: Parts, tenant: str, auth: http.JwtAuth) -> Iterator[Json]:
     keys = parts.desired.key_sets.get((tenant, key_set_name(auth))) if auth.url else text_in(*parts.files(auth.keys))
-    if not keys:  # the route is planned all the same, or its deploy would validate none of it
+    if not keys:  # still plan the route, so that its deploy validates it
         yield http_filter("fault.v3.HTTPFault", abort={"http_status": 503, "percentage": syntax.share(0)})
     provider = some(
         issuer=auth.issuer,

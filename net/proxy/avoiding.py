@@ -13,24 +13,29 @@ from proto.objects_pb2 import Endpoint, Frontend
 
 
 def avoiding(desired: DesiredProxy, silent_node_ids: Collection[str]) -> DesiredProxy:
-    """Services with a sticky cookie keep their tasks, since their sessions would not move back."""
+    """Marks tasks on silent hosts as not ready. Skips sticky services, whose sessions would not move back."""
     if not silent_node_ids:
         return desired
-    endpoints, abortable = dict(desired.endpoints), set[str]()
-    doubtful_apps = {(each.tenant, each.app) for each in desired.services if not _retries_connects(each)}
+    endpoints = dict(desired.endpoints)
+    abortable = set[str]()
+    doubtful_apps = {(service.tenant, service.app) for service in desired.services if not _retries_connects(service)}
     for service in desired.services:
         own = endpoints.get(service.service_id, ())
         if not service.http.sticky_cookie and (left_out := _left_out(service, own, silent_node_ids)):
-            endpoints[service.service_id] = [_unready(each) if each.address in left_out else each for each in own]
+            endpoints[service.service_id] = [
+                _unready(endpoint) if endpoint.address in left_out else endpoint for endpoint in own
+            ]
             if (service.tenant, service.app) not in doubtful_apps:
                 abortable |= left_out
     return replace(desired, endpoints=endpoints, abortable=frozenset(abortable))
 
 
 def _left_out(service: Frontend, endpoints: Sequence[Endpoint], silent_node_ids: Collection[str]) -> set[str]:
-    """Each version of a canary keeps a task, or the other one would get all requests."""
-    versions = ([each for each in endpoints if is_canary(service, each) == is_new] for is_new in (False, True))
-    return {each.address for version in versions for each in avoided(version, silent_node_ids)}
+    """Returns the addresses to avoid. Each version of a canary keeps a task, or the other would get all requests."""
+    versions = (
+        [endpoint for endpoint in endpoints if is_canary(service, endpoint) == is_new] for is_new in (False, True)
+    )
+    return {endpoint.address for version in versions for endpoint in avoided(version, silent_node_ids)}
 
 
 def _retries_connects(service: Frontend) -> bool:

@@ -1,4 +1,4 @@
-"""TLS from the proxy to a service that is not in the mesh. Pure."""
+"""Configures TLS from the proxy to a service that is not in the mesh. Pure."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ _PARAMETERS = {
 
 
 def transport_to(parts: Parts, target: Frontend, tls: BackendTls, alpn: Sequence[str]) -> Json:
-    """Raises Lacking."""
+    """Returns the TLS transport socket for connections to `target`. Raises Lacking."""
     name = tls.server_name or target.service
     context = some(alpn_protocols=list(alpn), tls_params=_PARAMETERS)
     if not tls.unverified:
-        own = [{"inline_string": authorities_in(each)} for each in parts.files(tls.ca)]
+        own = [{"inline_string": authorities_in(pem)} for pem in parts.files(tls.ca)]
         context["validation_context"] = {
             "trusted_ca": own[0] if own else {"filename": certifi.where()},
             "match_typed_subject_alt_names": [{"san_type": "DNS", "matcher": {"exact": name}}],

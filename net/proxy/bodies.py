@@ -1,4 +1,4 @@
-"""The filters that limit the body of a request, and replace that of an error. Pure."""
+"""Builds the filters that limit request bodies and replace error bodies. Pure."""
 
 from __future__ import annotations
 
@@ -92,8 +92,10 @@ def error_pages(parts: Parts, route: http.Route) -> Json:
 
 
 def body_limit(size_bytes: int, to_grpc: bool) -> Json:
-    """The route's configuration of LIMITER. What follows an upgrade is no body. A stream of gRPC may last for ever,
-    so there it limits each message."""
+    """Returns the route's configuration of LIMITER.
+
+    Data after an upgrade is not a body and has no limit. A gRPC stream may never end, so its limit is per message.
+    """
     cases = [
         (
             {"not_matcher": _header("upgrade", ".+")},
@@ -101,8 +103,8 @@ def body_limit(size_bytes: int, to_grpc: bool) -> Json:
         )
     ]
     if to_grpc:
-        each = syntax.script("messages", _MESSAGE_LIMIT, {"bytes": size_bytes})
-        cases.insert(0, (_header("content-type", r"application/grpc([+;].*)?"), each))
+        message_limit = syntax.script("messages", _MESSAGE_LIMIT, {"bytes": size_bytes})
+        cases.insert(0, (_header("content-type", r"application/grpc([+;].*)?"), message_limit))
     matchers = [{"predicate": case, "on_match": {"action": _running(then)}} for case, then in cases]
     matcher = {"matcher_list": {"matchers": matchers}}
     return {LIMITER["name"]: typed("extensions.filters.http.composite.v3.CompositePerRoute", matcher=matcher)}

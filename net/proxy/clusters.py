@@ -1,4 +1,4 @@
-"""Envoy's clusters: the tasks of a service, how requests are spread over them, and how they are reached. Pure."""
+"""Builds Envoy's clusters: a service's tasks, their load balancing, and how they are reached. Pure."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ EJECTING: Json = {
         "max_ejection_percent": 100,
     },
 }
-WHOLLY_FIRST = {"policy": {"overprovisioning_factor": 1_000_000}}  # nothing goes further while one of these is healthy
+WHOLLY_FIRST = {"policy": {"overprovisioning_factor": 1_000_000}}  # no failover while one endpoint is healthy
 Way = Route | RouteBackend | RouteMirror
 HTTP_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
@@ -52,13 +52,17 @@ HTTP_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 def cluster_of(
     parts: Parts, target: Frontend, port: int = 0, caller: Frontend | None = None, way: Way | None = None
 ) -> str:
-    """The name of the cluster with the ready tasks of `target`. `caller` None: for the ingress. `way` may name another
-    protocol than the service. Raises Lacking."""
-    http, port = target.http, port or target.http.port
+    """Adds the cluster of `target`'s ready tasks, and returns its name. Raises Lacking.
+
+    `caller` is None for the ingress. `way` may override the service's protocol.
+    """
+    http = target.http
+    port = port or target.http.port
     if not port:
         raise Lacking  # a rollback took it away
     name = f"{full_name(caller) if caller is not None else INGRESS}>{full_name(target)}/{port}"
-    meshed, spoken = port == mesh_port(target), speaks(http, way)
+    meshed = port == mesh_port(target)
+    spoken = speaks(http, way)
     if not meshed and spoken != speaks(http):
         tls = spoken.tls.SerializeToString(deterministic=True) if spoken.tls is not None else b""
         name += f"/h{1 + spoken.http2}-{hashlib.sha256(tls).hexdigest()[:16]}"
@@ -66,26 +70,27 @@ def cluster_of(
     def plan(own: Parts) -> Json:
         secured = meshed or target.service_id == WEB_PAGE  # tokens and cookies cross the network
         subsets = {"fallback_policy": "ANY_ENDPOINT", "subset_selectors": [{"keys": [CANARY]}]}
-        made = {
+        config = {
             **(_through_mesh(own, name, target, caller) if secured else _direct(own, name, target, spoken)),
             **_balanced(own, name, target, MESH_IN_PORT if meshed else port),
             **some(lb_subset_config=http.canary_header and subsets),
         }
         if not secured and not spoken.http2:
-            _add_single_use(own, made)
-        return made
+            _add_single_use(own, config)
+        return config
 
     parts.shared_cluster(name, plan)
     return name
 
 
 def single_use_name(cluster: str) -> str:
-    """Of the twin that a cluster has if it leads to servers of HTTP/1. See streamed.py."""
+    """Returns the name of an HTTP/1 cluster's copy that uses each connection once. See streamed.py."""
     return f"{cluster}/once"
 
 
 def _add_single_use(parts: Parts, made: Json) -> None:
-    name, options = single_use_name(made["name"]), made["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
+    name = single_use_name(made["name"])
+    options = made["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
     once = options["common_http_protocol_options"] | {"max_requests_per_connection": 1}
     parts.clusters[name] = made | {
         "name": name,
@@ -107,31 +112,32 @@ def tcp_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
 
 
 def _balanced(parts: Parts, name: str, target: Frontend, port: int) -> Json:
-    assignment, outliers = _assignment(parts, name, target, port), _outliers(target.http)
-    made = {"lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_")}
+    assignment = _assignment(parts, name, target, port)
+    outliers = _outliers(target.http)
+    config = {"lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_")}
     if not target.export.failover:
-        return made | {"load_assignment": assignment, "outlier_detection": outliers}
+        return config | {"load_assignment": assignment, "outlier_detection": outliers}
     eager = EJECTING["outlier_detection"] | {"max_ejection_time": outliers["base_ejection_time"]}
     own = {key: outliers[key] for key in ("consecutive_5xx", "enforcing_consecutive_5xx", "base_ejection_time")}
-    return made | EJECTING | {"load_assignment": assignment | WHOLLY_FIRST, "outlier_detection": eager | own}
+    return config | EJECTING | {"load_assignment": assignment | WHOLLY_FIRST, "outlier_detection": eager | own}
 
 
 def _direct(parts: Parts, name: str, target: Frontend, spoken: Speaks) -> Json:
-    made = plain_cluster(parts, name, target.http, http2=spoken.http2)
+    config = plain_cluster(parts, name, target.http, http2=spoken.http2)
     if spoken.tls is not None:
-        made["transport_socket"] = transport_to(parts, target, spoken.tls, ["h2" if spoken.http2 else "http/1.1"])
-    return made
+        config["transport_socket"] = transport_to(parts, target, spoken.tls, ["h2" if spoken.http2 else "http/1.1"])
+    return config
 
 
 def addressed_task(parts: Parts, target: Frontend, caller: Frontend) -> str:
-    """For calls in the mesh that are made to the address of one task. Between proxies it is always IPv4."""
+    """Adds the cluster for mesh calls to one task's address. Proxies always reach each other over IPv4."""
     name = f"{full_name(caller)}>{full_name(target)}/task"
     tasks = [
         {
             "endpoint": {"address": socket_address(address, MESH_IN_PORT)},
             "metadata": {"filter_metadata": {"envoy.lb": {ADDRESS: parts.both_families(address)}}},
         }
-        for address in sorted(each.address for each in parts.desired.endpoints.get(target.service_id, ()))
+        for address in sorted(endpoint.address for endpoint in parts.desired.endpoints.get(target.service_id, ()))
     ]
     parts.clusters[name] = _through_mesh(parts, name, target, caller) | {
         "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": tasks}]},
@@ -141,17 +147,23 @@ def addressed_task(parts: Parts, target: Frontend, caller: Frontend) -> str:
 
 
 def tunnelling(parts: Parts, cluster: str) -> str:
-    """The same tasks, by HTTP/2, in which either end of a tunnel can close alone. Tunnels share no connection, so a
-    stalled one holds up no other."""
-    name, alone = f"{cluster}/tunnel", {"http2_protocol_options": {"max_concurrent_streams": 1}}
-    made = parts.clusters[cluster]
-    options = made["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"] | {"explicit_http_config": alone}
-    parts.clusters[name] = made | {"name": name, "typed_extension_protocol_options": {f"envoy.{HTTP_OPTIONS}": options}}
+    """Adds a copy of the cluster for tunnels, and returns its name.
+
+    It uses HTTP/2, which supports half-close. Tunnels share no connection, so a stalled one blocks no other.
+    """
+    name = f"{cluster}/tunnel"
+    alone = {"http2_protocol_options": {"max_concurrent_streams": 1}}
+    config = parts.clusters[cluster]
+    options = config["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"] | {"explicit_http_config": alone}
+    parts.clusters[name] = config | {
+        "name": name,
+        "typed_extension_protocol_options": {f"envoy.{HTTP_OPTIONS}": options},
+    }
     return name
 
 
 def local_task(parts: Parts, target: Frontend) -> str:
-    """For calls that another proxy has sent to a task of this host."""
+    """Adds the cluster for calls that another proxy has sent to a task of this host."""
     name = f"mesh>{full_name(target)}"
     parts.clusters[name] = plain_cluster(parts, name, target.http) | {
         "circuit_breakers": breakers(Http()),  # the callers' proxies have applied those of the service
@@ -165,9 +177,9 @@ def local_task(parts: Parts, target: Frontend) -> str:
 
 
 def own_http2(parts: Parts, name: str, endpoints: Sequence[Json]) -> Json:
-    """To listeners of proxies."""
-    made = plain_cluster(parts, name, Http(http2=True, connection_idle_ms=MESH_IDLE_MS))
-    return made | {"load_assignment": {"cluster_name": name, "endpoints": endpoints}}
+    """Returns an HTTP/2 cluster whose endpoints are listeners of our own proxies."""
+    config = plain_cluster(parts, name, Http(http2=True, connection_idle_ms=MESH_IDLE_MS))
+    return config | {"load_assignment": {"cluster_name": name, "endpoints": endpoints}}
 
 
 def plain_cluster(parts: Parts, name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:
@@ -224,20 +236,21 @@ def _outliers(http: Http) -> Json:
 
 def _assignment(parts: Parts, name: str, target: Frontend, port: int) -> Json:
     ready = sorted(
-        (each for each in parts.desired.endpoints.get(target.service_id, ()) if each.ready), key=lambda e: e.address
+        (endpoint for endpoint in parts.desired.endpoints.get(target.service_id, ()) if endpoint.ready),
+        key=lambda e: e.address,
     )
     groups: dict[bool, list[Json]] = {}
-    for each, weight in zip(ready, weights(target, ready), strict=True):
-        own_port = (each.http_port or port) if port == target.http.port else port
+    for task, weight in zip(ready, weights(target, ready), strict=True):
+        own_port = (task.http_port or port) if port == target.http.port else port
         endpoint: Json = {
-            "endpoint": {"address": socket_address(each.address, own_port)},
+            "endpoint": {"address": socket_address(task.address, own_port)},
             "load_balancing_weight": weight,
         }
         if target.http.canary_header:
             endpoint["metadata"] = {
-                "filter_metadata": {"envoy.lb": {CANARY: "always" if is_canary(target, each) else "never"}}
+                "filter_metadata": {"envoy.lb": {CANARY: "always" if is_canary(target, task) else "never"}}
             }
-        groups.setdefault(target.http.zone_first and each.zone != parts.desired.zone, []).append(endpoint)
+        groups.setdefault(target.http.zone_first and task.zone != parts.desired.zone, []).append(endpoint)
     ranked = [{"priority": rank, "lb_endpoints": groups[far]} for rank, far in enumerate(sorted(groups))]
     if not ranked and target.HasField("export"):  # without a group, Envoy's count of tasks stays what it was
         ranked = [{"lb_endpoints": []}]
@@ -249,10 +262,12 @@ def is_canary(target: Frontend, endpoint: Endpoint) -> bool:
 
 
 def weights(target: Frontend, ready: Sequence[Endpoint]) -> list[int]:
-    """The new tasks of a canary get its share of the requests, however many they are."""
-    wanted, new = target.canary.share_millionths, sum(is_canary(target, each) for each in ready)
+    """Returns the endpoints' weights. A canary's new tasks together get its share, however many they are."""
+    wanted = target.canary.share_millionths
+    new = sum(is_canary(target, endpoint) for endpoint in ready)
     if not wanted or new in (0, len(ready)):
-        return [each.weight or 1 for each in ready]
+        return [endpoint.weight or 1 for endpoint in ready]
     return [
-        max(1, wanted // new if is_canary(target, each) else (MILLION - wanted) // (len(ready) - new)) for each in ready
+        max(1, wanted // new if is_canary(target, endpoint) else (MILLION - wanted) // (len(ready) - new))
+        for endpoint in ready
     ]

@@ -1,4 +1,4 @@
-"""Calls of local tasks that go to another region, or may: the listener on CROSSING_PORT. Pure.
+"""Builds the listener on CROSSING_PORT, for calls of local tasks that may go to another region. Pure.
 
 net/firewall/regions.py leads them here. As in the mesh, the source address says who calls, and the choice of a chain is
 kept apart from the chains, so that tasks can come and go without closing any.
@@ -26,20 +26,21 @@ CROSSINGS = "crossings"
 
 
 def plan_crossings(parts: Parts) -> tuple[list[Json], list[Json]]:
-    """Listeners and their route configurations."""
-    chains, hosts = [], []
+    """Returns the listeners and their route configurations."""
+    chains = []
+    hosts = []
     chosen: dict[str, dict[str, dict[str, Json]]] = {}  # by the address that is called, its port, and the caller's
-    for each in parts.desired.crossings:
-        name = host_name_for(each.caller.service_id, each.vip, str(each.port))
+    for crossing in parts.desired.crossings:
+        name = host_name_for(crossing.caller.service_id, crossing.vip, str(crossing.port))
         with contextlib.suppress(Lacking):
-            if route := _route(parts, each):
+            if route := _route(parts, crossing):
                 hosts.append({"domains": [name], "routes": with_streamed(parts, {"match": routes.EVERY_PATH, **route})})
                 chains.append({"name": name, **passing_chain(parts, CROSSINGS, name)})
             else:
-                chains.append({"name": name, **passing_on(_stream_cluster(parts, each), ATTEMPTS_MAX)})
-            for address in parts.both_families(each.vip):
-                sources = chosen.setdefault(address, {}).setdefault(str(each.port), {})
-                sources.update(dict.fromkeys(parts.both_families(*each.sources), taking(name)))
+                chains.append({"name": name, **passing_on(_stream_cluster(parts, crossing), ATTEMPTS_MAX)})
+            for address in parts.both_families(crossing.vip):
+                sources = chosen.setdefault(address, {}).setdefault(str(crossing.port), {})
+                sources.update(dict.fromkeys(parts.both_families(*crossing.sources), taking(name)))
     if not chains:
         return [], []
     by_address = {
@@ -57,20 +58,22 @@ def _next(kind: str, cases: Json) -> Json:
 
 
 def _route(parts: Parts, crossing: Crossing) -> Json | None:
-    """All of it but its match; None where connections are passed on unread."""
+    """Returns the route without its match, or None if connections are proxied as plain TCP."""
     target = crossing.target
     if not isinstance(target, Remote):
         if takes_streams(target, crossing.port):
             return None
         return routes.handling(parts, Entry(target, Route(), REGIONS_LABEL), crossing.caller)
-    if any(each.takes_streams for each in target.target.ports if each.number == crossing.port):
+    if any(port.takes_streams for port in target.target.ports if port.number == crossing.port):
         return None
     cluster = remote_cluster(parts, crossing.caller, target, requests=True)
     return {"route": {"cluster": cluster, "timeout": "0s", "retry_policy": routes.retries_of(Route(), ATTEMPTS_MAX)}}
 
 
 def _stream_cluster(parts: Parts, crossing: Crossing) -> str:
-    caller, target, port = crossing.caller, crossing.target, crossing.port
+    caller = crossing.caller
+    target = crossing.target
+    port = crossing.port
     if isinstance(target, Remote):
         return remote_cluster(parts, caller, target, requests=False)
     local = f"tcp>{full_name(target)}/{port}"

@@ -42,10 +42,14 @@ class _Input(NamedTuple):
 
 
 class ProxyPlanner:
-    """`refusal` returns why Envoy would refuse a configuration, or "". It raises Inconclusive if it cannot tell."""
+    """Plans the proxy without its faulty parts.
+
+    `refusal` returns why Envoy would refuse a configuration, or "". It raises Inconclusive if it cannot tell.
+    """
 
     def __init__(self, settings: ProxySettings, refusal: Callable[[Configuration], str]) -> None:
-        self._settings, self._refusal = settings, refusal
+        self._settings = settings
+        self._refusal = refusal
         self._hosts = PlannedHosts()
         self._boundary = PartFaultBoundary[_Input](PLANNER, _stand_ins)
 
@@ -54,7 +58,7 @@ class ProxyPlanner:
         return self._boundary.faults
 
     def plan(self, desired: DesiredProxy, retry: bool = False) -> Configuration:
-        """Asks Envoy only after an error, for a `retry`, and when an object with a fault has changed."""
+        """Returns the configuration. Validates only after an error, on `retry`, or if a faulty object changed."""
         known = dict(self.faults)
         usable = self._usable(desired)
         if retry or self.faults != known:
@@ -71,7 +75,7 @@ class ProxyPlanner:
             return plan(self._usable(desired), self._settings, self._hosts)
 
     def find_faults(self, desired: DesiredProxy) -> bool:
-        """Returns whether the plan is another one now. Raises Inconclusive, or Rejected if the host is at fault."""
+        """Returns whether the search changed the plan. Raises Inconclusive, or Rejected if the host is at fault."""
         return self._boundary.search(_parts(desired), partial(self._attempt, desired, self._refusal))
 
     def _usable(self, desired: DesiredProxy) -> DesiredProxy:
@@ -90,19 +94,21 @@ class ProxyPlanner:
 
 
 def _parts(desired: DesiredProxy) -> dict[Part, _Input]:
-    """Callers come before what they call, and routes before their certificates."""
+    """Splits the input into parts, with callers before their targets and routes before their certificates."""
     apps: dict[tuple[str, str], list[Frontend]] = defaultdict(list)
     for each in desired.services:
         apps[each.tenant, each.app].append(each)
-    services = [(each, _Input(apps[each.tenant, each.app])) for each in desired.services]
-    parts = {Part(each.service_id): app for each, app in services}
-    parts |= {Part(each.service_id, _MESH): app for each, app in services if each.http.HasField("mesh")}
+    services = [(service, _Input(apps[service.tenant, service.app])) for service in desired.services]
+    parts = {Part(service.service_id): app for service, app in services}
+    parts |= {Part(service.service_id, _MESH): app for service, app in services if service.http.HasField("mesh")}
     for each, app in services:
         parts |= {_of_route(each, index): app._replace(route=route) for index, route in enumerate(each.http.routes)}
-    parts |= {_of_offer(each): _Input(each.target) for each in desired.offers}
-    parts |= {_of_crossing(each): _Input(each.caller) for each in desired.crossings}
-    parts |= {Part(each.service_id, _EXPERIMENTS): _Input(desired.faults) for each in desired.faults}
-    return parts | {Part(each.meta.id): _Input(each) for _, each in sorted(desired.certificates.items())}
+    parts |= {_of_offer(offer): _Input(offer.target) for offer in desired.offers}
+    parts |= {_of_crossing(crossing): _Input(crossing.caller) for crossing in desired.crossings}
+    parts |= {Part(fault.service_id, _EXPERIMENTS): _Input(desired.faults) for fault in desired.faults}
+    return parts | {
+        Part(certificate.meta.id): _Input(certificate) for _, certificate in sorted(desired.certificates.items())
+    }
 
 
 def _of_route(service: Frontend, index: int) -> Part:
@@ -120,19 +126,19 @@ def _of_crossing(crossing: Crossing) -> Part:
 
 
 def _stand_ins(part: _Input) -> Iterator[_Input]:
-    """Closed versions of a route. Each leaves out more of what could be the cause."""
+    """Yields versions of a route that refuse requests. Each omits more of what could cause the fault."""
     if part.route is None:
         return
     routes = [part.route]
     if part.route.HasField("tls"):  # the host name stays on HTTPS, as while it waits for a certificate
         routes.append(deepcopy(part.route))
         routes[-1].tls.CopyFrom(RouteTls(issuer=CLUSTER_ISSUER))
-    for each in (*routes, *map(_widened, routes)):
-        yield part._replace(route=each, closed=True)
+    for route in (*routes, *map(_widened, routes)):
+        yield part._replace(route=route, closed=True)
 
 
 def _widened(route: Route) -> Route:
-    """Matches all that the route could: every path that begins like its own."""
+    """Returns a route that matches at least the same requests: every path with the same literal prefix."""
     start = route.exact_path or route.path.rstrip("/")
     if route.path_pattern and "|" not in route.path_pattern:
         start = re.split(r".?[?*{]|[^\w/-]", route.path_pattern.removeprefix("^"), maxsplit=1, flags=re.ASCII)[0]
@@ -144,9 +150,11 @@ def _widened(route: Route) -> Route:
 
 
 def _assembled(desired: DesiredProxy, chosen: Mapping[Part, _Input]) -> DesiredProxy:
-    services, closed = [], []
+    services = []
+    closed = []
     for service in desired.services:
-        included, routes = Part(service.service_id) in chosen, []
+        included = Part(service.service_id) in chosen
+        routes = []
         for index, route in enumerate(service.http.routes):
             part = chosen.get(_of_route(service, index))
             if part is None or part.route is None:
@@ -157,23 +165,31 @@ def _assembled(desired: DesiredProxy, chosen: Mapping[Part, _Input]) -> DesiredP
                 routes.append((route_name(route, index), route))
         if included:
             services.append(_reduced(service, routes, Part(service.service_id, _MESH) in chosen))
-    left_out = {each.service_id for each in desired.services if Part(each.service_id) not in chosen}
-    certificates = {host: each for host, each in desired.certificates.items() if Part(each.meta.id) in chosen}
+    left_out = {service.service_id for service in desired.services if Part(service.service_id) not in chosen}
+    certificates = {
+        host: certificate for host, certificate in desired.certificates.items() if Part(certificate.meta.id) in chosen
+    }
     return replace(
         desired,
         services=services,
         closed_routes=closed,
-        allowed_calls=frozenset(each for each in desired.allowed_calls if Part(each[1], _MESH) in chosen),
-        offers=[e for e in desired.offers if _of_offer(e) in chosen and e.target.service_id not in left_out],
-        crossings=[e for e in desired.crossings if _of_crossing(e) in chosen and e.caller.service_id not in left_out],
-        faults=[each for each in desired.faults if Part(each.service_id, _EXPERIMENTS) in chosen],
+        allowed_calls=frozenset(call for call in desired.allowed_calls if Part(call[1], _MESH) in chosen),
+        offers=[
+            offer for offer in desired.offers if _of_offer(offer) in chosen and offer.target.service_id not in left_out
+        ],
+        crossings=[
+            crossing
+            for crossing in desired.crossings
+            if _of_crossing(crossing) in chosen and crossing.caller.service_id not in left_out
+        ],
+        faults=[fault for fault in desired.faults if Part(fault.service_id, _EXPERIMENTS) in chosen],
         certificates=certificates,
         challenges={host: pem for host, pem in desired.challenges.items() if host in certificates},
     )
 
 
 def _reduced(service: Frontend, routes: list[tuple[str, Route]], with_mesh: bool) -> Frontend:
-    """The service with only these routes, which keep their names."""
+    """Returns the service with only these routes, which keep their names."""
     closes_mesh = service.http.HasField("mesh") and not with_mesh
     if len(routes) == len(service.http.routes) and not closes_mesh:
         return service

@@ -1,4 +1,4 @@
-"""The filters of one route. They are part of the route, not of a listener, so a change cuts no connection. Pure."""
+"""Builds a route's filters. They belong to the route, not a listener, so changes cut no connections. Pure."""
 
 from __future__ import annotations
 
@@ -27,20 +27,22 @@ CHAIN = "filter_chain.v3.FilterChainConfig"
 
 
 def per_route(filters: Sequence[Json], **configs: Json) -> Json:
-    """What a route has to say to get them. `configs`: of filters that read theirs from the route, by name."""
+    """Returns the route fields that attach `filters`. `configs` holds per-route settings by filter name."""
     if not filters:
         return some(typed_per_filter_config=configs)
     named = [
-        each if each["name"] in configs else each | {"name": f"{each['name']}.{number}"}
-        for number, each in enumerate(filters)
+        config if config["name"] in configs else config | {"name": f"{config['name']}.{number}"}
+        for number, config in enumerate(filters)
     ]
     chain = typed(f"extensions.filters.http.{CHAIN}PerRoute", filter_chain={"filters": named})
     return {"typed_per_filter_config": {http_filter(CHAIN)["name"]: chain, **configs}}
 
 
 def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], choice: Json | None = None) -> Json:
-    """In the order in which a request passes them. `choice` picks the task, in place of canaries and sticky cookies.
-    Raises Lacking."""
+    """Returns the route fields for its filters, in the order that requests pass them. Raises Lacking.
+
+    `choice` is a filter that picks the task, in place of canaries and sticky cookies.
+    """
     route = entry.route
     parts.files(*files_of_route(route))
     filters = [
@@ -57,19 +59,21 @@ def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], choice: 
         configs |= KEEP_UNDERSCORES
     if route.body_bytes_max:
         ways = zip(targets, route.backends or [route], strict=True)
-        configs |= body_limit(route.body_bytes_max, all(speaks(each.http, way).http2 for each, way in ways))
+        configs |= body_limit(route.body_bytes_max, all(speaks(target.http, way).http2 for target, way in ways))
     return per_route(filters, **configs)
 
 
 def choosing_tasks(header: str, key: str) -> Json:
-    """Those whose metadata `key` has the header's value."""
+    """Returns a filter that selects the tasks whose metadata `key` equals the header's value."""
     rule = {"header": header, "on_header_present": {"metadata_namespace": "envoy.lb", "key": key}}
     return http_filter("header_to_metadata.v3.Config", request_rules=[rule])
 
 
 def allowing(policies: Sequence[Json]) -> Json:
-    """Everything else gets 403."""
-    return http_filter("rbac.v3.RBAC", rules={"policies": {str(number): each for number, each in enumerate(policies)}})
+    """Returns an RBAC filter that answers 403 unless one of the policies matches."""
+    return http_filter(
+        "rbac.v3.RBAC", rules={"policies": {str(number): policy for number, policy in enumerate(policies)}}
+    )
 
 
 def _on_responses(parts: Parts, route: http.Route) -> Iterator[Json]:
@@ -91,9 +95,9 @@ def _on_responses(parts: Parts, route: http.Route) -> Iterator[Json]:
 def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
     route = entry.route
     if route.allow_from:
-        clients = [{"remote_ip": syntax.cidr(each)} for each in route.allow_from]
+        clients = [{"remote_ip": syntax.cidr(cidr)} for cidr in route.allow_from]
         yield allowing([{"permissions": [{"any": True}], "principals": clients}])
-    if route.HasField("cors"):  # browsers ask without credentials
+    if route.HasField("cors"):  # preflight requests carry no credentials
         yield http_filter("cors.v3.Cors")
     if route.HasField("rate_limit"):
         yield limiting(parts, entry)
@@ -103,7 +107,8 @@ def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
 
 def _cors(cors: http.Cors) -> Json:
     origins = [
-        syntax.pattern(".+" if each == "*" else re.escape(each).replace(r"\*", "[a-z0-9_.-]+")) for each in cors.origins
+        syntax.pattern(".+" if origin == "*" else re.escape(origin).replace(r"\*", "[a-z0-9_.-]+"))
+        for origin in cors.origins
     ]
     allowed = some(
         allow_methods=", ".join(cors.methods),
@@ -137,9 +142,9 @@ def _on_requests(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Ite
             "min_rtt_calc_params": {"interval": "60s", "min_concurrency": 8},
         }
         yield http_filter("adaptive_concurrency.v3.AdaptiveConcurrency", gradient_controller_config=controller)
-    for name in sorted({each.http.canary_header for each in targets} - {""}):
+    for name in sorted({target.http.canary_header for target in targets} - {""}):
         yield choosing_tasks(name, CANARY)
-    if name := next(filter(None, (each.http.sticky_cookie for each in targets)), ""):
+    if name := next(filter(None, (target.http.sticky_cookie for target in targets)), ""):
         state = extension("http.stateful_session.cookie.v3.CookieBasedSessionState", cookie={"name": name, "path": "/"})
         yield http_filter("stateful_session.v3.StatefulSession", session_state=state)
     if route.grpc_web:
@@ -158,7 +163,7 @@ def _on_requests(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Ite
 
 
 def _fault(fault: http.Fault) -> Json:
-    """Envoy compares the time itself, so the experiment ends also while no daemon runs."""
+    """Returns a fault injection filter. Envoy checks the end time itself, so it expires even without a daemon."""
     part = {"percentage": share(fault.share_millionths)}
     effects = some(
         delay=fault.delay_ms and {"fixed_delay": seconds(fault.delay_ms), **part},

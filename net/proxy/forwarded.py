@@ -1,4 +1,4 @@
-"""Who the client of a route is, and the headers that say so. Only proxies that the host trusts may set them. Pure."""
+"""Determines a request's client and sets the forwarding headers, which only trusted proxies may supply. Pure."""
 
 from __future__ import annotations
 
@@ -31,29 +31,32 @@ def _filter_removing(name: Json) -> Json:
     return syntax.mutating(_removing(name), RESTORE_REFERER)  # a filter of its own would slow every request
 
 
-# CGI and WSGI read X_User as X-User, which a route may vouch for.
+# CGI and WSGI read X_User as X-User, which a route's authentication may set.
 DROP_UNDERSCORES = _filter_removing({"contains": "_"}) | {"name": "underscores"}
 KEEP_UNDERSCORES = {DROP_UNDERSCORES["name"]: typed("config.route.v3.FilterConfig", disabled=True)}
 
 
 def drop_lookalikes(route: Route, vouched: Iterable[str]) -> Json:
-    """A filter in place of DROP_UNDERSCORES. It removes what a server could take for a header that the proxy sets,
-    removes or counts by. A name may end in *."""
+    """Returns a narrower replacement for DROP_UNDERSCORES.
+
+    It removes headers that a server could mistake for one that the proxy sets, removes or rate-limits by. A name may
+    end in *.
+    """
     names = {"x-forwarded-*", "x-real-ip", *vouched, route.rate_limit.by.partition(":")[2]}
     if route.HasField("external_auth"):
         names.add("x-original-*")
-    for changes in (route.request_headers, *(each.request_headers for each in route.backends)):
+    for changes in (route.request_headers, *(backend.request_headers for backend in route.backends)):
         names.update(changes.set, changes.remove)
     found = []
-    for name in sorted({each.lower() for each in names if "_" not in each}):
-        words = [re.escape(each).replace(r"\*", ".*") for each in name.split("-")]
+    for name in sorted({name.lower() for name in names if "_" not in name}):
+        words = [re.escape(word).replace(r"\*", ".*") for word in name.split("-")]
         found += [f"{'-'.join(words[:cut])}_{'[-_]'.join(words[cut:])}" for cut in range(1, len(words))]
         found += [f"{'-'.join(words)}_.*"] if name.endswith("*") else []
     return _filter_removing(syntax.pattern("|".join(found)))
 
 
 def peers(settings: ProxySettings) -> list[tuple[Json, Json]]:
-    """For each kind of peer: what its filter chain matches, and options of `ingress_chain`."""
+    """Returns the filter chain match and the `ingress_chain` options for each kind of peer."""
     unmarked = [{"remove": syntax.SOURCE}]
     direct: Json = {"use_remote_address": True, "skip_xff_append": True}
     stranger = direct | {"early": [*unmarked, {"remove": "forwarded"}, _removing({"prefix": "x-forwarded-"})]}
@@ -62,7 +65,7 @@ def peers(settings: ProxySettings) -> list[tuple[Json, Json]]:
     if not settings.trusted_proxies:
         own = [*believed, {"remove": "forwarded"}, {"remove": "x-forwarded-host"}]
         return [({}, counted | {"early": own} if settings.trusted_hops else stranger)]
-    ranges = [syntax.cidr(each) for each in dict.fromkeys(str(ip_network(each)) for each in settings.trusted_proxies)]
+    ranges = [syntax.cidr(cidr) for cidr in dict.fromkeys(str(ip_network(cidr)) for cidr in settings.trusted_proxies)]
     by_range = extension(
         "http.original_ip_detection.xff.v3.XffConfig", xff_trusted_cidrs={"cidrs": ranges}, skip_xff_append=True
     )

@@ -1,4 +1,4 @@
-"""Calls from other regions: the listener on GATEWAY_PORT. They go to local tasks only, so none can loop. Pure.
+"""Builds the GATEWAY_PORT listener for other regions. Calls go only to local tasks, so none can loop. Pure.
 
 There is a filter chain for each peer, exported port and kind of caller. It trusts only that peer's CAs, and only for
 that peer's names. Envoy closes the connections of a chain that goes, and of no other.
@@ -31,14 +31,14 @@ _NAMING_CALLER: Json = {"forward_client_cert_details": "SANITIZE_SET", "set_curr
 
 
 def plan_gateway(parts: Parts) -> tuple[list[Json], list[Json]]:
-    """Listeners and their route configurations."""
+    """Returns the listeners and their route configurations."""
     chains: list[Json] = []
     hosts: dict[str, Json] = {}
     for offer in parts.desired.offers:
         with contextlib.suppress(Lacking):
             served = _served(parts, offer.target, offer.port, hosts)
             for name, callers in _by_server_name(offer).items():
-                identities = syntax.pattern("|".join(_identities(offer, each) for each in callers))
+                identities = syntax.pattern("|".join(_identities(offer, selector) for selector in callers))
                 context = parts.mutual_tls_across(INGRESS, offer.peer, identities)
                 chains += [_secured(chain, name, context, alpn) for alpn, chain in served]
     if not chains:
@@ -49,23 +49,24 @@ def plan_gateway(parts: Parts) -> tuple[list[Json], list[Json]]:
 
 
 def _by_server_name(offer: Offer) -> dict[str, list[Selector]]:
-    """Envoy takes the chain with the longest name that matches. Only that of a whole tenant can hide a caller."""
+    """Groups callers by server name. Envoy picks the longest match; only a tenant-wide name can hide a caller."""
     found: dict[str, list[Selector]] = {}
-    for each in offer.callers:
-        steps = [each.tenant, *filter(None, [each.app, each.service] if each.app else [])]
-        found.setdefault(server_name(offer.peer.cluster_id, offer.target, offer.port, steps), []).append(each)
+    for selector in offer.callers:
+        steps = [selector.tenant, *filter(None, [selector.app, selector.service] if selector.app else [])]
+        found.setdefault(server_name(offer.peer.cluster_id, offer.target, offer.port, steps), []).append(selector)
     return found
 
 
 def _identities(offer: Offer, callers: Selector) -> str:
     domain = spiffe_id(offer.peer.cluster_id, None).removesuffix(INGRESS)
-    steps = (re.escape(each) or "[^/]+" for each in (callers.app, callers.service))
+    steps = (re.escape(name) or "[^/]+" for name in (callers.app, callers.service))
     return f"{re.escape(domain + callers.tenant)}/{'/'.join(steps)}(?:{ROUTES_SUFFIX})?"
 
 
 def _served(parts: Parts, target: Frontend, port: int, hosts: dict[str, Json]) -> list[tuple[list[str], Json]]:
-    """Chains without their TLS, each with the protocols that choose it. Adds the port's routes to `hosts`."""
-    host, streams = host_name_for(target.service_id, str(port)), takes_streams(target, port)
+    """Returns a port's filter chains without TLS, each with its ALPN protocols. Adds its routes to `hosts`."""
+    host = host_name_for(target.service_id, str(port))
+    streams = takes_streams(target, port)
     found: list[tuple[list[str], Json]] = []
     if port == target.http.port:
         handled = routes.handling(parts, Entry(target, Route(), REGIONS_LABEL))

@@ -1,4 +1,4 @@
-"""Requests from outside: the listeners on ports 80 and 443, their certificates, and their routes. Pure."""
+"""Builds the listeners on ports 80 and 443, with their certificates and routes. Pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _TO_HTTPS = {"redirect": {"https_redirect": True, "response_code": "PERMANENT_RE
 def ingress_routes(parts: Parts, table: Table, planned: PlannedHosts) -> Json:
     alike: dict[tuple[bool, tuple[str, ...]], list[str]] = {}  # host names with the same routes share their limits
     for host, entries in table.items():
-        alike.setdefault((bool(certified_as(table, host)), tuple(each.name for each in entries)), []).append(host)
+        alike.setdefault((bool(certified_as(table, host)), tuple(entry.name for entry in entries)), []).append(host)
     hosts = []
     for (secure, _), names in alike.items():
         plan = partial(_virtual_host, names=names, entries=table[names[0]], secure=secure)
@@ -48,15 +48,18 @@ def ingress_routes(parts: Parts, table: Table, planned: PlannedHosts) -> Json:
 
 def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], secure: bool) -> Json:
     listed = [
-        {"match": {"path": ACME_PATH + each.key_authorization.partition(".")[0]}, **answer(200, each.key_authorization)}
-        for each in filter(None, map(parts.desired.certificates.get, names))
-        if each.key_authorization and each.challenge == http.CHALLENGE_KIND_HTTP
+        {
+            "match": {"path": ACME_PATH + certificate.key_authorization.partition(".")[0]},
+            **answer(200, certificate.key_authorization),
+        }
+        for certificate in filter(None, map(parts.desired.certificates.get, names))
+        if certificate.key_authorization and certificate.challenge == http.CHALLENGE_KIND_HTTP
     ]
     if tcp := tcp_of(entries):
         listed.append(MISDIRECTED)
         if not (entries := entries[1:]):
             listed.append({"name": tcp.name, "match": routes.EVERY_PATH, **_TO_HTTPS})
-    listed += doubted_paths(parts, [each.route for each in entries])
+    listed += doubted_paths(parts, [entry.route for entry in entries])
     for entry in entries:
         if entry.closed:
             listed.append({"name": entry.name, "match": routes.match(entry.route), **_CLOSED})
@@ -65,10 +68,10 @@ def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], 
             plain = routes.match(entry.route, header_is("x-forwarded-proto", ["http"]))
             listed.append({"name": entry.name, "match": plain, **_TO_HTTPS})
         listed += with_streamed(parts, {"match": routes.match(entry.route), **routes.handling(parts, entry)})
-    made: Json = {"domains": names, "routes": listed}
+    result: Json = {"domains": names, "routes": listed}
     if secure and not parts.settings.proxy_protocol:
-        made["response_headers_to_add"] = [header("alt-svc", f'h3=":{HTTPS_PORT}"; ma=86400')]
-    return made
+        result["response_headers_to_add"] = [header("alt-svc", f'h3=":{HTTPS_PORT}"; ma=86400')]
+    return result
 
 
 def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
@@ -78,33 +81,37 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
     over_quic = [
         ingress_chain(parts, codec_type="HTTP3", **options) | some(filter_chain_match=match) for match, options in peers
     ]
-    secure, quic = [], []
+    secure = []
+    quic = []
     for host, entries in table.items():
         if (tls := tls_of(entries)) is not None:
             with contextlib.suppress(Lacking):
                 context = parts.certificate(host, *_certificate(parts, host, tls))
-                ending = tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]})
-                secure += [_joined(each, ending) for each in plain]
-                quic += [_joined(each, _quic_for(host, context)) for each in over_quic]
-    served = {name for each in secure for name in each["filter_chain_match"]["server_names"]}
+                tls_fields = tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]})
+                secure += [_joined(chain, tls_fields) for chain in plain]
+                quic += [_joined(chain, _quic_for(host, context)) for chain in over_quic]
+    served = {name for chain in secure for name in chain["filter_chain_match"]["server_names"]}
     secure += tcp_chains(
         parts, table, served, lambda host, tls: parts.certificate(host, *_certificate(parts, host, tls))
     )
     secure += [_challenge(parts, host, pem) for host, pem in sorted(parts.desired.challenges.items())]
     first = [extension("filters.listener.proxy_protocol.v3.ProxyProtocol")] if settings.proxy_protocol else []
-    patience = f"{settings.header_timeout_s}s"
+    timeout = f"{settings.header_timeout_s}s"
     secure = [
-        each | {"transport_socket_connect_timeout": patience} if "transport_socket" in each else each for each in secure
+        chain | {"transport_socket_connect_timeout": timeout} if "transport_socket" in chain else chain
+        for chain in secure
     ]
-    made = [listener("http", settings.addresses, HTTP_PORT, plain, listener_filters=first), normalizer(parts)]
+    result = [listener("http", settings.addresses, HTTP_PORT, plain, listener_filters=first), normalizer(parts)]
     if secure:
-        made.append(listener("https", settings.addresses, HTTPS_PORT, secure, listener_filters=[*first, TLS_INSPECTOR]))
-        made[-1] |= {"tcp_keepalive": KEEPALIVE, "listener_filters_timeout": patience}
+        result.append(
+            listener("https", settings.addresses, HTTPS_PORT, secure, listener_filters=[*first, TLS_INSPECTOR])
+        )
+        result[-1] |= {"tcp_keepalive": KEEPALIVE, "listener_filters_timeout": timeout}
     if quic and not settings.proxy_protocol:
-        made.append(
+        result.append(
             listener("quic", settings.addresses, HTTPS_PORT, quic, "UDP", udp_listener_config={"quic_options": {}})
         )
-    return made
+    return result
 
 
 def _joined(chain: Json, ending: Json) -> Json:
@@ -130,7 +137,7 @@ def _quic_for(host: str, context: Json) -> Json:
 
 
 def _challenge(parts: Parts, host: str, pem: bytes) -> Json:
-    """The handshake is the whole answer (RFC 8737)."""
+    """Returns the chain for a TLS-ALPN-01 challenge, which the handshake alone answers (RFC 8737)."""
     chain = tls_for(host, parts.certificate(pem.decode(), pem) | {"alpn_protocols": [ACME_PROTOCOL]})
     chain["filter_chain_match"]["application_protocols"] = [ACME_PROTOCOL]
     return chain | {"filters": [extension("filters.network.echo.v3.Echo")]}

@@ -1,7 +1,7 @@
-"""Rate limits, and the hosts that count for the whole cluster. Pure.
+"""Builds per-host and cluster-wide rate limits. Pure.
 
-Envoy makes the filters of all routes anew when one route changes, and a filter holds its own counts. So each limit is
-counted by a listener of its own inside the proxy, which routes ask. Envoy leaves it alone while it stays the same.
+When one route changes, Envoy recreates the filters of all routes, which would reset their counts. So each limit is
+counted by its own internal listener, which routes query. Envoy keeps a listener as long as it is unchanged.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ COUNT_MS_MAX = 500  # after that, a request passes a cluster-wide limit uncounte
 OWN_COUNT_MS_MAX = 30_000  # of this host's proxy; after that, a request is refused
 HEADER_KIB_MAX = 8192  # Envoy's own; the request has passed the limit of its listener
 INTERNAL_LISTENERS = extension("bootstrap.internal_listener.v3.InternalListener")
-# Set where those are. A proxy of 0.5 reads the same files while it drains after an upgrade, and must not ask.
+# Set if Envoy has internal listeners. A draining 0.5 proxy reads the same files, and must not query them.
 CAN_COUNT = "fairway.can_count"
 _EVERY_PATH = {"prefix": "/"}
 _OF_A_REFUSAL = {"allowed_client_headers": {"patterns": [{"exact": "content-type"}]}}
 _PASSES = {"match": _EVERY_PATH, **syntax.answer(200)}
-# Requests that give up before there is a connection tell Envoy nothing about a host, so it has to ask.
+# Requests that time out before connecting tell Envoy nothing about a host, so it needs active checks.
 _HEALTH_CHECK = {
     "http_health_check": {
         "path": "/",
@@ -47,14 +47,14 @@ _HEALTH_CHECK = {
 
 
 def limiting(parts: Parts, entry: Entry) -> Json:
-    """The filter of a route that has a limit."""
+    """Returns the filter of a route that has a limit."""
     limit = entry.route.rate_limit
     name = limit.by.partition(":")[2]
-    told = {syntax.LIMIT_KEY: f"%REQ({name}):1024%" if name else syntax.CLIENT_ADDRESS}
+    headers = {syntax.LIMIT_KEY: f"%REQ({name}):1024%" if name else syntax.CLIENT_ADDRESS}
     if limit.cluster_wide:
-        asked = syntax.asking(_counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, **told})
+        asked = syntax.asking(_counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, **headers})
     else:
-        asked = syntax.asking(_own_counter(parts, entry), OWN_COUNT_MS_MAX, told)
+        asked = syntax.asking(_own_counter(parts, entry), OWN_COUNT_MS_MAX, headers)
     return http_filter(
         "ext_authz.v3.ExtAuthz",
         http_service=asked | {"path_override": "/", "authorization_response": _OF_A_REFUSAL},
@@ -65,25 +65,25 @@ def limiting(parts: Parts, entry: Entry) -> Json:
 
 
 def counted_for_all(parts: Parts, entries: Iterable[Entry]) -> list[Json]:
-    """Virtual hosts, on a host that counts for the cluster. That needs no daemon."""
+    """Returns the virtual hosts that count cluster-wide limits. They work without a daemon."""
     hosts = [
         {"domains": [name], "routes": [{"match": _EVERY_PATH, "route": {"cluster": _own_counter(parts, entry)}}]}
-        for name, entry in {each.name: each for each in entries if each.route.rate_limit.cluster_wide}.items()
+        for name, entry in {entry.name: entry for entry in entries if entry.route.rate_limit.cluster_wide}.items()
     ]
     return hosts and [*hosts, {"domains": ["*"], "routes": [_PASSES]}]  # another host may hear of a limit first
 
 
 def limit_listeners(parts: Parts, entries: Iterable[Entry]) -> list[Json]:
-    """For the limits that this host counts. They must be there before a route asks them."""
-    limits = {_name_of(each): each.route.rate_limit for each in entries}
+    """Returns the listeners for the limits that this host counts. They must exist before a route queries them."""
+    limits = {_name_of(entry): entry.route.rate_limit for entry in entries}
     clients_max = parts.settings.rate_limit_clients_max
     return [_listener(name, limit, clients_max) for name, limit in limits.items() if name in parts.clusters]
 
 
 def _name_of(entry: Entry) -> str:
-    """Not by the route's number, which changes with the routes before it."""
+    """Returns a stable name for a limit. It ignores the route's index, which depends on the routes before it."""
     route = entry.route
-    match = [sorted(each) if isinstance(each, frozenset) else each for each in match_of(route)]
+    match = [sorted(value) if isinstance(value, frozenset) else value for value in match_of(route)]
     place = entry.label if not entry.label.isdigit() else (sorted(route.hosts), match)
     identity = (entry.service.service_id, place, route.rate_limit.SerializeToString(deterministic=True))
     return f"limit-{hashlib.sha256(repr(identity).encode()).hexdigest()[:24]}"
@@ -97,7 +97,7 @@ def _own_counter(parts: Parts, entry: Entry) -> str:
 
 
 def _counters(parts: Parts) -> str:
-    """All hosts ask the first that answers."""
+    """Adds the cluster of counting hosts. Every host uses the first healthy one."""
     hosts = [
         {"priority": rank, "lb_endpoints": [{"endpoint": {"address": socket_address(address, COUNTER_PORT)}}]}
         for rank, address in enumerate(parts.desired.counters)
@@ -126,13 +126,13 @@ def _listener(name: str, limit: RateLimit, clients_max: int) -> Json:
 
 
 def _bucket(limit: RateLimit, clients_max: int) -> Json:
-    """Counts by the header LIMIT_KEY. Among too many clients, the one that was quiet longest is forgotten."""
+    """Returns a token bucket filter keyed by LIMIT_KEY. Above `clients_max`, it evicts the least recent client."""
     bucket = {
         "max_tokens": limit.burst or limit.requests,
         "tokens_per_fill": limit.requests,
         "fill_interval": seconds(limit.per_ms or 1000),
     }
-    each = {
+    per_client = {
         "rate_limits": [{"actions": [{"request_headers": {"header_name": syntax.LIMIT_KEY, "descriptor_key": "by"}}]}],
         "descriptors": [{"entries": [{"key": "by"}], "token_bucket": bucket}],
         "max_dynamic_descriptors": clients_max,
@@ -144,5 +144,5 @@ def _bucket(limit: RateLimit, clients_max: int) -> Json:
         token_bucket=bucket,
         filter_enabled={"default_value": share(0)},
         filter_enforced={"default_value": share(0)},
-        **(each if limit.by else {}),
+        **(per_client if limit.by else {}),
     )

@@ -40,7 +40,7 @@ end
 
 
 def lingering(parts: Parts, route: Route) -> Iterator[Json]:
-    """The first filter of a route that needs it."""
+    """Yields the filter that delays refusals, if the route needs it. It must come first."""
     if route.body_bytes_max or any(field.name in _REFUSING for field, _ in route.ListFields()):
         yield pausing(parts)
 
@@ -51,7 +51,7 @@ def pausing(parts: Parts) -> Json:
 
 
 def pause_listeners(parts: Parts) -> list[Json]:
-    """After all routes are planned."""
+    """Returns the delaying listener if any route uses it. Call this after all routes are planned."""
     wait = http_filter("fault.v3.HTTPFault", delay={"fixed_delay": seconds(PAUSE_MS), "percentage": share(0)})
     manager = extension(
         "filters.network.http_connection_manager.v3.HttpConnectionManager",

@@ -1,4 +1,4 @@
-"""Envoy's listeners. Nothing in a filter chain depends on routes, tasks or the content of a key. Pure.
+"""Builds Envoy's listeners. No filter chain depends on routes, tasks or the content of a key. Pure.
 
 Envoy closes the connections of a chain that changes. It leaves them alone when other chains come and go.
 """
@@ -18,7 +18,7 @@ from net.proxy.syntax import Json, extension, http_filter, socket_address, typed
 
 SILENCE_MAX, HANDSHAKE_TIME_MAX, NEVER = "3600s", "15s", "0s"
 BUFFER_BYTES_MAX = 256 << 10  # of a connection
-# The kernel would spread them by a hash, which leaves threads idle where a CDN or the mesh opens only a few.
+# The kernel spreads connections by hash, which leaves threads idle if a CDN or the mesh opens only a few.
 EVEN_THREADS: Json = {"connection_balance_config": {"exact_balance": {}}}
 TLS_INSPECTOR = extension("filters.listener.tls_inspector.v3.TlsInspector")
 _LINE = {
@@ -62,12 +62,12 @@ _IS_OWN_OF_DIRECT_CLIENT = {"and_filter": {"filters": [{"or_filter": {"filters":
 def listener(
     name: str, addresses: Sequence[str], port: int, chains: Sequence[Json], protocol: str = "TCP", **more: object
 ) -> Json:
-    first, *others = (socket_address(each, port, protocol) for each in addresses)
+    first, *others = (socket_address(address, port, protocol) for address in addresses)
     return typed(
         "config.listener.v3.Listener",
         name=name,
         address=first,
-        additional_addresses=[{"address": each} for each in others],
+        additional_addresses=[{"address": address} for address in others],
         filter_chains=chains,
         freebind=True,  # the address may come later, or float
         per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
@@ -79,9 +79,12 @@ def listener(
 def http_chain(
     parts: Parts, table: str, first: Sequence[Json] = (), early: Sequence[Json] = (), **more: object
 ) -> Json:
-    """Serves the routes in the file `table`, with no timeout of its own. `first`: filters for all of them. `early`:
-    changes of headers before one is chosen."""
-    settings, router = parts.settings, http_filter("router.v3.Router", respect_expected_rq_timeout=True)
+    """Returns a filter chain that serves the routes in the file `table`, with no timeout of its own.
+
+    `first` has filters for all routes. `early` has header changes that apply before a route is chosen.
+    """
+    settings = parts.settings
+    router = http_filter("router.v3.Router", respect_expected_rq_timeout=True)
     fields = {
         "stat_prefix": table,
         "rds": {"route_config_name": table, "config_source": parts.source(table)},
@@ -97,7 +100,7 @@ def http_chain(
 
 
 def ingress_chain(parts: Parts, **more: Any) -> Json:
-    """With the limits for clients from outside."""
+    """Returns an HTTP filter chain with the limits for clients from outside."""
     settings = parts.settings
     is_own = _IS_OWN_OF_DIRECT_CLIENT if more.get("use_remote_address") else _IS_OWN
     return http_chain(
@@ -119,7 +122,7 @@ def ingress_chain(parts: Parts, **more: Any) -> Json:
 
 
 def tls_for(server_name: str, context: Json, **more: object) -> Json:
-    """What a chain needs to end TLS."""
+    """Returns the filter chain fields that terminate TLS."""
     return {
         "filter_chain_match": {"server_names": [server_name]},
         "transport_socket": extension(

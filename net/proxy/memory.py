@@ -1,4 +1,4 @@
-"""What bounds Envoy's memory: its overload manager, and the pace at which its listeners change. Pure."""
+"""Bounds Envoy's memory with its overload manager, and by limiting how often listeners change. Pure."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from net.proxy.syntax import Json, extension, typed
 
 HOST_SHARE, BYTES_MIN = 4, 256 << 20  # by default a quarter of the host's memory
-DRAIN_S = 600  # for connections of the process before, and of a host name that was removed
+DRAIN_S = 600  # for connections of the previous process, and of a removed host name
 RELEASE_EVERY = "10s"  # then up to 100 MiB of free memory go back to the kernel
-# Shares of the limit. From the first, Envoy ends ever more of what holds memory; from the second, it refuses requests.
+# Fractions of the limit. Above the first, Envoy increasingly sheds load. Above the second, it refuses requests.
 SHEDDING, FULL = 0.8, 0.95
 SILENCE_WHEN_FULL = "5s"
 HELD_PER_BYTE = 5  # Envoy's memory for a replaced listener, by the size of its JSON; measured with 60 host names
@@ -20,12 +20,12 @@ RUNTIME = {"envoy.reloadable_features.fixed_heap_use_allocated": True}
 
 
 def limit_bytes(wanted_bytes: int, host_bytes: int) -> int:
-    """`wanted_bytes` 0: the default."""
+    """Returns Envoy's memory limit. `wanted_bytes` 0 selects the default."""
     return max(wanted_bytes or host_bytes // HOST_SHARE, BYTES_MIN)
 
 
 def bounded_to(bytes_max: int, connections_max: int) -> Json:
-    """Fields of the bootstrap file."""
+    """Returns the bootstrap fields that limit memory and connections."""
     connections = extension(
         "resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
         max_active_downstream_connections=connections_max,
@@ -33,7 +33,7 @@ def bounded_to(bytes_max: int, connections_max: int) -> Json:
     heap = extension("resource_monitors.fixed_heap.v3.FixedHeapConfig", max_heap_size_bytes=bytes_max)
     rising = [{"name": _HEAP, "scaled": {"scaling_threshold": SHEDDING, "saturation_threshold": FULL}}]
     timers = [
-        {"timer": f"HTTP_DOWNSTREAM_{each}_IDLE", "min_timeout": SILENCE_WHEN_FULL} for each in ("CONNECTION", "STREAM")
+        {"timer": f"HTTP_DOWNSTREAM_{kind}_IDLE", "min_timeout": SILENCE_WHEN_FULL} for kind in ("CONNECTION", "STREAM")
     ]
     sooner = typed("config.overload.v3.ScaleTimersOverloadActionConfig", timer_scale_factors=timers)
     release = typed("config.overload.v3.ShrinkHeapConfig", timer_interval=RELEASE_EVERY)
@@ -47,7 +47,7 @@ def bounded_to(bytes_max: int, connections_max: int) -> Json:
         "overload_manager": {
             "refresh_interval": "0.25s",
             "resource_monitors": [connections, heap],
-            "actions": [{"name": f"envoy.overload_actions.{name}", **each} for name, each in actions.items()],
+            "actions": [{"name": f"envoy.overload_actions.{name}", **action} for name, action in actions.items()],
             "loadshed_points": [{"name": "envoy.load_shed_points.tcp_listener_accept", "triggers": _from(1)}],
             "buffer_factory_config": {"minimum_account_to_track_power_of_two": 20},  # streams that hold 1 MiB
         },
@@ -59,18 +59,21 @@ def _from(share: float) -> list[Json]:
 
 
 class ListenerBudget:
-    """Envoy keeps each version of a listener for DRAIN_S, with all its host names. While hundreds of certificates
-    arrive one by one, those would fill its memory. This token bucket holds them to half of it."""
+    """Rate-limits listener changes, so that old listeners use at most half of Envoy's memory.
+
+    Envoy keeps each replaced listener, with all its host names, for DRAIN_S. Hundreds of certificates that arrive one
+    by one would otherwise fill its memory.
+    """
 
     def __init__(self, memory_bytes_max: int) -> None:
         self._bytes_per_s = memory_bytes_max / 4 / DRAIN_S
         self._spent_until_s = 0.0
 
     def spend(self, before: Sequence[Json], after: Sequence[Json], now_s: float) -> bool:
-        """False where the change has to wait."""
-        replaced = [each for each in before if each not in after]
+        """Charges for a change of listeners. Returns False if the change has to wait."""
+        replaced = [listener for listener in before if listener not in after]
         if replaced and self._spent_until_s > now_s + DRAIN_S:
             return False
-        held_bytes = HELD_PER_BYTE * sum(len(json.dumps(each)) for each in replaced)
+        held_bytes = HELD_PER_BYTE * sum(len(json.dumps(listener)) for listener in replaced)
         self._spent_until_s = max(self._spent_until_s, now_s) + held_bytes / self._bytes_per_s
         return True

@@ -1,4 +1,4 @@
-"""Calls between members of the mesh, on the caller's host (out) and on the callee's (in). Pure.
+"""Builds the listeners for mesh calls, on the caller's host (out) and on the callee's (in). Pure.
 
 net/firewall/mesh.py leads both here and keeps the address that was asked for. A task cannot forge its source address,
 so that says who calls. The caller's proxy chooses a task and connects to its address, at MESH_IN_PORT.
@@ -46,9 +46,9 @@ def calls_of(target: Frontend) -> Entry:
 
 
 def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
-    """Listeners and their route configurations."""
-    members = [each for each in parts.desired.services if each.http.HasField("mesh")]
-    local = [each for each in members if each.service_id in parts.desired.members]
+    """Returns the listeners and their route configurations."""
+    members = [service for service in parts.desired.services if service.http.HasField("mesh")]
+    local = [member for member in members if member.service_id in parts.desired.members]
     if not local:
         return [], []
     addresses = parts.both_families(parts.desired.tunnel_address)
@@ -66,7 +66,8 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
         parts, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True}
     )
     anybody = {"prefix": spiffe_id(parts.desired.cluster_id, None).removesuffix(INGRESS)}
-    chains, incoming = [], []
+    chains = []
+    incoming = []
     for target in filter(mesh_port, local):
         with contextlib.suppress(Lacking):
             context = parts.mutual_tls(target, anybody)
@@ -88,7 +89,7 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
 
 
 def passing_chain(parts: Parts, table: str, host: str = "", first: Sequence[Json] = (), **more: object) -> Json:
-    """For calls between services. `host`: the virtual host of all of them; by default the address that is called."""
+    """Returns a chain for calls between services. All use the virtual host `host`, by default the called address."""
     noted = {syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%", "x-forwarded-proto": f"%REQ({syntax.SCHEME})%"}
     restore = syntax.mutating(*syntax.replaced(noted), RESTORE_REFERER)
     early = syntax.replaced(_NOTED | ({syntax.TARGET: host} if host else {}))
@@ -100,29 +101,30 @@ def host_name_for(*words: str) -> str:
 
 
 def _table(name: str, hosts: Sequence[Json]) -> Json:
-    """Envoy refuses all of it where two hosts share an address, as when a removed service's VIP is leased again."""
+    """Returns a route table without duplicate addresses, which Envoy would reject. A reused VIP can cause them."""
     seen: set[str] = set()
     for host in hosts:
-        host["domains"] = [each for each in host["domains"] if each not in seen]
+        host["domains"] = [domain for domain in host["domains"] if domain not in seen]
         seen.update(host["domains"])
-    return routes.route_configuration(name, [each for each in hosts if each["domains"]], vhost_header=syntax.TARGET)
+    return routes.route_configuration(name, [host for host in hosts if host["domains"]], vhost_header=syntax.TARGET)
 
 
 def _outgoing(parts: Parts, local: Sequence[Frontend], target: Frontend) -> list[Json]:
-    balanced, addressed = [], []
+    balanced = []
+    addressed = []
     for caller in local:
         if parts.desired.reaches(caller, target):
             sources = header_is(syntax.SOURCE, parts.both_families(*parts.desired.members[caller.service_id]))
-            made = {
+            route = {
                 "match": {**routes.EVERY_PATH, "headers": [sources]},
                 **routes.handling(parts, calls_of(target), caller),
             }
-            balanced.append(made)
-            if "route" in made:
-                made = made | {"route": made["route"] | {"cluster": addressed_task(parts, target, caller)}}
-                made |= filters_of(parts, calls_of(target), [target], choosing_tasks(syntax.TARGET, ADDRESS))
-            addressed.append(made)
-    tasks = sorted(each.address for each in parts.desired.endpoints.get(target.service_id, ()))
+            balanced.append(route)
+            if "route" in route:
+                route = route | {"route": route["route"] | {"cluster": addressed_task(parts, target, caller)}}
+                route |= filters_of(parts, calls_of(target), [target], choosing_tasks(syntax.TARGET, ADDRESS))
+            addressed.append(route)
+    tasks = sorted(endpoint.address for endpoint in parts.desired.endpoints.get(target.service_id, ()))
     return [
         {"domains": parts.both_families(*filter(None, [target.vip])), "routes": [*balanced, _DENIED]},
         {"domains": parts.both_families(*tasks) if addressed else [], "routes": [*addressed, _DENIED]},
@@ -130,11 +132,14 @@ def _outgoing(parts: Parts, local: Sequence[Frontend], target: Frontend) -> list
 
 
 def _incoming(parts: Parts, members: Sequence[Frontend], target: Frontend) -> Json:
-    """Networks and policies count here again: the caller's host is not trusted."""
-    mesh, able = target.http.mesh, [each for each in members if parts.desired.reaches(each, target)]
-    allowed: list[tuple[MeshRule, Sequence[Frontend | None]]] = [(MeshRule(), able)]
+    """Returns a member's virtual host. It rechecks networks and policies, since the caller's host is not trusted."""
+    mesh = target.http.mesh
+    reachable_from = [member for member in members if parts.desired.reaches(member, target)]
+    allowed: list[tuple[MeshRule, Sequence[Frontend | None]]] = [(MeshRule(), reachable_from)]
     if mesh.restricted or mesh.allow:
-        allowed = [(rule, [each for each in able if _is_named(rule, each, target)]) for rule in mesh.allow]
+        allowed = [
+            (rule, [member for member in reachable_from if _is_named(rule, member, target)]) for rule in mesh.allow
+        ]
     if _is_routed_to(parts, target) or target.http.port in target.export.ports:  # gateways call as the ingress
         allowed.append((MeshRule(), [None]))
     guard = allowing([_policy(parts, rule, callers) for rule, callers in allowed if callers])
@@ -164,10 +169,10 @@ def _is_named(rule: MeshRule, caller: Frontend, target: Frontend) -> bool:
 def _is_routed_to(parts: Parts, target: Frontend) -> bool:
     return any(
         name == target.service and port in (0, target.http.port)
-        for each in parts.desired.services
-        if (each.tenant, each.app) == (target.tenant, target.app)
-        for route in each.http.routes
-        for _, name, port in targets_of(route, each.service)
+        for service in parts.desired.services
+        if (service.tenant, service.app) == (target.tenant, target.app)
+        for route in service.http.routes
+        for _, name, port in targets_of(route, service.service)
     )
 
 
@@ -176,13 +181,13 @@ def _policy(parts: Parts, rule: MeshRule, callers: Sequence[Frontend | None]) ->
     if rule.methods:
         demands.append({"header": header_is(":method", rule.methods)})
     if rule.paths and "/" not in rule.paths:
-        below = [{"url_path": {"path": syntax.pattern(f"{re.escape(each.rstrip('/'))}(/.*)?")}} for each in rule.paths]
+        below = [{"url_path": {"path": syntax.pattern(f"{re.escape(path.rstrip('/'))}(/.*)?")}} for path in rule.paths]
         demands += [
             {"or_rules": {"rules": below}},
             {"not_rule": {"header": {"name": ":path", "string_match": syntax.pattern(LEAVING)}}},
         ]
-    names = [spiffe_id(parts.desired.cluster_id, each) for each in callers]
+    names = [spiffe_id(parts.desired.cluster_id, caller) for caller in callers]
     return {
         "permissions": [{"and_rules": {"rules": demands}}],
-        "principals": [{"authenticated": {"principal_name": {"exact": each}}} for each in names],
+        "principals": [{"authenticated": {"principal_name": {"exact": name}}} for name in names],
     }

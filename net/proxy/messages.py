@@ -1,4 +1,4 @@
-"""How Envoy reads and writes HTTP, so that a message leaves as it came. Pure."""
+"""Configures Envoy's HTTP handling so that messages pass through unchanged. Pure."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ TO_SERVERS: Json = {
     "http_protocol_options": _HTTP1 | {"allow_chunked_length": True},
     "http2_protocol_options": _WINDOWS,
 }
-# After these, further requests would pass unseen. Clients only offer them, and go on without.
-_MORE_HTTP = [{"prefix": each, "ignore_case": True} for each in ("TLS/", "HTTP/", "h2")]
+# After these upgrades, further requests would pass unchecked. Clients only offer them, and work without them.
+_MORE_HTTP = [{"prefix": protocol, "ignore_case": True} for protocol in ("TLS/", "HTTP/", "h2")]
 # Envoy upgrades only to protocols that it has a name for, so all have this one until their filters are chosen.
 # With a chunked body, which would be lost, the name is one that it refuses.
 _ANY_PROTOCOL = "any"
@@ -43,13 +43,13 @@ _NO_BODY = http_filter(
 
 
 def response_limits(settings: ProxySettings) -> Json:
-    """Among the common options of a cluster."""
+    """Returns the response header limits for a cluster's common HTTP options."""
     size_bytes = settings.response_header_bytes_max
     return {"max_response_headers_kb": size_bytes >> 10, "max_headers_count": size_bytes // FIELD_BYTES_MIN}
 
 
 def from_clients(header_bytes_max: int, streams_max: int, window_bytes: int, idle_timeout: str) -> Json:
-    """Fields of a connection manager."""
+    """Returns the connection manager's protocol options and limits for clients."""
     return {
         "generate_request_id": False,
         "server_header_transformation": "PASS_THROUGH",
@@ -75,7 +75,7 @@ def from_clients(header_bytes_max: int, streams_max: int, window_bytes: int, idl
 
 
 def with_upgrades(filters: Sequence[Json], early: Sequence[Json]) -> Json:
-    """Fields of a connection manager. `early`: changes of headers before a route is chosen."""
+    """Returns the connection manager's filter and upgrade fields. `early` changes headers before routing."""
     restore = with_headers({"upgrade": f"%REQ({syntax.UPGRADE})%"}) | {"name": "upgrade"}
     noted = [*early, *NOTE_UPGRADE, *NOTE_REFERER, NOTE_BODY]
     note = extension("http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=noted)
@@ -87,5 +87,5 @@ def with_upgrades(filters: Sequence[Json], early: Sequence[Json]) -> Json:
 
 
 def matched_as(name: str) -> str:
-    """The name that a header has while a route is chosen."""
+    """Returns the name that a header has while a route is chosen."""
     return syntax.UPGRADE if name.lower() == "upgrade" else name

@@ -1,4 +1,4 @@
-"""What the proxy of one host is to do: plain values, made by the daemon, read by the planners."""
+"""Defines the desired state of a host's proxy as plain values, which the daemon builds and the planners read."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class SecretName(NamedTuple):
 
 @dataclass(frozen=True)
 class ProxySettings:
-    """Of the host; see daemon/node/config/sections.py."""
+    """Holds the host's proxy settings. See daemon/node/config/sections.py."""
 
     folder: Path  # in memory: the configuration holds keys
     log_folder: Path
@@ -61,13 +61,15 @@ class ProxySettings:
     for_regions: bool = False
 
     def of_regions(self) -> ProxySettings:
-        """Of the second Envoy, which carries calls between regions. It hardly drains, so that what is no longer allowed
-        ends at once; Envoy has one time for that in each process."""
+        """Returns the settings of the second Envoy, which carries calls between regions.
+
+        It drains only briefly, so that revoked access ends at once. Envoy has one drain time per process.
+        """
         return replace(self, folder=self.folder / "regions", log_folder=self.log_folder / "regions", for_regions=True)
 
 
 class Remote(NamedTuple):
-    """A port of another region's export."""
+    """Identifies a port of another region's export."""
 
     peer: PeerRegion
     target: Import
@@ -75,7 +77,7 @@ class Remote(NamedTuple):
 
 
 class Crossing(NamedTuple):
-    """Calls of a service's tasks on this host to an import, or to a local service that fails over."""
+    """Describes calls of a service's tasks on this host to an import, or to a local service that fails over."""
 
     caller: Frontend
     sources: tuple[str, ...]
@@ -85,7 +87,7 @@ class Crossing(NamedTuple):
 
 
 class Offer(NamedTuple):
-    """An exported port, and the services of one peer that may call it."""
+    """Describes an exported port, and the services of one peer that may call it."""
 
     target: Frontend
     port: int
@@ -94,7 +96,7 @@ class Offer(NamedTuple):
 
 
 class ClosedRoute(NamedTuple):
-    """A route that cannot be applied. It refuses what it matches, so that no other route gets it."""
+    """Stands in for a route that cannot be applied. It refuses its requests, so that no other route gets them."""
 
     service: Frontend
     route: Route
@@ -108,7 +110,7 @@ Fallbacks = dict[tuple[str, str, int], list[Remote]]
 @dataclass(frozen=True)
 class DesiredProxy:
     services: Sequence[Frontend]
-    secret: Callable[[SecretName], bytes | None]  # None: not at hand
+    secret: Callable[[SecretName], bytes | None]  # None: not available yet
     endpoints: Mapping[str, Sequence[Endpoint]] = field(default_factory=dict)  # by service id
     abortable: frozenset[str] = frozenset()  # addresses on silent hosts, whose waiting requests would be retried
     serves_ingress: bool = True
@@ -136,21 +138,21 @@ class DesiredProxy:
 
 
 def full_name(service: Frontend) -> str:
-    """APP/SERVICE, after its tenant unless that is the default."""
+    """Returns TENANT/APP/SERVICE, or APP/SERVICE in the default tenant."""
     return f"{service.tenant}/{service.app}/{service.service}".removeprefix(f"{DEFAULT_TENANT}/")
 
 
 def spiffe_id(cluster_id: str, service: Frontend | None) -> str:
-    """None: of the ingress."""
+    """Returns the SPIFFE ID of a service, or of the ingress if `service` is None."""
     path = f"{service.tenant}/{service.app}/{service.service}" if service is not None else INGRESS
     return f"spiffe://{cluster_id}.fairway/{path}"
 
 
 def mesh_port(service: Frontend) -> int:
-    """The port that only the mesh reaches; 0 where there is none."""
+    """Returns the port that only the mesh reaches; 0 where there is none."""
     return service.http.port if service.http.HasField("mesh") else 0
 
 
 def takes_streams(service: Frontend, port: int) -> bool:
-    """Whether connections from other regions reach the port unread. Otherwise they are read as HTTP."""
+    """Returns whether connections from other regions reach the port as plain TCP, rather than as HTTP requests."""
     return port != service.http.port or service.http.HasField("backend_tls") or service.http.mesh.transparent

@@ -1,4 +1,4 @@
-"""What the planners of one configuration share: services by name, and the clusters and keys used so far. Pure."""
+"""Holds the state that the planners share: services by name, and the clusters and keys used so far. Pure."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ _SECRET = "extensions.transport_sockets.tls.v3.Secret"  # noqa: S105 - a type
 
 
 class Lacking(Exception):
-    """A secret or a service is not known here yet. What needs it refuses requests meanwhile."""
+    """Signals that a secret or service is not known here yet. Whatever needs it refuses requests meanwhile."""
 
 
 class Piece(NamedTuple):
-    """Something that was planned, with all that it added to the parts."""
+    """Holds a planned result with the clusters, keys, users and secrets that it uses."""
 
     made: Json
     clusters: dict[str, Json]
@@ -37,23 +37,27 @@ class Piece(NamedTuple):
 
 class Parts:
     def __init__(self, desired: DesiredProxy, settings: ProxySettings) -> None:
-        self.desired, self.settings = desired, settings
+        self.desired = desired
+        self.settings = settings
         self.clusters: dict[str, Json] = {}
         self.keys: dict[str, Json] = {}  # by the name of their file
         self.users: dict[str, str] = {}  # files for the password checker, by name
         self.vouched = VouchedHeaders(desired.services, desired.closed_routes)
-        self._services = {(each.tenant, each.app, each.service): each for each in desired.services}
+        self._services = {(service.tenant, service.app, service.service): service for service in desired.services}
         self._asked: dict[SecretName, bytes | None] = {}
         self._shared: dict[str, Piece] = {}
 
     def apart(self, plan: Callable[[Parts], Json]) -> Piece:
-        """`plan` starts without clusters, keys and users. `take` adds them."""
+        """Runs `plan` with empty clusters, keys and users. `take` merges the result."""
         own = copy.copy(self)
-        own.clusters, own.keys, own.users, own._asked = {}, {}, {}, {}
+        own.clusters = {}
+        own.keys = {}
+        own.users = {}
+        own._asked = {}
         try:
             return Piece(plan(own), own.clusters, own.keys, own.users, own._asked)
         finally:
-            self._asked |= own._asked  # also one that is lacking
+            self._asked |= own._asked  # including missing secrets
 
     def take(self, piece: Piece) -> Json:
         self.clusters |= piece.clusters
@@ -63,24 +67,24 @@ class Parts:
         return piece.made
 
     def still_holds(self, piece: Piece) -> bool:
-        """Whether its secrets are the same. Asking for them also keeps them at hand."""
+        """Returns whether the piece's secrets are unchanged. Requesting them also keeps them cached."""
         return all(self.desired.secret(name) == content for name, content in piece.secrets.items())
 
     def shared_cluster(self, name: str, plan: Callable[[Parts], Json]) -> None:
-        """Adds one that many routes may use; it is planned once."""
+        """Adds a cluster that many routes may use, planning it only once."""
         if name not in self._shared:
             self._shared[name] = self.apart(plan)
         self.clusters[name] = self.take(self._shared[name])
 
     def sibling(self, service: Frontend, name: str) -> Frontend:
-        """Of the same app."""
+        """Returns the named service of the same app. Raises Lacking."""
         found = self._services.get((service.tenant, service.app, name))
         if found is None:
             raise Lacking
         return found
 
     def secrets(self, *names: SecretName) -> list[bytes]:
-        """Asks for each before it gives up, so that all are fetched together."""
+        """Returns the secrets. Requests all of them before raising Lacking, so that they are fetched together."""
         self._asked |= {name: self.desired.secret(name) for name in names}
         contents = [content for name in names if (content := self._asked[name]) is not None]
         if len(contents) < len(names):
@@ -88,13 +92,13 @@ class Parts:
         return contents
 
     def files(self, *files: FileMount) -> list[bytes]:
-        return self.secrets(*(SecretName(ProxySecret.KIND_FILE, each.file_id) for each in files if each.name))
+        return self.secrets(*(SecretName(ProxySecret.KIND_FILE, file.file_id) for file in files if file.name))
 
     def source(self, name: str, **more: str) -> Json:
         return {"path_config_source": {"path": str(self.settings.folder / f"{name}.json"), **more}}
 
     def certificate(self, owner: str, *contents: bytes) -> Json:
-        """The part of a TLS context that refers to it, and stays the same when it is renewed."""
+        """Adds a certificate, and returns the TLS context fields that refer to it. Renewal does not change them."""
         name = f"key-{hashlib.sha256(owner.encode()).hexdigest()[:24]}"
         if name not in self.keys:
             chain, key = chain_and_key(*contents)
@@ -104,13 +108,14 @@ class Parts:
         return {"tls_certificate_sds_secret_configs": [{"name": name, "sds_config": source}]}
 
     def mutual_tls(self, own: Frontend | None, peer: Json) -> Json:
-        """As a service, or as the ingress. `peer` matches the SPIFFE ID of the other end."""
+        """Returns the mutual TLS context of a service or (None) the ingress. `peer` matches the other SPIFFE ID."""
         checked = {"trusted_ca": {"inline_string": self.desired.ca_pem}, **_named(peer)}
         return self._identity(own.service_id if own is not None else INGRESS) | {"validation_context": checked}
 
     def mutual_tls_across(self, identity: str, region: PeerRegion, peer: Json) -> Json:
-        """As `mutual_tls`, trusting only the CAs of that region. It stays the same when they are replaced."""
-        own, name = self._identity(identity), f"ca-{hashlib.sha256(region.cluster_id.encode()).hexdigest()[:24]}"
+        """Works like `mutual_tls`, but trusts only the region's CAs. Replacing them does not change the result."""
+        own = self._identity(identity)
+        name = f"ca-{hashlib.sha256(region.cluster_id.encode()).hexdigest()[:24]}"
         self.keys[name] = typed(_SECRET, name=name, validation_context={"trusted_ca": {"inline_string": region.ca_pem}})
         source = {"name": name, "sds_config": self.source(name, poll_interval=KEYS_POLLED_EVERY)}
         checked = {"default_validation_context": _named(peer), "validation_context_sds_secret_config": source}
@@ -124,7 +129,7 @@ class Parts:
 
     def both_families(self, *addresses: str) -> list[str]:
         prefix = self.desired.ipv6_prefix
-        return [*addresses, *(ipv6_of(prefix, each) for each in addresses if prefix)]
+        return [*addresses, *(ipv6_of(prefix, address) for address in addresses if prefix)]
 
 
 def _named(peer: Json) -> Json:

@@ -1,4 +1,4 @@
-"""Paths that spec/http/paths.py doubts take a second pass through the same routes, normalized. Pure.
+"""Normalizes ambiguous paths (spec/http/paths.py), and sends them through the same routes again. Pure.
 
 Envoy normalizes either all paths of a listener or none, so the second pass has a listener of its own. It is a Unix
 socket that only the proxy can open, and SOURCE tells it the client's address.
@@ -24,17 +24,19 @@ _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
 def doubted_paths(parts: Parts, routes: Sequence[Route]) -> list[Json]:
-    """To be tried before these routes of a host name."""
+    """Returns the routes that normalize or refuse ambiguous paths. They must precede the host name's `routes`."""
     again = [
         {
-            "match": _match(each, second_pass=False),
+            "match": _match(spelling, second_pass=False),
             "route": {"cluster": _cluster(parts), "timeout": "0s", "idle_timeout": "0s"},
             "request_headers_to_add": [header(syntax.SOURCE, syntax.CLIENT_ADDRESS)],
             **per_route([syntax.mutating(messages.RESTORE_REFERER)], **KEEP_UNDERSCORES),  # the route decides on them
         }
-        for each in normalized(routes)
+        for spelling in normalized(routes)
     ]
-    return again + [{"match": _match(each, second_pass=True), **answer(400, REFUSAL)} for each in refused(routes)]
+    return again + [
+        {"match": _match(spelling, second_pass=True), **answer(400, REFUSAL)} for spelling in refused(routes)
+    ]
 
 
 def normalizer(parts: Parts) -> Json:
@@ -51,7 +53,7 @@ def normalizer(parts: Parts) -> Json:
 
 def _match(spelling: Spelling, second_pass: bool) -> Json:
     headers = [{"name": syntax.SOURCE, "present_match": second_pass}]
-    headers += [{"name": ":path", "string_match": syntax.pattern(each)} for each in spelling.like]
+    headers += [{"name": ":path", "string_match": syntax.pattern(regex)} for regex in spelling.like]
     if spelling.unlike:
         headers.append({"name": ":path", "string_match": syntax.pattern(spelling.unlike), "invert_match": True})
     return {"prefix": "/", "headers": headers}

@@ -1,4 +1,4 @@
-"""Redirects and rewrites by regular expressions, as filters of a route. Pure.
+"""Builds the route filters that redirect and rewrite by regular expression. Pure.
 
 RE2 replaces the matches in a copy of the URL and leaves the result in metadata. A short script then checks it, since
 only the result shows whether a request has led it to another site or out of its folder. URLs have no white space, so
@@ -94,15 +94,15 @@ def redirecting(rules: Sequence[http.UrlPattern]) -> Iterator[Json]:
     yield with_headers({_URL: f"%REQ(x-forwarded-proto):5%://%REQ(:authority):280%{path}", _PATH: path})
     yield _replacing(
         [
-            (_PATH if sees_path_only(each.pattern) else _URL, each.pattern, _text(each.pattern, each.replacement) + " ")
-            for each in rules
+            (_PATH if sees_path_only(rule.pattern) else _URL, rule.pattern, _text(rule.pattern, rule.replacement) + " ")
+            for rule in rules
         ]
     )
     yield _script(f"local RULES = {{{', '.join(map(_table, rules))}}}{_REDIRECT}")
 
 
 def rewriting(change: http.UrlChange) -> Iterator[Json]:
-    """It must be the last filter: no other may choose the route again by the new path."""
+    """Yields the rewrite filters. They must come last, so that no filter reroutes by the new path."""
     if not change.pattern:
         return
     path, _, query = change.replacement.partition("?")
@@ -114,7 +114,7 @@ def rewriting(change: http.UrlChange) -> Iterator[Json]:
 
 def _text(pattern: str, replacement: str, around: str = "") -> str:
     parts = pieces(pattern, replacement)
-    return "".join(each if isinstance(each, str) else f"{around}\\{each}{around}" for each in parts)
+    return "".join(part if isinstance(part, str) else f"{around}\\{part}{around}" for part in parts)
 
 
 def _replacing(steps: Sequence[tuple[str, str, str]]) -> Json:
@@ -133,7 +133,7 @@ def _replacing(steps: Sequence[tuple[str, str, str]]) -> Json:
 
 
 def _table(rule: http.UrlPattern) -> str:
-    """In Lua, which reads printable ASCII as JSON writes it."""
+    """Returns the rule as a Lua table. JSON strings of printable ASCII are valid Lua."""
     get, other = ("301", "308") if rule.permanent else ("302", "307")
     fields = vars(destinations(rule)) | {"get": get, "other": other, "path_only": sees_path_only(rule.pattern)}
     return "{" + ", ".join(f"{key} = {json.dumps(value)}" for key, value in fields.items() if key != "group") + "}"

@@ -1,4 +1,4 @@
-"""Envoy's clusters for the gateways of other regions, and those that fail over to them. Pure.
+"""Builds Envoy's clusters for the gateways of other regions, and those that fail over to them. Pure.
 
 The server name of a connection says who calls which export, so that a gateway has a filter chain for each caller that
 it lets in (gateway.py). The name proves nothing: the chain checks the certificate.
@@ -49,16 +49,19 @@ _PINGED = {"allow_connect": True, "connection_keepalive": {"interval": "3s", "ti
 
 
 def server_name(caller_cluster_id: str, target: Frontend | Import, port: int, caller: Sequence[str]) -> str:
-    """`caller`: its tenant, app and service; with fewer of them, the wildcard for all that begin so."""
+    """Returns the TLS server name of a call. `caller` is tenant, app and service; fewer parts give a wildcard."""
     export = f"{caller_cluster_id}/{target.tenant}/{target.app}/{target.service}/{port}"
-    labels = [hashlib.sha256(each.encode()).hexdigest()[:24] for each in (*reversed(caller), export)]
+    labels = [hashlib.sha256(text.encode()).hexdigest()[:24] for text in (*reversed(caller), export)]
     return ".".join([*(["*"] if len(caller) < 3 else []), *labels, "fairway"])
 
 
 def remote_cluster(
     parts: Parts, caller: Frontend, remote: Remote, *, requests: bool, routes: bool = False, checked: bool = False
 ) -> str:
-    """`requests`: HTTP, not connections. `routes`: for the routes to `caller`, not its tasks. Raises Lacking."""
+    """Adds the cluster for another region's export, and returns its name. Raises Lacking.
+
+    `requests` selects HTTP rather than TCP. With `routes`, it calls as `caller`'s routes rather than as its tasks.
+    """
     peer, target, port = remote
     identity = ROUTES_OF * routes + caller.service_id
     name = f"{ROUTES_OF * routes}{full_name(caller)}>{target.tenant}/{target.app}/{target.service}@{peer.name}/{port}"
@@ -70,14 +73,14 @@ def remote_cluster(
         common_tls_context=context | ({"alpn_protocols": [HTTP2]} if requests else {}),
         max_session_keys=0,
     )
-    made = plain_cluster(parts, name, Http(http2=True), MESH_IDLE_MS)
+    cluster = plain_cluster(parts, name, Http(http2=True), MESH_IDLE_MS)
     if requests:
-        options = made["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
+        options = cluster["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
         options["explicit_http_config"] = {"http2_protocol_options": TO_SERVERS["http2_protocol_options"] | _PINGED}
     else:
-        made["close_connections_on_host_health_failure"] = checked  # their clients would wait for minutes
-    gateways = [{"endpoint": {"address": socket_address(*each)}} for each in _gateways(parts, remote)]
-    parts.clusters[name] = made | {
+        cluster["close_connections_on_host_health_failure"] = checked  # their clients would wait for minutes
+    gateways = [{"endpoint": {"address": socket_address(*gateway)}} for gateway in _gateways(parts, remote)]
+    parts.clusters[name] = cluster | {
         "transport_socket": tls,
         "connect_timeout": f"{parts.settings.connect_timeout_s + _WAN_S}s",
         "per_connection_buffer_limit_bytes": TCP_BUFFER_BYTES_MAX,
@@ -90,9 +93,9 @@ def remote_cluster(
 
 
 def _gateways(parts: Parts, remote: Remote) -> list[tuple[str, int]]:
-    """Each host has its own choice, which changes little when one comes or goes."""
+    """Picks this host's gateways by rendezvous hashing, so that adding or removing one changes little."""
     own = parts.desired.tunnel_address
-    known = {(each.address, each.port) for each in remote.peer.gateways}
+    known = {(gateway.address, gateway.port) for gateway in remote.peer.gateways}
     return sorted(sorted(known, key=lambda each: hashlib.sha256(f"{own} {each}".encode()).digest())[:GATEWAYS_MAX])
 
 
@@ -103,13 +106,16 @@ def fails_over(parts: Parts, target: Frontend, port: int, caller: Frontend | Non
 def failing_over(
     parts: Parts, local: str, target: Frontend, port: int, caller: Frontend | None, *, requests: bool, name: str = ""
 ) -> str:
-    """The cluster to use in place of `local`: its tasks while any of them answers, then the nearest healthy region.
-    `caller` None: for routes."""
+    """Returns a cluster that uses `local` while any of its tasks answers, and then the nearest healthy region.
+
+    `caller` is None for routes.
+    """
     if not fails_over(parts, target, port, caller):
         return local
-    name, remotes = name or f"{local}/failover", []
+    name = name or f"{local}/failover"
+    remotes = []
     for remote in parts.desired.fallbacks[_key(target, port, caller)]:
-        offered = next(each for each in remote.target.ports if each.number == remote.port)
+        offered = next(port for port in remote.target.ports if port.number == remote.port)
         with contextlib.suppress(Lacking):  # local calls do not wait for a key
             if offered.takes_requests or not requests:
                 remotes.append(
@@ -117,7 +123,11 @@ def failing_over(
                         parts, caller or target, remote, requests=requests, routes=caller is None, checked=True
                     )
                 )
-    if requests and target.http.sticky_cookie and any(e.ready for e in parts.desired.endpoints[target.service_id]):
+    if (
+        requests
+        and target.http.sticky_cookie
+        and any(endpoint.ready for endpoint in parts.desired.endpoints[target.service_id])
+    ):
         return local  # a cookie cannot choose a task through an aggregate
     _aggregate(parts, name, [local, *remotes], target.http)
     if single_use_name(local) in parts.clusters:

@@ -1,4 +1,4 @@
-"""The whole configuration of a host's Envoy. Pure."""
+"""Plans the whole configuration of a host's Envoy. Pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ RUNTIME = {"layers": [{"name": "fixed", "static_layer": _FLAGS}]}
 
 @dataclass(frozen=True)
 class Configuration:
-    """Without listeners, no Envoy is needed for it."""
+    """Holds Envoy's resources. Without listeners, no Envoy is needed."""
 
     listeners: list[Json]
     tables: list[Json]
@@ -41,16 +41,17 @@ class Configuration:
 
 
 def plan(desired: DesiredProxy, settings: ProxySettings, planned: PlannedHosts | None = None) -> Configuration:
-    """`planned`: of the plan before. It saves time, and does not change the result."""
-    parts, table = Parts(desired, settings), route_table(desired.services, desired.closed_routes)
+    """Returns the configuration. `planned` caches the previous plan, and does not affect the result."""
+    parts = Parts(desired, settings)
+    table = route_table(desired.services, desired.closed_routes)
     planned = planned or PlannedHosts()
     planned.begin(parts)
     listeners, tables = plan_mesh(parts)
     if table and desired.serves_ingress:
         listeners += ingress_listeners(parts, table)
         tables.append(ingress_routes(parts, table, planned))
-    entries = [*(each for listed in table.values() for each in listed), *map(calls_of, desired.services)]
-    limited = [each for each in entries if each.route.HasField("rate_limit") and not each.closed]
+    entries = [*(entry for listed in table.values() for entry in listed), *map(calls_of, desired.services)]
+    limited = [entry for entry in entries if entry.route.HasField("rate_limit") and not entry.closed]
     if desired.tunnel_address in desired.counters and (counted := counted_for_all(parts, limited)):
         listeners.append(listener(COUNTERS, [desired.tunnel_address], COUNTER_PORT, [http_chain(parts, COUNTERS)]))
         counting = routes.route_configuration(COUNTERS, counted, vhost_header=syntax.LIMIT)
@@ -75,7 +76,7 @@ def bootstrap(settings: ProxySettings) -> Json:
     kept = [{"prefix": "vhost.all.route."}, {"prefix": "server."}, {"suffix": ".version_text"}]
     kept.append({"prefix": f"{syntax.ANSWERED}."})
     if settings.for_regions:  # a gateway's answer to health checks is made from these
-        kept += [{"suffix": f".membership_{each}"} for each in ("total", "healthy", "degraded")]
+        kept += [{"suffix": f".membership_{name}"} for name in ("total", "healthy", "degraded")]
     return {
         "node": {"id": "fairway", "cluster": "fairway"},
         "admin": {

@@ -16,8 +16,11 @@ from proto.objects_pb2 import Frontend
 
 
 class PlannedHosts:
-    """A virtual host may depend on its routes, on the services and tasks of their apps, on secrets, and on the other
-    fields of DesiredProxy. Of other routes it may know only the headers that they vouch for."""
+    """Caches planned virtual hosts.
+
+    A virtual host may depend only on its routes, the services and tasks of their apps, secrets, the other fields of
+    DesiredProxy, and the identity headers that other routes set.
+    """
 
     def __init__(self) -> None:
         self._around: object = None
@@ -26,22 +29,27 @@ class PlannedHosts:
         self._now: dict[Hashable, Piece] = {}
 
     def begin(self, parts: Parts) -> None:
-        """Before each plan."""
+        """Starts a new plan, and clears the cache if the shared inputs have changed."""
         desired = parts.desired
         own = ("services", "endpoints", "abortable", "secret", "crossings", "offers", "closed_routes")
-        around = [parts.settings, *(getattr(desired, e.name) for e in dataclasses.fields(desired) if e.name not in own)]
-        self._before, self._now = self._now, {}
-        if around != self._around:
-            self._around, self._before = copy.deepcopy(around), {}
+        shared_inputs = [
+            parts.settings,
+            *(getattr(desired, field.name) for field in dataclasses.fields(desired) if field.name not in own),
+        ]
+        self._before = self._now
+        self._now = {}
+        if shared_inputs != self._around:
+            self._around = copy.deepcopy(shared_inputs)
+            self._before = {}
         apps: dict[tuple[str, str], list[object]] = defaultdict(list)
         for service in desired.services:
-            tasks = [each.SerializeToString() for each in desired.endpoints.get(service.service_id, ())]
+            tasks = [endpoint.SerializeToString() for endpoint in desired.endpoints.get(service.service_id, ())]
             vouched = parts.vouched.removed_on(service, Route())
             apps[service.tenant, service.app].append((_without_routes(service), tasks, vouched))
-        self._apps = {app: hashlib.sha256(repr(told).encode()).digest() for app, told in apps.items()}
+        self._apps = {app: hashlib.sha256(repr(inputs).encode()).digest() for app, inputs in apps.items()}
 
     def get(self, parts: Parts, about: Hashable, entries: Sequence[Entry], plan: Callable[[Parts], Json]) -> Json:
-        """`about`: what else `plan` is given. Nobody may change the result."""
+        """Returns the cached or new result of `plan`, which must not be modified. `about` is its other input."""
         key = about, *map(self._identity, entries)
         piece = self._before.get(key)
         if piece is None or not parts.still_holds(piece):
@@ -50,7 +58,8 @@ class PlannedHosts:
         return parts.take(piece)
 
     def _identity(self, entry: Entry) -> Hashable:
-        service, route = entry.service, entry.route.SerializeToString(deterministic=True)
+        service = entry.service
+        route = entry.route.SerializeToString(deterministic=True)
         return self._apps.get((service.tenant, service.app)), service.service_id, entry.label, entry.closed, route
 
 

@@ -1,6 +1,6 @@
-"""The Envoy process: started detached and without root, found again after a restart of the daemon. Blocking.
+"""Starts Envoy detached and unprivileged, and finds it again after a daemon restart. Blocking.
 
-Another program or other settings start a new process, which takes over the listening sockets (Envoy's hot restart).
+If the program or settings change, a new process takes over the listening sockets (Envoy's hot restart).
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def program_of(configured: str) -> Path:
 
 
 def unprivileged(settings: ProxySettings) -> list[str]:
-    """Before a command: it may listen on low ports, and nothing more."""
+    """Returns a command prefix that drops all privileges except binding low ports."""
     only = "-all,+net_bind_service"
     user = [f"--reuid={settings.user_id}", f"--regid={settings.user_id}", "--clear-groups"]
     return [
@@ -70,7 +70,7 @@ def unprivileged(settings: ProxySettings) -> list[str]:
 
 
 def write(settings: ProxySettings, name: str, text: str) -> None:
-    """Atomically; Envoy may read it, and not change it."""
+    """Atomically writes a file that Envoy can read but not change."""
     fresh = settings.folder / ".new"
     with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
         file.write(text)
@@ -82,7 +82,7 @@ def write(settings: ProxySettings, name: str, text: str) -> None:
 class Envoy:
     def __init__(self, settings: ProxySettings) -> None:
         self._settings = settings
-        self._checked = False  # that the process is as this daemon would start it
+        self._checked = False  # whether the process is known to match this daemon's settings
         self._record = _Record()
         with contextlib.suppress(FileNotFoundError):
             self._record = _Record(**json.loads((settings.folder / "process").read_text()))
@@ -91,10 +91,11 @@ class Envoy:
         return any(start_time(pid) == since for pid, since in self._record.processes[-1:])
 
     def ensure(self) -> None:
-        """Raises NetworkError; a process that runs goes on where the new program is of no use."""
+        """Starts or replaces Envoy as needed. Keeps the old one if the new program cannot run. Raises NetworkError."""
         if self._checked and self.runs():
             return
-        settings, program = self._settings, program_of(self._settings.program)
+        settings = self._settings
+        program = program_of(self._settings.program)
         threads = settings.threads or min(len(os.sched_getaffinity(0)), THREADS_MAX)
         version = (
             f"{program} {program.stat().st_mtime_ns}"
@@ -130,14 +131,14 @@ class Envoy:
         self._record = _Record()
 
     def ask(self, path: str) -> Any:
-        """JSON of its admin interface. Raises NetworkError."""
+        """Returns a JSON response from Envoy's admin interface. Raises NetworkError."""
         try:
             return json.loads(self.ask_text(path))
         except ValueError as error:
             raise NetworkError(f"the proxy does not answer: {error}") from error
 
     def ask_text(self, path: str) -> str:
-        """Raises NetworkError."""
+        """Returns a text response from Envoy's admin interface. Raises NetworkError."""
         try:
             with contextlib.closing(http.client.HTTPConnection("proxy")) as connection:
                 connection.sock = socket.socket(socket.AF_UNIX)
@@ -149,8 +150,10 @@ class Envoy:
             raise NetworkError(f"the proxy does not answer: {error}") from error
 
     def _start(self, program: Path, threads: int, started_as: str) -> bool:
-        settings, record = self._settings, self._record
-        link, sockets = settings.folder / PROXY_PROGRAM, (settings.folder / ADMIN_SOCKET).parent
+        settings = self._settings
+        record = self._record
+        link = settings.folder / PROXY_PROGRAM
+        sockets = (settings.folder / ADMIN_SOCKET).parent
         link.unlink(missing_ok=True)
         link.symlink_to(program)  # gives the process its name
         sockets.mkdir(mode=0o700, exist_ok=True)
@@ -160,7 +163,8 @@ class Envoy:
             path.touch(mode=0o600)
         for path in (sockets, logs["ACCESS_LOG"]):  # which Envoy opens again, as /dev/stdout
             os.chown(path, settings.user_id, settings.user_id)
-        record.epoch, record.started_as = record.epoch + 1, started_as
+        record.epoch = record.epoch + 1
+        record.started_as = started_as
         drain_s = REGIONS_DRAIN_S if settings.for_regions else DRAIN_S
         options = {
             "config-path": settings.folder / "bootstrap",
@@ -200,8 +204,8 @@ class Envoy:
         until_s = time.monotonic() + START_S_MAX
         while self.runs() and time.monotonic() < until_s:
             with contextlib.suppress(NetworkError):
-                told = self.ask("/server_info")
-                if told["state"] == "LIVE" and told["command_line_options"]["restart_epoch"] == self._record.epoch:
+                info = self.ask("/server_info")
+                if info["state"] == "LIVE" and info["command_line_options"]["restart_epoch"] == self._record.epoch:
                     return True
             time.sleep(0.03)
         return False

@@ -25,14 +25,14 @@ from proto.process.fault_boundary import Inconclusive
 
 TAKEN_S_MAX = 5.0
 POLL_S = 0.005
-OFFER_AGAIN_S = 15.0  # listeners that were not taken: their port may be free by then
+OFFER_AGAIN_S = 15.0  # until rejected listeners are retried, since their port may be free by then
 ABORTS_AT_ONCE_MAX, BETWEEN_ABORTS_S = 8, 0.02  # so that their retries stay within the budget of their clusters
 ABORTS_MAX = 200  # any others wait for their timeout
 _VERSIONS = "/stats?format=json&type=TextReadouts"
 
 
 class NotAccepted(NetworkError):
-    """Envoy has not taken a file. `if_valid` says why, provided that nothing is wrong with the configuration."""
+    """Signals that Envoy has not loaded a file. `if_valid` gives the reason if the configuration is valid."""
 
     def __init__(self, message: str, if_valid: str) -> None:
         super().__init__(message)
@@ -40,11 +40,11 @@ class NotAccepted(NetworkError):
 
 
 class Postponed(NetworkError):
-    """A change has to wait, and Envoy has not seen it yet."""
+    """Signals that a change has to wait, and Envoy has not seen it yet."""
 
 
 class Proxy:
-    """`settings.folder` must exist before `apply`."""
+    """Manages the proxy's files and processes. `settings.folder` must exist before `apply`."""
 
     def __init__(self, settings: ProxySettings) -> None:
         self.envoy = Envoy(settings)
@@ -61,12 +61,12 @@ class Proxy:
         self.regions = Proxy(settings.of_regions()) if settings.of_regions().folder.exists() else None
 
     def is_missing(self) -> bool:
-        """Whether a process that it needs has ended."""
+        """Returns whether a process that it needs has ended."""
         own = bool(self._files) and (not self.envoy.runs() or self.passwords.is_missing())
         return own or (self.regions is not None and self.regions.is_missing())
 
     def counting(self) -> Envoy | None:
-        """The Envoy that serves routes and the mesh, if there is one."""
+        """Returns the Envoy that serves routes and the mesh, if there is one."""
         return self.envoy if self._files else None
 
     def stop(self) -> None:
@@ -76,7 +76,10 @@ class Proxy:
         self._forget_all_but(set())
 
     def apply(self, wanted: Configuration) -> None:
-        """Returns when Envoy has taken it. Raises NetworkError, OSError; Envoy then keeps what it had of that part."""
+        """Applies a configuration, and waits until Envoy has loaded it.
+
+        Raises NetworkError or OSError. Envoy then keeps its previous version of the failed part.
+        """
         try:
             self._apply_regions(wanted.regions)
         finally:
@@ -88,8 +91,10 @@ class Proxy:
     def abort_connects(self, addresses: Collection[str]) -> None:
         """Makes requests that wait for a connection to one of these tasks go to another. Raises NetworkError."""
         with Netlink(NETLINK_SOCK_DIAG) as netlink:
-            connecting = (each for each in tcp_sockets(netlink, 1 << SYN_SENT) if str(each.peer) in addresses)
-            own = [each for each in connecting if each.user_id == self._settings.user_id][:ABORTS_MAX]
+            connecting = (
+                connection for connection in tcp_sockets(netlink, 1 << SYN_SENT) if str(connection.peer) in addresses
+            )
+            own = [connection for connection in connecting if connection.user_id == self._settings.user_id][:ABORTS_MAX]
             for first in range(0, len(own), ABORTS_AT_ONCE_MAX):
                 time.sleep(BETWEEN_ABORTS_S if first else 0)
                 destroy_sockets(netlink, own[first : first + ABORTS_AT_ONCE_MAX])
@@ -114,12 +119,12 @@ class Proxy:
             shutil.rmtree(settings.folder)
 
     def _apply(self, wanted: Configuration) -> None:
-        tables = [each["name"] for each in wanted.tables]
+        tables = [table["name"] for table in wanted.tables]
         self.passwords.offer(wanted.users)
         for name, key in wanted.keys.items():
             self._put(name, [key])
         # No route may ever name a cluster that is not there.
-        before = {each["name"]: each for each in self._files.get(CLUSTERS, {}).get("resources", ())}
+        before = {cluster["name"]: cluster for cluster in self._files.get(CLUSTERS, {}).get("resources", ())}
         if self._clusters_refused:  # a bad one must not stay in the file
             before = self._taken_clusters
         if self._put_clusters(before | wanted.clusters) and self.envoy.runs():
@@ -147,13 +152,13 @@ class Proxy:
             self._written_s.pop(name, None)
 
     def _add_internal_listeners(self, wanted: list[Json]) -> None:
-        """No route may ask one that is not there."""
+        """Loads new internal listeners first, since no route may query one that does not exist."""
         before = self._files.get(LISTENERS, {}).get("resources", [])
-        known = {each["name"] for each in before}
-        new = [each for each in wanted if "internal_listener" in each and each["name"] not in known]
+        known = {listener["name"] for listener in before}
+        new = [listener for listener in wanted if "internal_listener" in listener and listener["name"] not in known]
         if new and self.envoy.runs():
             with contextlib.suppress(NetworkError):  # it is asked again
-                self.envoy.ensure()  # one that 0.5 started cannot have them
+                self.envoy.ensure()  # an Envoy started by 0.5 does not support them
                 self._put(LISTENERS, new + before)
                 self._not_taken([LISTENERS])
 
@@ -170,7 +175,7 @@ class Proxy:
 
     def _put_listeners(self, listeners: list[Json]) -> None:
         known = self._files.get(LISTENERS, {}).get("resources", ())
-        if not self.envoy.runs() or self._settings.for_regions:  # which keeps no old versions
+        if not self.envoy.runs() or self._settings.for_regions:  # that Envoy keeps no old listeners
             self._budget = ListenerBudget(self._settings.memory_bytes_max)
         elif not self._budget.spend(known, listeners, time.monotonic()):
             raise Postponed("host names with TLS change so often that some wait; raise proxy.memory_bytes_max")
@@ -180,7 +185,7 @@ class Proxy:
         return self._put(CLUSTERS, [clusters[name] for name in sorted(clusters)])
 
     def _put(self, name: str, resources: list[Json]) -> bool:
-        """False where the file has that already."""
+        """Writes a resource file. Returns False if it already had this content."""
         known = self._files.get(name, {})
         if known.get("resources") == resources:
             return False
@@ -193,9 +198,9 @@ class Proxy:
         return bool(differs)
 
     def _not_taken(self, names: Iterable[str]) -> list[str]:
-        """Waits only for what is new, so that a file that Envoy has refused does not hold up the others."""
+        """Returns the files that Envoy has not loaded. Waits only for new ones, so a rejected one blocks no others."""
         while True:
-            taken = {each.get("value") for each in self.envoy.ask(_VERSIONS)["stats"]}
+            taken = {stat.get("value") for stat in self.envoy.ask(_VERSIONS)["stats"]}
             names = [name for name in names if self._files[name]["version_info"] not in taken]
             if all(time.monotonic() > self._written_s.get(name, 0) + TAKEN_S_MAX for name in names):
                 return names

@@ -1,4 +1,4 @@
-"""Envoy's routes: which requests one takes, and where they go. Pure."""
+"""Builds Envoy's routes: which requests each matches, and where they go. Pure."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def route_configuration(name: str, hosts: Sequence[Json], **more: object) -> Jso
         "config.route.v3.RouteConfiguration",
         name=name,
         virtual_hosts=[
-            {"name": "all", **each} for each in hosts
+            {"name": "all", **host} for host in hosts
         ],  # one name, so that a route has one set of statistics
         request_headers_to_remove=[*syntax.OWN_HEADERS, syntax.EXTERNAL_ADDRESS],
         response_headers_to_remove=["x-envoy-upstream-service-time"],
@@ -48,7 +48,7 @@ def route_configuration(name: str, hosts: Sequence[Json], **more: object) -> Jso
 
 
 def match(route: http.Route, *also: Json) -> Json:
-    """`also`: further headers."""
+    """Returns the route's match. `also` adds header conditions."""
     path: Json = EVERY_PATH
     if route.exact_path:
         path = {"path": route.exact_path}
@@ -64,25 +64,29 @@ def match(route: http.Route, *also: Json) -> Json:
 
 
 def handling(parts: Parts, entry: Entry, caller: Frontend | None = None) -> Json:
-    """All of a route but its match. `caller` None: of the ingress."""
-    route, by = entry.route, full_name(caller) if caller is not None else INGRESS
+    """Returns a route without its match. `caller` is None for the ingress."""
+    route = entry.route
+    by = full_name(caller) if caller is not None else INGRESS
     try:
-        targets = [parts.sibling(entry.service, each.service) for each in route.backends] or [entry.service]
-        made = _changes("request", route.request_headers) | _changes("response", route.response_headers)
-        made |= filters_of(parts, entry, targets)
+        targets = [parts.sibling(entry.service, backend.service) for backend in route.backends] or [entry.service]
+        fields = _changes("request", route.request_headers) | _changes("response", route.response_headers)
+        fields |= filters_of(parts, entry, targets)
         if route.HasField("redirect"):
-            made["redirect"] = _redirect(route)
+            fields["redirect"] = _redirect(route)
         elif route.respond.HasField("page"):
-            made |= answer(route.respond.status, text_in(*parts.files(route.respond.page)))
-            made["response_headers_to_add"] = [header("content-type", HTML), *made.get("response_headers_to_add", ())]
+            fields |= answer(route.respond.status, text_in(*parts.files(route.respond.page)))
+            fields["response_headers_to_add"] = [
+                header("content-type", HTML),
+                *fields.get("response_headers_to_add", ()),
+            ]
         elif route.HasField("respond"):
-            made |= answer(route.respond.status, route.respond.text)
+            fields |= answer(route.respond.status, route.respond.text)
         else:
-            made["route"] = _forward(parts, entry, targets, caller)
-            made["request_body_buffer_limit"] = parts.settings.retry_body_bytes_max
+            fields["route"] = _forward(parts, entry, targets, caller)
+            fields["request_body_buffer_limit"] = parts.settings.retry_body_bytes_max
     except Lacking:
-        made = NOT_READY
-    return {"name": entry.name, "stat_prefix": f"{full_name(entry.service)}|{entry.label}|{by}", **made}
+        fields = NOT_READY
+    return {"name": entry.name, "stat_prefix": f"{full_name(entry.service)}|{entry.label}|{by}", **fields}
 
 
 def _changes(side: str, changes: http.HeaderChanges) -> Json:
@@ -118,20 +122,20 @@ def _forward(parts: Parts, entry: Entry, targets: Sequence[Frontend], caller: Fr
     route = entry.route
     weighted = [
         {
-            "name": _cluster(parts, target, None, each),
-            "weight": each.weight,
-            **_changes("request", each.request_headers),
+            "name": _cluster(parts, target, None, backend),
+            "weight": backend.weight,
+            **_changes("request", backend.request_headers),
         }
-        for each, target in zip(route.backends, targets, strict=False)
-        if each.weight
+        for backend, target in zip(route.backends, targets, strict=False)
+        if backend.weight
     ]
     mirrors = [
         {
-            "cluster": cluster_of(parts, parts.sibling(entry.service, each.service), each.port, way=each),
-            "runtime_fraction": {"default_value": syntax.share(each.share_millionths)},
+            "cluster": cluster_of(parts, parts.sibling(entry.service, mirror.service), mirror.port, way=mirror),
+            "runtime_fraction": {"default_value": syntax.share(mirror.share_millionths)},
             "disable_shadow_host_suffix_append": True,
         }
-        for each in route.mirrors
+        for mirror in route.mirrors
     ]
     return _new_path(route, route.rewrite) | some(
         cluster=not weighted and _cluster(parts, entry.service, caller, route),
@@ -140,8 +144,8 @@ def _forward(parts: Parts, entry: Entry, targets: Sequence[Frontend], caller: Fr
         host_rewrite_literal=route.rewrite.host,
         timeout=seconds(route.timeout_ms),
         idle_timeout=route.idle_timeout_ms and seconds(route.idle_timeout_ms),
-        retry_policy=retries_of(route, ATTEMPTS_MAX if any(each.export.failover for each in targets) else 3),
-        hash_policy=[_hashed(each.http.hash_by) for each in targets if each.http.balance in HASHING][:1],
+        retry_policy=retries_of(route, ATTEMPTS_MAX if any(target.export.failover for target in targets) else 3),
+        hash_policy=[_hashed(target.http.hash_by) for target in targets if target.http.balance in HASHING][:1],
     )
 
 
@@ -159,7 +163,7 @@ def _hashed(by: str) -> Json:
 
 
 def retries_of(route: http.Route, attempts: int) -> Json:
-    """`attempts`: to reach a task, where the route does not say."""
+    """Returns the retry policy. `attempts` limits the tries to reach a task if the route configures no retries."""
     elsewhere = {
         "retry_host_predicate": [extension("retry.host.previous_hosts.v3.PreviousHostsPredicate")],
         "host_selection_retry_max_attempts": 3,

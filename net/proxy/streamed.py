@@ -1,4 +1,4 @@
-"""A body of unknown length goes to a server of HTTP/1 on a connection of its own. Pure.
+"""Sends each body of unknown length to an HTTP/1 server on a separate connection. Pure.
 
 Once a server has answered in HTTP/1.0 and kept the connection, Envoy sends such bodies on it without chunks. The server
 would read them as requests that no route has checked. Nothing tells a filter which connections those are, so each
@@ -17,7 +17,7 @@ _OTHER_VALUES = 1 << 31  # of the header BODY
 
 
 def with_streamed(parts: Parts, route: Json) -> list[Json]:
-    """What takes the place of a planned route."""
+    """Returns the routes that replace `route`, so that bodies of unknown length use single-use connections."""
     if "route" not in route or (apart := _to_twins(parts, route["route"])) == route["route"]:
         return [route]
     if _drops_length(route):
@@ -36,8 +36,8 @@ def _to_twins(parts: Parts, action: Json) -> Json:
         return user | {key: twin} if twin in parts.clusters else user
 
     return changed(action, "cluster") | syntax.some(
-        weighted_clusters=syntax.some(clusters=[changed(each, "name") for each in _weighted(action)]),
-        request_mirror_policies=[changed(each, "cluster") for each in action.get("request_mirror_policies", ())],
+        weighted_clusters=syntax.some(clusters=[changed(cluster, "name") for cluster in _weighted(action)]),
+        request_mirror_policies=[changed(mirror, "cluster") for mirror in action.get("request_mirror_policies", ())],
     )
 
 
@@ -47,11 +47,15 @@ def _weighted(action: Json) -> list[Json]:
 
 def _drops_length(route: Json) -> bool:
     changing = [route, *_weighted(route["route"])]
-    return any(name.lower() == "content-length" for e in changing for name in e.get("request_headers_to_remove", ()))
+    return any(
+        name.lower() == "content-length" for part in changing for name in part.get("request_headers_to_remove", ())
+    )
 
 
 def _either(usual: str, twin: str) -> Json:
-    """The header takes the place of the random number, and STREAMED is its lowest value. A matcher would be plainer,
-    but makes routes half again as slow to load."""
+    """Chooses between two clusters by using the BODY header as the random number; STREAMED is its lowest value.
+
+    A matcher would be clearer, but routes would take 50% longer to load.
+    """
     shares = [{"name": twin, "weight": int(STREAMED) + 1}, {"name": usual, "weight": _OTHER_VALUES}]
     return {"weighted_clusters": {"header_name": syntax.BODY, "clusters": shares}}

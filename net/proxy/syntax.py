@@ -1,4 +1,4 @@
-"""Small pieces of Envoy's configuration (API v3, as JSON) that all planners use. Pure."""
+"""Builds small pieces of Envoy's configuration (API v3, as JSON) that all planners use. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LOGGED = "fairway.logged"  # metadata of requests for the access log
 
 
 def some(**fields: Any) -> Json:
-    """Those that are set."""
+    """Returns the fields whose values are truthy."""
     return {name: value for name, value in fields.items() if value}
 
 
@@ -31,7 +31,7 @@ def typed(kind: str, /, **fields: Any) -> Json:
 
 
 def extension(kind: str, /, **fields: Any) -> Json:
-    """Envoy finds it by its type; the name is that of its package."""
+    """Returns an extension's configuration, named after its package. Envoy finds it by its type."""
     return {"name": f"envoy.{kind.partition('.v3.')[0]}", "typed_config": typed(f"extensions.{kind}", **fields)}
 
 
@@ -44,7 +44,7 @@ def seconds(milliseconds: int) -> str:
 
 
 def share(millionths: int) -> Json:
-    """0: all."""
+    """Returns a fraction in millionths, where 0 means all."""
     return {"numerator": millionths or 1_000_000, "denominator": "MILLION"}
 
 
@@ -58,7 +58,7 @@ def cidr(text: str) -> Json:
 
 
 def literal(text: str) -> str:
-    """Where Envoy would read %NAME% as a variable."""
+    """Escapes text in which Envoy would read %NAME% as a variable."""
     return text.replace("%", "%%")
 
 
@@ -77,7 +77,7 @@ def header(name: str, value: str, action: str = "OVERWRITE_IF_EXISTS_OR_ADD") ->
 
 
 def replaced(headers: dict[str, str]) -> list[Json]:
-    """Mutations that give headers these values; an empty one removes the header."""
+    """Returns mutations that give headers these values; an empty one removes the header."""
     return [step for name, value in headers.items() for step in ({"remove": name}, {"append": header(name, value)})]
 
 
@@ -86,7 +86,7 @@ def answer(status: int, text: str = "") -> Json:
 
 
 def mutating(*mutations: Json) -> Json:
-    """A filter for the headers of requests."""
+    """Returns a filter that changes request headers."""
     return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": list(mutations)})
 
 
@@ -102,18 +102,18 @@ def asking(cluster: str, timeout_ms: int, headers: dict[str, str]) -> Json:
 
 
 def script(name: str, source: str, context: Json | None = None) -> Json:
-    """A filter in Lua. All with one name share an interpreter; what differs between routes is in `context`."""
+    """Returns a Lua filter. Filters with the same name share an interpreter, so per-route data goes in `context`."""
     code = {"default_source_code": {"inline_string": source}, **some(filter_context=context)}
     return http_filter("lua.v3.Lua", **code, shared_vm_id=name, clear_route_cache=False)
 
 
 def pipe(path: Path) -> Json:
-    """The address of a Unix socket that only the proxy can open."""
+    """Returns the address of a Unix socket that only the proxy can open."""
     return {"pipe": {"path": str(path), "mode": 0o600}}
 
 
 def own_cluster(name: str, path: Path, **more: Any) -> Json:
-    """Leads to a listener of the proxy itself."""
+    """Returns a cluster that leads to a listener of the proxy itself."""
     endpoints = [{"lb_endpoints": [{"endpoint": {"address": pipe(path)}}]}]
     return typed(
         "config.cluster.v3.Cluster", name=name, load_assignment={"cluster_name": name, "endpoints": endpoints}, **more

@@ -1,4 +1,4 @@
-"""The cluster's routes by host name, in the order in which they are tried. Pure.
+"""Lists the cluster's routes by host name, in the order in which they are tried. Pure.
 
 The order is that of the Gateway API: exact paths, patterns, the longest prefix; then methods, most headers, most query
 parameters.
@@ -34,10 +34,10 @@ class Entry:
 
 def route_table(services: Iterable[Frontend], closed: Iterable[ClosedRoute] = ()) -> dict[str, list[Entry]]:
     table: dict[str, list[Entry]] = {}
-    for each in closed:  # first among those of equal rank
-        for host in hosts_of(each.route):
-            table.setdefault(host, []).append(Entry(*each, closed=True))
-    for service in sorted((each for each in services if each.http.routes), key=full_name):
+    for closed_route in closed:  # first among those of equal rank
+        for host in hosts_of(closed_route.route):
+            table.setdefault(host, []).append(Entry(*closed_route, closed=True))
+    for service in sorted((service for service in services if service.http.routes), key=full_name):
         for index, route in enumerate(service.http.routes):
             for host in hosts_of(route):
                 table.setdefault(host, []).append(Entry(service, route, route_name(route, index)))
@@ -45,31 +45,35 @@ def route_table(services: Iterable[Frontend], closed: Iterable[ClosedRoute] = ()
 
 
 def tls_of(entries: Sequence[Entry]) -> RouteTls | None:
-    """Of the HTTP routes of a host name."""
-    return None if tcp_of(entries) else next((each.route.tls for each in entries if each.route.HasField("tls")), None)
+    """Returns the TLS settings of the HTTP routes of a host name."""
+    return (
+        None if tcp_of(entries) else next((entry.route.tls for entry in entries if entry.route.HasField("tls")), None)
+    )
 
 
 def tcp_of(entries: Sequence[Entry]) -> Entry | None:
-    """The TCP route of a host name. It has the HTTPS port; any other routes serve plain HTTP."""
+    """Returns the TCP route of a host name. It has the HTTPS port; any other routes serve plain HTTP."""
     return entries[0] if entries and entries[0].route.HasField("tcp") else None
 
 
 def certified_as(table: Mapping[str, Sequence[Entry]], host: str) -> str:
-    """The name whose certificate a host name is served with: itself, or a wildcard. Empty where there is none."""
+    """Returns the name whose certificate serves `host`: itself, a wildcard, or "" if there is none."""
     if tcp_of(table[host]):
         return ""
     names = (host,) if host.startswith("*") else (host, f"*.{host.partition('.')[2]}")
-    own = {each.service.tenant for each in table[host]}
+    own = {entry.service.tenant for entry in table[host]}
     secured = (name for name in names if tls_of(table.get(name, ())) is not None)
     return next((name for name in secured if table[name][0].service.tenant in own), "")
 
 
 def withheld_names(table: Mapping[str, Sequence[Entry]], domains: Mapping[str, tuple[str, str]]) -> list[str]:
-    """Granted names without routes, which somebody else's wildcard, or route without hosts, would otherwise serve."""
+    """Returns granted names without routes that another owner's wildcard or catch-all route would serve."""
     found = []
     for domain, (tenant, app) in sorted(domains.items()):
         for name in (domain, f"*.{domain}"):
-            entries = next((table[each] for each in names_covering(name) if each in table), ())
-            if name not in table and any(e.service.tenant != tenant or app not in ("", e.service.app) for e in entries):
+            entries = next((table[candidate] for candidate in names_covering(name) if candidate in table), ())
+            if name not in table and any(
+                entry.service.tenant != tenant or app not in ("", entry.service.app) for entry in entries
+            ):
                 found.append(name)
     return found

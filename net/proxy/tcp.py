@@ -1,4 +1,4 @@
-"""TCP routes: connections to the HTTPS port that go to a service by their server name. Pure.
+"""Builds TCP routes, which send connections on the HTTPS port to a service by their server name. Pure.
 
 Envoy drains a chain that changes. So a chain names its clusters after the host name, and all that can change with
 the service, or with the route's place in the file, is in those clusters.
@@ -46,7 +46,7 @@ _ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={
 
 
 def tcp_chains(parts: Parts, table: Table, served: Collection[str], certify: Certify) -> list[Json]:
-    """`served`: the names that have a chain for HTTPS."""
+    """Returns the filter chains of TCP routes. `served` has the names that have an HTTPS chain."""
     routed = {host: entry for host, entries in table.items() if (entry := tcp_of(entries)) is not None}
     chains = []
     for host, entry in routed.items():
@@ -58,12 +58,16 @@ def tcp_chains(parts: Parts, table: Table, served: Collection[str], certify: Cer
 
 
 def _withheld(parts: Parts, table: Table, routed: Mapping[str, Entry], served: Collection[str]) -> list[str]:
-    """Names that the wildcard of a TCP route must not take. Its service could even get certificates for them."""
+    """Returns the names that a TCP route's wildcard must not match, or its service could get their certificates."""
     owners = {name: {owner} for domain, owner in parts.desired.domains.items() for name in (domain, f"*.{domain}")}
-    owners |= {host: {(each.service.tenant, each.service.app) for each in entries} for host, entries in table.items()}
+    owners |= {
+        host: {(entry.service.tenant, entry.service.app) for entry in entries} for host, entries in table.items()
+    }
     found = []
     for name in sorted(owners.keys() - routed.keys() - set(served)):
-        nearest = next((each for each in names_covering(name) if each in routed or each in served), "")
+        nearest = next(
+            (candidate for candidate in names_covering(name) if candidate in routed or candidate in served), ""
+        )
         above = routed[nearest].service if nearest in routed else None
         if above is not None and (
             owners[name] - {(above.tenant, above.app), (above.tenant, "")} or tls_of(table.get(name, ())) is not None
@@ -96,14 +100,17 @@ def _chain(parts: Parts, host: str, entry: Entry, certify: Certify) -> Json:
 
 
 def _ranges(allowed: Sequence[str]) -> list[Json]:
-    """Envoy refuses the whole listener where one is there twice."""
-    return [syntax.cidr(each) for each in sorted({str(ipaddress.ip_network(each)) for each in allowed})]
+    """Returns the ranges without duplicates, for which Envoy would reject the whole listener."""
+    return [syntax.cidr(cidr) for cidr in sorted({str(ipaddress.ip_network(cidr)) for cidr in allowed})]
 
 
 def _clusters(parts: Parts, entry: Entry) -> list[Json]:
-    route, weighted = entry.route, []
+    route = entry.route
+    weighted = []
     ways: list[tuple[Frontend, Way, int]] = [
-        (parts.sibling(entry.service, each.service), each, each.weight) for each in route.backends if each.weight
+        (parts.sibling(entry.service, backend.service), backend, backend.weight)
+        for backend in route.backends
+        if backend.weight
     ]
     for number, (target, way, weight) in enumerate(ways or [(entry.service, route, 1)]):
         port = way.port or target.http.port

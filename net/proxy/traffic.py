@@ -1,4 +1,4 @@
-"""What the proxy has handled: counts of each route, and the access log. Blocking."""
+"""Reads the proxy's per-route statistics and its access log. Blocking."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ Flow = tuple[str, ...]  # service, route, caller
 
 @dataclass
 class Counts:
-    """Since the proxy started."""
+    """Holds a route's counts since the proxy started."""
 
     by_class: dict[str, int] = field(default_factory=dict)  # "2xx"
     within_ms: dict[int, int] = field(default_factory=dict)
     sum_ms: float = 0.0  # of those times
 
     def since(self, was: Counts) -> Counts:
-        """What has been counted after `was`; all of it if the proxy was restarted in between."""
+        """Returns what has been counted after `was`; all of it if the proxy was restarted in between."""
         if any(self.by_class.get(name, 0) < count for name, count in was.by_class.items()):
             was = Counts()
         return Counts(
@@ -44,16 +44,16 @@ class Counts:
 
 
 def read_counts(envoy: Envoy) -> dict[Flow, Counts]:
-    """Raises NetworkError."""
+    """Returns the counts by service, route and caller. Raises NetworkError."""
     found: dict[Flow, Counts] = {}
     for entry in envoy.ask(_STATS)["stats"]:
-        for each in entry.get("histograms", [entry]):
-            flow, _, what = each["name"].removeprefix(_PREFIX).rpartition(".upstream_rq_")
+        for stat in entry.get("histograms", [entry]):
+            flow, _, what = stat["name"].removeprefix(_PREFIX).rpartition(".upstream_rq_")
             counts = found.setdefault(tuple(flow.split("|")), Counts())
-            if "buckets" in each:
-                counts.within_ms = {int(one["upper_bound"]): int(one["cumulative"]) for one in each["buckets"]}
+            if "buckets" in stat:
+                counts.within_ms = {int(one["upper_bound"]): int(one["cumulative"]) for one in stat["buckets"]}
             else:
-                counts.by_class[what] = each["value"]
+                counts.by_class[what] = stat["value"]
     return found
 
 
@@ -62,17 +62,17 @@ def read_sums(envoy: Envoy, counts: Mapping[Flow, Counts]) -> None:
     sums: dict[str, list[tuple[int, float]]] = {}
     for name, sum_ms, count in _SUM.findall(envoy.ask_text(_SUMS)):
         sums.setdefault(name, []).append((int(count), float(sum_ms)))
-    for flow, each in counts.items():
+    for flow, flow_counts in counts.items():
         # This format has _ for other punctuation, so that web-1 and web_1 can be told apart only by their counts.
         alike = sums.get(re.sub(r"\W", "_", _PREFIX + "|".join(flow), flags=re.ASCII), [(0, 0.0)])
-        total = max(each.within_ms.values(), default=0)
-        each.sum_ms = min((abs(count - total), sum_ms) for count, sum_ms in alike)[1]
+        total = max(flow_counts.within_ms.values(), default=0)
+        flow_counts.sum_ms = min((abs(count - total), sum_ms) for count, sum_ms in alike)[1]
 
 
 def read_answers(envoy: Envoy) -> dict[tuple[str, str], int]:
-    """How often the ingress answered by itself, by route ("" where none matched) and status. Raises NetworkError."""
-    named = ((_ANSWER.fullmatch(each.get("name", "")), each) for each in envoy.ask(_ANSWERS)["stats"])
-    return {(found[2] if "/" in found[2] else "", found[1]): each["value"] for found, each in named if found}
+    """Counts the ingress's own responses by route ("" if none matched) and status. Raises NetworkError."""
+    named = ((_ANSWER.fullmatch(stat.get("name", "")), stat) for stat in envoy.ask(_ANSWERS)["stats"])
+    return {(found[2] if "/" in found[2] else "", found[1]): stat["value"] for found, stat in named if found}
 
 
 def is_below(name: str, prefix: str) -> bool:
@@ -80,7 +80,7 @@ def is_below(name: str, prefix: str) -> bool:
 
 
 def last_lines(folder: Path, prefix: str, count: int, apps: Collection[str] = ()) -> list[str]:
-    """Of the routes whose names begin so; with `apps`, of those apps only."""
+    """Returns the last access log lines of the routes below `prefix`, limited to `apps` if given."""
     found: list[str] = []
     with contextlib.suppress(FileNotFoundError), (folder / ACCESS_LOG).open("rb") as file:
         file.seek(max(0, os.fstat(file.fileno()).st_size - SEARCHED_BYTES_MAX))
@@ -95,7 +95,7 @@ def last_lines(folder: Path, prefix: str, count: int, apps: Collection[str] = ()
 
 
 def rotate_logs(folder: Path) -> None:
-    """By copying: the proxy has no right to make a file there."""
+    """Rotates logs by copying and truncating, since the proxy may not create files in the folder."""
     for path in (folder / ACCESS_LOG, folder / OWN_LOG):
         if path.exists() and path.stat().st_size > LOG_BYTES_MAX:
             try:

@@ -1,4 +1,4 @@
-"""Calls to a transparent member of the mesh: each connection passes whole, in a CONNECT between the proxies. Pure.
+"""Tunnels each connection to a transparent mesh member through a CONNECT between the proxies. Pure.
 
 Which chain a connection takes is kept apart from the chains, so that tasks can come and go without closing any.
 """
@@ -19,11 +19,11 @@ THROUGH_TUNNEL = {"tunneling_config": {"hostname": "task:1"}}  # the other proxy
 
 
 def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[Frontend]) -> tuple[list[Json], Json]:
-    """Filter chains, and the fields of their listener that choose among them."""
+    """Returns the filter chains, and the fields of their listener that choose among them."""
     chains: list[Json] = []
     chosen: dict[str, dict[str, Json]] = {}  # by the address that is called, and that of the caller
-    for target in (each for each in members if each.http.mesh.transparent):
-        for caller in (each for each in local if parts.desired.reaches(each, target)):
+    for target in (member for member in members if member.http.mesh.transparent):
+        for caller in (member for member in local if parts.desired.reaches(member, target)):
             sources = parts.both_families(*parts.desired.members[caller.service_id])
             with contextlib.suppress(Lacking):
                 for address, chain in _chains(parts, target, caller).items():
@@ -36,15 +36,15 @@ def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[
 
 
 def _chains(parts: Parts, target: Frontend, caller: Frontend) -> dict[str, Json]:
-    """By the address that is called."""
+    """Returns the tunnel chains by destination address."""
     any_task, one_task = (
-        tunnelling(parts, each)
-        for each in (cluster_of(parts, target, 0, caller), addressed_task(parts, target, caller))
+        tunnelling(parts, cluster)
+        for cluster in (cluster_of(parts, target, 0, caller), addressed_task(parts, target, caller))
     )
     found = {target.vip: _chain(any_task, any_task)} if target.vip else {}
-    for each in parts.desired.endpoints.get(target.service_id, ()):
-        task = {"filter_metadata": {"envoy.lb": {ADDRESS: each.address}}}
-        found[each.address] = _chain(f"{one_task}/{each.address}", one_task, metadata_match=task)
+    for endpoint in parts.desired.endpoints.get(target.service_id, ()):
+        task = {"filter_metadata": {"envoy.lb": {ADDRESS: endpoint.address}}}
+        found[endpoint.address] = _chain(f"{one_task}/{endpoint.address}", one_task, metadata_match=task)
     return found
 
 
@@ -53,7 +53,7 @@ def _chain(name: str, cluster: str, **more: object) -> Json:
 
 
 def passing_on(cluster: str, attempts: int, **more: object) -> Json:
-    """A chain that passes connections on unread."""
+    """Returns a filter chain that proxies plain TCP."""
     proxy = extension(
         "filters.network.tcp_proxy.v3.TcpProxy",
         stat_prefix="tunnel",
@@ -67,7 +67,7 @@ def passing_on(cluster: str, attempts: int, **more: object) -> Json:
 
 
 def taking(chain: str) -> Json:
-    """What a case of `chosen_by` leads to."""
+    """Returns the `chosen_by` action that selects a filter chain."""
     name = {"@type": "type.googleapis.com/google.protobuf.StringValue", "value": chain}
     return {"action": {"name": "chain", "typed_config": name}}
 

@@ -22,12 +22,12 @@ _OPTIONS = ("--mode", "validate", "--log-level", "critical", "--log-format", "%v
 
 
 def refusal(desired: DesiredProxy, settings: ProxySettings) -> str:
-    """Envoy's reason; empty where it has none. Raises OSError, SubprocessError."""
+    """Returns why Envoy would refuse the desired state, or "". Raises OSError or SubprocessError."""
     return refusal_of(plan(desired, settings), settings)
 
 
 def refusal_of(wanted: Configuration, settings: ProxySettings) -> str:
-    """The same for a configuration that is planned already."""
+    """Works like `refusal` for a configuration that is already planned."""
     for bootstrap in static_bootstraps(wanted):
         with os.fdopen(os.memfd_create("routes"), "w") as file:  # it holds secrets
             file.write(json.dumps(bootstrap))
@@ -65,22 +65,23 @@ def static_bootstraps(wanted: Configuration) -> list[Json]:
         for table in wanted.tables
     ]
     listeners = [
-        *(_without_files(_without_repeats(each)) for each in wanted.listeners),
+        *(_without_files(_without_repeats(resource)) for resource in wanted.listeners),
         *([listener("all", ["127.0.0.1"], 1, chains)] if chains else []),
     ]
     static = {
-        "listeners": [_untyped(each) for each in listeners],
-        "clusters": [_untyped(_without_files(each)) for each in wanted.clusters.values()],
-        "secrets": [_untyped(each) for each in wanted.keys.values()],
+        "listeners": [_untyped(resource) for resource in listeners],
+        "clusters": [_untyped(_without_files(cluster)) for cluster in wanted.clusters.values()],
+        "secrets": [_untyped(key) for key in wanted.keys.values()],
     }
     own = {"static_resources": static, "layered_runtime": RUNTIME, "bootstrap_extensions": [INTERNAL_LISTENERS]}
     return [own, *others]
 
 
 def _without_repeats(made: Json) -> Json:
-    """Host names share their filters, which Envoy is slow to read. A later chain keeps only its match and its key.
+    """Strips repeated filters, which Envoy is slow to load, so that later chains keep only their match and key.
 
-    QUIC needs filters, so there it is dropped. The listener for TLS has the same match and key."""
+    A QUIC chain needs filters, so it is dropped instead. The TLS listener has the same match and key.
+    """
     seen: set[int] = set()
     chains = []
     for chain in made["filter_chains"]:
@@ -93,12 +94,12 @@ def _without_repeats(made: Json) -> Json:
 
 
 def _without_files(value: Any) -> Any:
-    """Keys are then looked up among the static secrets, and route tables are empty."""
+    """Removes references to files, so that keys come from the static secrets and route tables are empty."""
     if isinstance(value, list | tuple):
-        return [_without_files(each) for each in value]
+        return [_without_files(item) for item in value]
     if not isinstance(value, dict):
         return value
-    made = {name: _without_files(each) for name, each in value.items() if name not in ("sds_config", "rds")}
+    made = {name: _without_files(item) for name, item in value.items() if name not in ("sds_config", "rds")}
     return made | {"route_config": {}} if "rds" in value else made
 
 
@@ -116,6 +117,6 @@ def _untyped(resource: Json) -> Json:
 
 
 def _reason(said: str) -> str:
-    """Its last line. Before that, and in some messages, Envoy repeats the configuration with its secrets."""
+    """Extracts Envoy's last error line. Earlier lines, and some messages, repeat the configuration's secrets."""
     line = said.strip().rpartition("\n")[2].rpartition("': ")[2]
     return "it is not valid" if not line or "inline_" in line else line[-REASON_CHARACTERS_MAX:]

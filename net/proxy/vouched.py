@@ -1,4 +1,4 @@
-"""Headers in which a route's authentication tells a service who is calling. Pure.
+"""Tracks the headers in which a route's authentication tells a service who is calling. Pure.
 
 The service cannot see which route a request took, so clients must not set them on any route to it.
 """
@@ -17,15 +17,15 @@ from spec.http.routes import forwards
 
 class VouchedHeaders:
     def __init__(self, services: Iterable[Frontend], closed: Iterable[ClosedRoute] = ()) -> None:
-        """The service of a closed route goes on believing the headers of that route."""
+        """Indexes the headers by service. Closed routes count too, since their services still trust those headers."""
         self._of_service: dict[tuple[str, str, str], set[str]] = defaultdict(set)
         routes = [(service, route) for service in services for route in service.http.routes]
-        for service, route in (*routes, *((each.service, each.route) for each in closed)):
+        for service, route in (*routes, *((closed_route.service, closed_route.route) for closed_route in closed)):
             for receiver in _receivers(service, route) if (names := vouched_by(route)) else ():
                 self._of_service[receiver] |= names
 
     def removed_on(self, service: Frontend, route: Route) -> list[str]:
-        """Of one of the service's routes."""
+        """Returns the headers to remove from client requests on one of the service's routes."""
         others = (self._of_service.get(receiver, ()) for receiver in _receivers(service, route))
         return sorted(vouched_by(route).union(*others))
 
@@ -38,8 +38,8 @@ def vouched_by(route: Route) -> set[str]:
 
 
 def _receivers(service: Frontend, route: Route) -> list[tuple[str, str, str]]:
-    """Tenant, app and name of the services that get the route's requests."""
+    """Returns the tenant, app and name of the services that get the route's requests."""
     if not forwards(route):
         return []
-    names = [each.service for each in route.backends] or [service.service]
-    return [(service.tenant, service.app, name) for name in (*names, *(each.service for each in route.mirrors))]
+    names = [backend.service for backend in route.backends] or [service.service]
+    return [(service.tenant, service.app, name) for name in (*names, *(mirror.service for mirror in route.mirrors))]

@@ -1,4 +1,4 @@
-"""Fairway's web page as the proxies see it: a service with one route, whose tasks are processes on the voters. Pure."""
+"""Presents Fairway's web page to the proxies as a service with one route, whose tasks are the voters. Pure."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ HSTS_S = 30 * 86_400
 
 
 def page_frontends(cluster: objects.Cluster | None) -> list[objects.Frontend]:
-    """One, or none."""
+    """Returns the web page's frontend in a list, which is empty if the page has no host name."""
     if cluster is None or not cluster.web_page.host:
         return []
     page = cluster.web_page
     route = Route(hosts=[page.host], tls=RouteTls(issuer=page.issuer), allow_from=page.allow_from)
     route.idle_timeout_ms, route.access_log = DAY_MS, True  # a followed log may be silent for long
-    if page.issuer != CLUSTER_ISSUER:  # else a browser that lacks the CA could not be told to go on
+    if page.issuer != CLUSTER_ISSUER:  # with HSTS, a browser that lacks the CA would allow no exception
         route.response_headers.set["strict-transport-security"] = f"max-age={HSTS_S}"
     http = Http(port=WEB_PAGE_PORT, routes=[route], sticky_cookie="fairway-voter")  # a session is on one voter
     return [objects.Frontend(service_id=WEB_PAGE, tenant=DEFAULT_TENANT, app=WEB_PAGE_APP, service="ui", http=http)]
 
 
 def page_endpoints(nodes: Iterable[objects.Node]) -> list[objects.Endpoint]:
-    """Hosts do not know which voter is down: a proxy that cannot connect tries another."""
+    """Returns an endpoint for each voter. Hosts do not know which are down, so the proxy retries on another."""
     return [
-        objects.Endpoint(service_id=WEB_PAGE, node_id=each.meta.id, address=each.network.tunnel_address, ready=True)
-        for each in sorted(nodes, key=lambda each: each.meta.id)
-        if each.role == objects.NODE_ROLE_VOTER and each.network.tunnel_address
+        objects.Endpoint(service_id=WEB_PAGE, node_id=node.meta.id, address=node.network.tunnel_address, ready=True)
+        for node in sorted(nodes, key=lambda each: each.meta.id)
+        if node.role == objects.NODE_ROLE_VOTER and node.network.tunnel_address
     ]

@@ -1,1 +1,1 @@
-"""A task's side of the network: its interface, its namespace and its sockets."""
+"""Manages a task's side of the network: its interface, its namespace and its sockets."""

@@ -14,23 +14,23 @@ from net.tasks.sockets import TaskSockets
 
 class InsideTasks:
     async def sockets(self, process_id: int) -> TaskSockets:
-        """Raises NetworkError where the process is gone."""
+        """Opens a view of the task's sockets. Raises NetworkError if the process is gone."""
         return await TaskSockets.of_process(process_id)
 
     def sockets_blocking(self, process_id: int) -> TaskSockets:
-        """Raises NetworkError, OSError."""
+        """Works like `sockets`, but blocks. Raises NetworkError or OSError."""
         return TaskSockets.within(process_id)
 
     async def connect(self, process_id: int, address: str, port: int) -> trio.abc.Stream:
-        """Raises OSError where nothing listens, NetworkError where the process is gone."""
+        """Connects from inside the task. Raises OSError if nothing listens or the process is gone, or NetworkError."""
         return await connect_within(process_id, address, port)
 
     async def reset_clients(self, process_id: int, spared: Collection[str]) -> int:
-        """See net/tasks/resets.py. Raises NetworkError."""
+        """Resets the task's client connections (net/tasks/resets.py). Raises NetworkError."""
         return await trio.to_thread.run_sync(reset_clients, process_id, spared)
 
     def socket_count(self, process_id: int) -> int | None:
-        """TCP sockets in use, listening and outgoing ones too (sockstat of proc_pid_net(5)). None: it is gone."""
+        """Counts TCP sockets, including listening and outgoing ones (proc_pid_net(5)). Returns None if it is gone."""
         count = 0
         for name, prefix in (("sockstat", "TCP:"), ("sockstat6", "TCP6:")):
             try:

@@ -1,4 +1,4 @@
-"""What the kernel has of one task's network: both ends of its interface, addresses, routes, listeners; read only."""
+"""Reads a task's network from the kernel: both ends of its interface, addresses, routes and listeners."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from net.tasks.route_lookup import look_up
 from proto.doctor_pb2 import TaskEnd
 
 _FOLDER = "netns"
-_SOMEWHERE = "192.0.2.1"  # outside of everything (RFC 5737): what has no other route
+_SOMEWHERE = "192.0.2.1"  # a documentation address (RFC 5737), which takes the default route
 
 
 def namespace_of(run_folder: Path, task_id: str) -> Path:
-    """The file that keeps a task's network namespace (net/tasks/interfaces.py)."""
+    """Returns the file that keeps a task's network namespace (net/tasks/interfaces.py)."""
     return run_folder / _FOLDER / task_id
 
 
 def look_at(run_folder: Path, prefix: str, task_id: str, address: str, protocol: str) -> TaskEnd:
-    """Blocking, some milliseconds. What cannot be looked at is said in `error`."""
+    """Inspects a task's network, and reports failures in `error`. Blocks for a few milliseconds."""
     path = namespace_of(run_folder, task_id)
     end = TaskEnd(known=True, address=address, interface=task_interface(prefix, task_id))
     end.namespace_there = is_namespace(path)
@@ -45,8 +45,8 @@ def _look_at_host_end(netlink: Netlink, end: TaskEnd) -> None:
     link = links.read_link(answer)
     end.interface_there, end.interface_up = True, link.up
     end.route_to_task = look_up(netlink, end.address).device == end.interface
-    for each in netlink.dump(routes.list_neighbours(link.number)):
-        neighbour = routes.read_neighbour(each)
+    for reply in netlink.dump(routes.list_neighbours(link.number)):
+        neighbour = routes.read_neighbour(reply)
         if neighbour is not None and neighbour.address == end.address:
             end.neighbour_right = neighbour.mac == task_mac(end.address)
 
@@ -57,8 +57,8 @@ def _look_inside(end: TaskEnd, protocol: str) -> None:
         if answer is not None:
             link = links.read_link(answer)
             end.inside_up = link.up
-            for each in netlink.dump(list_addresses()):
-                address = read_address(each)
+            for reply in netlink.dump(list_addresses()):
+                address = read_address(reply)
                 if address is not None and address.device == link.number:
                     end.addresses_inside.append(address.address)
             end.default_route_inside = look_up(netlink, _SOMEWHERE).device == "eth0"

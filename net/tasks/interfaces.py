@@ -1,4 +1,4 @@
-"""Interfaces of tasks: a namespace and a veth pair each, made in a few netlink round trips.
+"""Creates each task's network namespace and veth pair, in a few netlink round trips.
 
 A task has its address as a /32, one permanent neighbour (the link-local gateway) and a default route to it;
 the host has a route to the /32 and a permanent neighbour: neither side ever asks by ARP. Its IPv6 address, a /128, has
@@ -38,15 +38,15 @@ from net.netlink.socket import NETLINK_ROUTE, Netlink, Request
 
 log = logging.getLogger(__name__)
 
-# Directly after an address: the default route through the link-local gateway, wherever that is.
+# The default routes, which lead through the link-local gateway.
 _DEFAULT, _DEFAULT_IPV6 = "0.0.0.0/0", "::/0"
 _MOUNTED_FOLDER = "netns"
-# Of a task's interface: no link-local address of its own, which nothing needs, and no router but ours.
+# A task's interface needs no link-local address, and uses no router but ours.
 _INSIDE_IPV6 = (("addr_gen_mode", 1), ("accept_ra", 0), ("accept_dad", 0))
 
 
 class Surroundings(NamedTuple):
-    """What all tasks of a host share."""
+    """Holds the settings that all tasks of a host share."""
 
     mtu_bytes: int
     source: str  # the address that the host itself uses towards tasks
@@ -54,7 +54,7 @@ class Surroundings(NamedTuple):
 
 
 class TaskInterfaces:
-    """Not safe for several threads at once. `prefix` begins the names of all interfaces."""
+    """Manages the tasks' interfaces, whose names start with `prefix`. Not thread-safe."""
 
     def __init__(self, run_folder: Path, prefix: str) -> None:
         self._folder = run_folder / _MOUNTED_FOLDER
@@ -74,12 +74,12 @@ class TaskInterfaces:
     def create(
         self, task_id: str, address: str, around: Surroundings, make: Callable[[Path], None] | None = None
     ) -> Path:
-        """Makes what is missing of a task's network; on an error nothing of it is left behind. Raises NetworkError."""
+        """Creates the missing parts of a task's network. Raises NetworkError, and then removes a new namespace."""
         path = self.path(task_id)
         self._folder.mkdir(parents=True, exist_ok=True)
         name = task_interface(self._prefix, task_id)
         fresh = not is_namespace(path)
-        # The host's end comes up last of all: where it is up, only what the host knows of it can be missing.
+        # The host's end comes up last, so if it is up, only the host's own entries can be missing.
         if not fresh and self._is_up(name):
             if not self._has_routes(name, address, around.ipv6_prefix):
                 self._set_up_host(name, task_id, address, around)
@@ -111,13 +111,13 @@ class TaskInterfaces:
                 inside.execute(new_address(Address(ipv6, SCOPE_GLOBAL, links.read_link(answer).number)))
 
     def delete(self, task_id: str) -> None:
-        """Takes a task's network away; repeatable."""
+        """Removes a task's network. Idempotent."""
         path = self.path(task_id)
         self._remove_link(task_interface(self._prefix, task_id))
         remove_namespace(path)
 
     def addresses(self) -> dict[str, str]:
-        """Task id -> address of every task network on this host; "" where its interface is gone."""
+        """Returns the address of every task network on this host by task id, or "" if its interface is gone."""
         by_device = {route.device: route.destination.split("/")[0] for route in self._task_routes(socket.AF_INET)}
         numbers = {link.name: link.number for link in self._links()}
         found = {}
@@ -128,7 +128,7 @@ class TaskInterfaces:
         return found
 
     def mend(self, tasks: Sequence[LocalTask], around: Surroundings) -> list[str]:
-        """Makes lost interfaces and routes of existing namespaces anew; returns which, in words."""
+        """Recreates lost interfaces and routes of existing namespaces, and describes the repairs."""
         present = self.addresses()
         prefix = around.ipv6_prefix
         routed = {route.destination for route in self._task_routes(socket.AF_INET6)} if prefix else set()
@@ -156,9 +156,9 @@ class TaskInterfaces:
         self._upgraded = True
 
     def clean(self) -> list[str]:
-        """Removes interfaces and files that belong to no task any more; returns what, in words."""
+        """Removes interfaces and files that belong to no task, and describes the removed interfaces."""
         stale = {link.name: link for link in self._links() if link.kind == "veth" and self._is_ours(link.name)}
-        words: list[str] = []
+        removed: list[str] = []
         for path in self._files():
             if is_namespace(path):
                 stale.pop(task_interface(self._prefix, path.name), None)
@@ -166,8 +166,8 @@ class TaskInterfaces:
                 path.unlink(missing_ok=True)
         for name, link in stale.items():
             self._netlink.execute(links.delete_link(link.number, name))
-            words.append(Difference(INTERFACE, f"stale interface {name}"))
-        return words
+            removed.append(Difference(INTERFACE, f"stale interface {name}"))
+        return removed
 
     def _is_ours(self, name: str) -> bool:
         return name.startswith(f"{self._prefix}t") and len(name) == 15
@@ -200,7 +200,7 @@ class TaskInterfaces:
         )
 
     def _enter(self) -> Netlink:
-        """Runs in a task's namespace, before its interface is there to take these settings over."""
+        """Sets the IPv6 defaults that the interface will inherit, and opens netlink. Runs in the task's namespace."""
         if self._has_ipv6:
             for name, value in _INSIDE_IPV6:
                 ipv6_support.write_setting("default", name, value)
@@ -251,7 +251,9 @@ class TaskInterfaces:
             links.CONF_REVERSE_PATH_FILTER: 0,
             links.CONF_ROUTE_LOCALNET: 1,
         }
-        mac, source, prefix = task_mac(address), around.source, around.ipv6_prefix
+        mac = task_mac(address)
+        source = around.source
+        prefix = around.ipv6_prefix
         requests = [links.without_ipv6_address(number, name)] if ipv6_support.is_on(name) else []
         requests += [
             links.set_link(number, name, alias=task_id, settings=settings),
@@ -261,7 +263,8 @@ class TaskInterfaces:
         if prefix:
             ipv6_support.turn_on(name)
             ipv6_support.write_setting(name, "accept_ra", 0)
-            ipv6, ipv6_source = ipv6_of(prefix, address), ipv6_of(prefix, source)
+            ipv6 = ipv6_of(prefix, address)
+            ipv6_source = ipv6_of(prefix, source)
             requests += [
                 new_address(Address(GATEWAY_ADDRESS_IPV6, SCOPE_LINK, number)),
                 routes.new_neighbour(Neighbour(number, ipv6, mac)),

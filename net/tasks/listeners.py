@@ -1,4 +1,4 @@
-"""At which addresses and ports a namespace is listened on (sock_diag(7); include/uapi/linux/inet_diag.h)."""
+"""Lists the listening sockets of a network namespace (sock_diag(7); include/uapi/linux/inet_diag.h)."""
 
 from __future__ import annotations
 
@@ -24,21 +24,20 @@ class Listener(NamedTuple):
     address: str  # "0.0.0.0" and "::" are every address of their family
     port: int
     inode: int = 0  # of the socket; 0: the kernel's own
-    takes_ipv4: bool = False  # an IPv6 socket that IPv4 comes to as well
+    takes_ipv4: bool = False  # an IPv6 socket that also accepts IPv4
 
 
 def listening(protocol: str) -> set[Listener]:
-    """Every listening socket in the namespace of the calling thread.
-
-    Raises KernelError where the kernel does not tell; the protocol is "tcp" or "udp".
-    """
+    """Returns the listening "tcp" or "udp" sockets in the calling thread's namespace. Raises KernelError."""
     with Netlink(NETLINK_SOCK_DIAG) as netlink:
         return {_read(protocol, answer) for answer in list_sockets(netlink, *_PROTOCOLS[protocol])}
 
 
 def socket_counts() -> list[bytes]:
-    """How many TCP and UDP sockets the calling thread's namespace has in use, by family; empty where the kernel does
-    not tell. Much cheaper than `listening`, whose answer seldom changes without this one."""
+    """Returns the TCP and UDP socket counts of the thread's namespace by family, or [] if unavailable.
+
+    It is much cheaper than `listening`, whose result rarely changes unless these counts do.
+    """
     counts: list[bytes] = []
     for path in _COUNTS:
         with contextlib.suppress(OSError), open(path, "rb", buffering=0) as file:  # noqa: PTH123 - once a second
@@ -47,8 +46,8 @@ def socket_counts() -> list[bytes]:
 
 
 def listeners(protocol: str) -> list[str]:
-    """ "ADDRESS:PORT" of every listening socket, v6 in brackets, at most LISTENERS_MAX; see `listening`."""
-    return sorted({endpoint_text(each) for each in listening(protocol)})[:LISTENERS_MAX]
+    """Returns up to LISTENERS_MAX results of `listening` as ADDRESS:PORT, with IPv6 addresses in brackets."""
+    return sorted({endpoint_text(listener) for listener in listening(protocol)})[:LISTENERS_MAX]
 
 
 def endpoint_text(listener: Listener) -> str:
@@ -57,7 +56,8 @@ def endpoint_text(listener: Listener) -> str:
 
 
 def _read(protocol: str, answer: Reply) -> Listener:
-    body, family = answer.body, answer.body[0]
+    body = answer.body
+    family = answer.body[0]
     port: int = struct.unpack_from(">H", body, _PORT_OFFSET)[0]
     inode: int = struct.unpack_from("=I", body, _INODE_OFFSET)[0]
     length = 4 if family == socket.AF_INET else 16

@@ -1,7 +1,7 @@
-"""Interfaces of tasks from trio: a few at a time, one at a time per task, and none while all are checked.
+"""Schedules work on task interfaces: a few at a time, one per task, and none during a check of all.
 
-Making one is work for a CPU (3 ms), so doing several at once gains nothing; removing one is 30 ms of waiting for the
-kernel (RCU), which neither other removals nor new tasks should wait for.
+Creating one takes 3 ms of CPU, so concurrency gains nothing there. Removing one waits 30 ms for the kernel (RCU), which
+should delay neither other removals nor new tasks.
 """
 
 from __future__ import annotations
@@ -34,28 +34,28 @@ class TaskNetworks:
         self._admission = Signal()
 
     def close(self) -> None:
-        """Of what is idle; repeatable, and work may go on afterwards."""
+        """Closes the idle netlink sockets. Idempotent, and the object stays usable."""
         while self._idle:
             self._idle.pop().close()
 
     def admit(self, task_ids: Collection[str]) -> None:
-        """The rules of this host let others reach these tasks, and no others."""
+        """Records the complete set of tasks that this host's firewall now lets others reach."""
         self._admitted = task_ids
         self._admission.set()
 
     async def admitted(self, task_id: str) -> None:
-        """Returns when a task was admitted."""
+        """Waits until the firewall admits the task."""
         while task_id not in self._admitted:
             await self._admission.next.wait()
 
     async def with_one(self, task_id: str, work: Callable[[TaskInterfaces], T]) -> T:
-        """For work on one task only; raises what `work` raises."""
+        """Runs work that concerns one task, and propagates its errors."""
         async with self._alone_with(task_id), self._seats:
             return await self._run(work)
 
     async def with_all(self, work: Callable[[TaskInterfaces], T]) -> T:
-        """For work that looks at every task: nothing else runs meanwhile."""
-        # Two that each hold some of the seats would wait for one another.
+        """Runs work that concerns all tasks, while nothing else runs."""
+        # Without the lock, two callers that each hold some permits would deadlock.
         async with self._gathering, AsyncExitStack() as seats:
             for _ in range(AT_ONCE_MAX):
                 await seats.enter_async_context(self._seats)

@@ -23,8 +23,12 @@ def reset_clients(process_id: int, spared: Collection[str]) -> int:
         raise NetworkError(f"enter the network namespace of process {process_id}: {error.strerror}") from error
     with netlink:
         found = tcp_sockets(netlink, 1 << ESTABLISHED | 1 << LISTEN)
-        ports = {each.port for each in found if each.state == LISTEN}
-        accepted = (each for each in found if each.state == ESTABLISHED and each.port in ports)
-        clients = [each for each in accepted if not each.peer.is_loopback and str(each.peer) not in spared]
+        ports = {connection.port for connection in found if connection.state == LISTEN}
+        accepted = (connection for connection in found if connection.state == ESTABLISHED and connection.port in ports)
+        clients = [
+            connection
+            for connection in accepted
+            if not connection.peer.is_loopback and str(connection.peer) not in spared
+        ]
         destroy_sockets(netlink, clients)
     return len(clients)

@@ -1,5 +1,7 @@
-"""How this host's kernel would send a packet: its own decision, with rules, other programs' routes and filters of
-source addresses, not a look at what we wrote (RTM_GETROUTE, as `ip route get`)."""
+"""Asks the kernel how it would route a packet (RTM_GETROUTE, like `ip route get`).
+
+Unlike our own records, the answer reflects routing rules, other programs' routes and source address filters.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,7 @@ _WORDS = {
 
 @dataclass(frozen=True)
 class Decision:
-    """Where a packet would go; `device` "" and `error` in words where it goes nowhere."""
+    """Describes where a packet would go. If it has no route, `device` is empty and `error` says why."""
 
     address: str
     device: str = ""
@@ -40,7 +42,7 @@ class Decision:
 
 
 def look_up(netlink: Netlink, address: str, source: str = "", in_device: str = "") -> Decision:
-    """The route to `address`; with `in_device`, of a packet from `source` that comes in by that interface."""
+    """Returns the route to `address`, optionally for a packet from `source` that arrives on `in_device`."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     bits = 128 if family == socket.AF_INET6 else 32
     body = _HEADER.pack(family, bits, bits if source else 0, 0, 0, 0, 0, 0, 0)

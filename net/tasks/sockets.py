@@ -1,4 +1,4 @@
-"""Who listens and who is connected in a task's network namespace, asked of the kernel without sending anything.
+"""Asks the kernel for the listening and connected sockets in a task's namespace, without sending packets.
 
 Messages of the sock_diag family: Linux, include/uapi/linux/inet_diag.h (struct inet_diag_req_v2, inet_diag_msg);
 sock_diag(7). Asking for listeners alone walks a small table; /proc/PID/net/tcp walks the host's whole one, which takes
@@ -38,11 +38,11 @@ _HEADER = struct.Struct("=IHHII")
 _PORT_OFFSET = _HEADER.size + 4  # behind family, state, timer and retransmits; big-endian; then the other end's port
 _QUEUE_OFFSET = _HEADER.size + 56  # idiag_rqueue
 _CLIENT_PORTS = range(32768, 61000)  # the default of a new namespace
-_MAPPED = b"\0" * 10 + b"\xff\xff"  # begins IPv6 addresses that stand for IPv4 ones
+_MAPPED = b"\0" * 10 + b"\xff\xff"  # the prefix of IPv4-mapped IPv6 addresses
 
 
 class TaskSockets:
-    """One namespace; open until `close`. Use it as a context manager."""
+    """Queries the sockets of one network namespace. Use it as a context manager, or call `close`."""
 
     def __init__(self, diagnosis: socket.socket) -> None:
         self._diagnosis = diagnosis
@@ -50,7 +50,7 @@ class TaskSockets:
 
     @classmethod
     async def of_process(cls, process_id: int) -> TaskSockets:
-        """The namespace of a process. Raises NetworkError where it is gone."""
+        """Opens the namespace of a process. Raises NetworkError if the process is gone."""
         path = Path(f"/proc/{process_id}/ns/net")
         try:
             return cls(await trio.to_thread.run_sync(within_namespace, path, _open))
@@ -59,7 +59,7 @@ class TaskSockets:
 
     @classmethod
     def within(cls, process_id: int) -> TaskSockets:
-        """The same, for a thread that may wait. Raises NetworkError, OSError."""
+        """Works like `of_process`, but blocks. Raises NetworkError or OSError."""
         return cls(within_namespace(Path(f"/proc/{process_id}/ns/net"), _open))
 
     def __enter__(self) -> TaskSockets:
@@ -69,23 +69,23 @@ class TaskSockets:
         self.close()
 
     def close(self) -> None:
-        """Safe to repeat."""
+        """Closes the socket. Idempotent."""
         self._diagnosis.close()
 
     def listening(self) -> set[int]:
-        """TCP ports that are listened on, IPv4 or IPv6; takes about 0.1 ms."""
+        """Returns the listening TCP ports of both families. Takes about 0.1 ms."""
         return set(self._ports(1 << LISTEN))
 
     def answering(self) -> set[int]:
-        """Those of them that others reach: not those of a loopback address alone."""
+        """Returns the listening TCP ports, except those bound only to a loopback address."""
         return {port for port, address, *_ in self._sockets(1 << LISTEN) if not _is_loopback(address)}
 
     def ip_versions(self) -> dict[str, set[int]]:
-        """Returns, for each port that answers, such as "80/tcp", over which versions of IP it does."""
+        """Returns the IP versions that each non-loopback port, such as "80/tcp", accepts."""
         found = {"tcp": self._sockets(1 << LISTEN)}
         with contextlib.suppress(NetworkError):  # the kernel lacks udp_diag
             bound = self._sockets(1 << UNCONNECTED, socket.IPPROTO_UDP)
-            found["udp"] = [each for each in bound if each[0] not in _CLIENT_PORTS]
+            found["udp"] = [info for info in bound if info[0] not in _CLIENT_PORTS]
         ports: dict[str, set[int]] = {}
         for protocol, sockets in found.items():
             for port, address, _, attributes in sockets:
@@ -103,16 +103,16 @@ class TaskSockets:
         return queues
 
     def connected(self) -> set[int]:
-        """Those of them that a client is connected to; takes some milliseconds."""
+        """Returns the listening ports that have a client. Takes a few milliseconds."""
         return self._ports(1 << ESTABLISHED | 1 << SYN_RECEIVED).keys() & self.listening()
 
     def client_count(self) -> int:
-        """Connections of clients: those to ports that are listened on; takes some milliseconds."""
+        """Counts the established connections to listening ports. Takes a few milliseconds."""
         listening = self.listening()
         return sum(count for port, count in self._ports(1 << ESTABLISHED).items() if port in listening)
 
     def _ports(self, states: int) -> Counter[int]:
-        """Local ports of sockets in these states, and how many have each."""
+        """Counts the sockets in these states by local port."""
         return Counter(port for port, *_ in self._sockets(states))
 
     def _sockets(self, states: int, protocol: int = socket.IPPROTO_TCP) -> list[tuple[int, bytes, int, bytes]]:
@@ -127,7 +127,7 @@ class TaskSockets:
         return found
 
     def _take(self, found: list[tuple[int, bytes, int, bytes]]) -> bool:
-        """Takes in one datagram of an answer; whether it was the last."""
+        """Reads one datagram of a reply into `found`, and returns whether it was the last."""
         data = self._diagnosis.recv(_RECEIVE_BYTES)
         offset = 0
         while offset < len(data):

@@ -1,1 +1,1 @@
-"""The password checker: a process beside Envoy for the hashes that Envoy's own filter does not know."""
+"""Checks passwords in a separate process, for hash schemes that Envoy's own filter does not support."""

@@ -1,4 +1,4 @@
-"""Decides on logins: from memory where it can, and otherwise in turns by tenant, file and client."""
+"""Verifies logins from a cache if possible, and otherwise queues them fairly by tenant, file and client."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from spec.http.htpasswd import SHA1, sha1_of
 
 REMEMBERED_S = 300.0
 WRONG_REMEMBERED_MAX = 1024  # of a file
-PASSWORD_BYTES_MAX = 1024  # the time of SHA-crypt grows with the square
+PASSWORD_BYTES_MAX = 1024  # SHA-crypt takes quadratic time in the length
 CHECKS_AT_ONCE_MAX, TENANT_CHECKS_AT_ONCE_MAX = 4, 2  # and one of each file
 FILE_WAITING_MAX, CLIENT_WAITING_MAX = 128, 32  # different logins
 Compare = Callable[[bytes, str], Awaitable[bool]]  # password and hash; raises OSError
@@ -31,13 +31,13 @@ class _Check:
 
 
 class UsersFile:
-    """One version of a file, so a change forgets all. Logins are known by keyed digests."""
+    """Caches logins by keyed digest for one version of a users file, so a change clears the cache."""
 
     def __init__(self, tenant: str, hashes: Mapping[str, str]) -> None:
         self.tenant = tenant
         self.hashes = {user.encode(): hashed for user, hashed in hashes.items()}
         # An unknown user takes as long as a known one.
-        self.decoy = next((each for each in hashes.values() if not each.startswith(SHA1)), SHA1)
+        self.decoy = next((hashed for hashed in hashes.values() if not hashed.startswith(SHA1)), SHA1)
         self.right: dict[bytes, tuple[bytes, float]] = {}  # user -> login, and until when
         self.wrong: dict[bytes, float] = {}  # login -> until when; the oldest first
         self.checks: dict[bytes, _Check] = {}  # by login
@@ -53,7 +53,8 @@ class Checker:
     async def decide(self, file: UsersFile, client: str, user: bytes, password: bytes) -> HTTPStatus:
         if len(password) > PASSWORD_BYTES_MAX:
             return HTTPStatus.UNAUTHORIZED
-        login, now_s = hmac.digest(self._key, user + b":" + password, "sha256"), trio.current_time()
+        login = hmac.digest(self._key, user + b":" + password, "sha256")
+        now_s = trio.current_time()
         known, until_s = file.right.get(user, (b"", 0.0))
         if hmac.compare_digest(known, login) and now_s < until_s:
             return HTTPStatus.OK
@@ -102,6 +103,6 @@ class Checker:
 
     @contextlib.asynccontextmanager
     async def _turn(self, among: object, at_once: int) -> AsyncIterator[None]:
-        """First come, first served. As each queue lets few into the next, a long one delays only its own."""
+        """Waits in a FIFO queue. Each queue lets only a few into the next, so a long one delays no others."""
         async with self._turns.setdefault(among, trio.Semaphore(at_once)):
             yield

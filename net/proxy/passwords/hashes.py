@@ -17,7 +17,7 @@ _HANDLERS = {name: get_crypt_handler(name) for name in SCHEMES if name != "bcryp
 
 
 def load_all() -> None:
-    """passlib imports parts of itself when they are first used."""
+    """Preloads the modules that passlib would import on first use."""
     for handler in _HANDLERS.values():
         (handler.using(rounds=1000) if "rounds" in handler.setting_kwds else handler).hash(b"\xff")
 

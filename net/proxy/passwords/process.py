@@ -38,7 +38,10 @@ class PasswordChecker:
         return bool(self._files) and not self._runs()
 
     def offer(self, files: Mapping[str, str]) -> None:
-        """Before Envoy gets the routes that name them. A checker that does not start holds up no other route."""
+        """Writes the files and starts the checker. Call this before Envoy gets the routes that name them.
+
+        A checker that fails to start does not block other routes.
+        """
         for name in files.keys() - self._files:
             write(self._settings, name, files[name])
             self._files.add(name)
@@ -46,7 +49,7 @@ class PasswordChecker:
             self._start()
 
     def keep_only(self, files: Mapping[str, str]) -> None:
-        """After Envoy has taken them. Raises NetworkError."""
+        """Removes the other files. Call this after Envoy has loaded the routes. Raises NetworkError."""
         for name in self._files - files.keys():
             (self._settings.folder / name).unlink(missing_ok=True)
             self._files.remove(name)
@@ -66,8 +69,9 @@ class PasswordChecker:
         return any(start_time(pid) == since != 0 for pid, since in self._processes[-1:])
 
     def _start(self) -> None:
-        """One that runs goes on until the new one has the socket."""
-        settings, fresh = self._settings, self._settings.folder / f".{SOCKET}"
+        """Starts a checker. The previous one keeps serving until the new one has the socket."""
+        settings = self._settings
+        fresh = self._settings.folder / f".{SOCKET}"
         before = [(pid, since) for pid, since in self._processes if start_time(pid) == since != 0]
         settings.log_folder.mkdir(mode=0o750, parents=True, exist_ok=True)
         (settings.log_folder / OWN_LOG).touch(mode=0o600)

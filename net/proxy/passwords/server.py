@@ -1,4 +1,4 @@
-"""The password checker's program. It answers Envoy over HTTP on a Unix socket, and logs no request."""
+"""Runs the password checker, which answers Envoy over HTTP on a Unix socket and logs no requests."""
 
 from __future__ import annotations
 
@@ -31,12 +31,13 @@ Headers = list[tuple[bytes, bytes]]
 
 class Server:
     def __init__(self, folder: Path) -> None:
-        self._folder, self._checker = folder, Checker(_compare_in_child)
+        self._folder = folder
+        self._checker = Checker(_compare_in_child)
         self._files: dict[str, UsersFile] = {}
         self._ending = False
 
     async def run(self, listening: socket.socket) -> None:
-        """After SIGTERM it finishes the requests that it has; Envoy closes idle connections."""
+        """Serves until SIGTERM, and then finishes the pending requests. Envoy closes idle connections."""
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(listening))
         with trio.open_signal_receiver(signal.SIGTERM) as signals:
             async with trio.open_nursery() as connections, trio.open_nursery() as accepting:
@@ -64,7 +65,7 @@ class Server:
                     http.start_next_cycle()  # raises where the connection is over
 
     async def _answer(self, asked: dict[bytes, bytes]) -> tuple[int, Headers]:
-        tenant, name, address = (asked.get(each.encode(), b"").decode("latin-1") for each in (TENANT, FILE, CLIENT))
+        tenant, name, address = (asked.get(name.encode(), b"").decode("latin-1") for name in (TENANT, FILE, CLIENT))
         try:
             file = self._file(tenant, name)
         except (OSError, ValueError):
@@ -79,18 +80,18 @@ class Server:
         return status, [(b"retry-after", b"1")]
 
     def _file(self, tenant: str, name: str) -> UsersFile:
-        """Its name changes with its content."""
+        """Loads a users file, and caches it by name, which changes with its content."""
         if name not in self._files:
             present = {path.name: path for path in self._folder.glob(f"{FILE_PREFIX}*")}
             if name not in present:
                 raise FileNotFoundError(name)
-            self._files = {each: file for each, file in self._files.items() if each in present}
+            self._files = {cached: file for cached, file in self._files.items() if cached in present}
             self._files[name] = UsersFile(tenant, json.loads(present[name].read_bytes()))
         return self._files[name]
 
 
 def _login(asked: dict[bytes, bytes]) -> bytes:
-    """USER:PASSWORD; empty where the request has none."""
+    """Returns the request's USER:PASSWORD, or b"" if it has none."""
     scheme, _, encoded = asked.get(b"authorization", b"").partition(b" ")
     try:
         return base64.b64decode(encoded.strip(), validate=True) if scheme.lower() == b"basic" else b""
@@ -99,7 +100,7 @@ def _login(asked: dict[bytes, bytes]) -> bytes:
 
 
 def _client(address: str) -> str:
-    """With IPv6, one client has a whole network."""
+    """Returns the key that identifies a client. For IPv6 that is the /64, since one client has a whole network."""
     with contextlib.suppress(ValueError):
         if ":" in address and "." not in address:
             return ipaddress.ip_address(address).packed[:8].hex()
@@ -107,7 +108,7 @@ def _client(address: str) -> str:
 
 
 async def _compare_in_child(password: bytes, hashed: str) -> bool:
-    """A thread would not do: some hashes keep Python's lock, and none can be stopped. Raises OSError."""
+    """Compares in a child process, since some hashes hold the GIL and a thread cannot be stopped. Raises OSError."""
     if not (pid := os.fork()):
         status = _FAILED
         try:
@@ -121,7 +122,7 @@ async def _compare_in_child(password: bytes, hashed: str) -> bool:
         with os.fdopen(os.pidfd_open(pid), "rb", 0) as ended:
             await trio.lowlevel.wait_readable(ended)
     finally:
-        os.kill(pid, signal.SIGKILL)  # until it is waited for, the id is its own
+        os.kill(pid, signal.SIGKILL)  # the pid cannot be reused until it is reaped
         status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])  # noqa: ASYNC222 - it has ended
     if status not in (_MATCHES, _DIFFERS):
         print(f"password checker: a check has ended with status {status}", file=sys.stderr)  # noqa: T201
