@@ -14,7 +14,7 @@ _TOPICS = "host volume backup cluster secret image route alert auth"
 # The first word of every command, by the heading that it is listed under.
 GROUPS = {
     "Apps": "deploy plan render build ls show scale restart stop start history rollback down rm service import",
-    "Tasks and jobs": "ps logs exec run trigger attach debug cp port-forward top signal task",
+    "Tasks and jobs": "ps logs exec run trigger cancel attach debug cp port-forward top signal task",
     "Images and secrets": "image registry secret config",
     "Volumes and backups": "volume trash backup df prune",
     "Network and HTTP": "route issuer network region",

@@ -248,8 +248,8 @@
   says:
     - "services.web.x-fairway.group: starts all tasks at once, and a stateful service one after the other: use order: unordered"
     - "services.web.x-fairway.group: starts at once with db, on which the service depends"
-    - "services.web.x-fairway.group: must have the same priority for all services, unlike db is another"
-    - "services.db.x-fairway.group: must have the same priority for all services, unlike web is another"
+    - "services.web.x-fairway.group: must have the same priority for all services, but db has another"
+    - "services.db.x-fairway.group: must have the same priority for all services, but web has another"
     - "services.web.x-fairway.group: has 502 tasks; the limit is 500"
     - "services.db.x-fairway.group: has 502 tasks; the limit is 500"
 - web: {x-fairway: {devices: [{kind: gpu}, {kind: a.b/c, names: [a b]}, {kind: a.b/d, properties: [model]}]}}
