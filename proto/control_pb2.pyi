@@ -1229,6 +1229,7 @@ class AppView(_message.Message):
     TASK_UNREADY_COUNT_FIELD_NUMBER: _builtins.int
     SERVICE_STOPPED_COUNT_FIELD_NUMBER: _builtins.int
     RELEASE_STATE_FIELD_NUMBER: _builtins.int
+    JOB_PAUSED_COUNT_FIELD_NUMBER: _builtins.int
     service_count: _builtins.int
     task_running_count: _builtins.int
     """of services that run all the time"""
@@ -1241,6 +1242,7 @@ class AppView(_message.Message):
     service_stopped_count: _builtins.int
     release_state: _releases_pb2.Release.State.ValueType
     """of its current release"""
+    job_paused_count: _builtins.int
     @_builtins.property
     def app(self) -> _objects_pb2.App: ...
     def __init__(
@@ -1255,10 +1257,11 @@ class AppView(_message.Message):
         task_unready_count: _builtins.int = ...,
         service_stopped_count: _builtins.int = ...,
         release_state: _releases_pb2.Release.State.ValueType = ...,
+        job_paused_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["app", b"app"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "job_count", b"job_count", "job_done_count", b"job_done_count", "release_state", b"release_state", "service_count", b"service_count", "service_stopped_count", b"service_stopped_count", "task_running_count", b"task_running_count", "task_unready_count", b"task_unready_count", "task_wanted_count", b"task_wanted_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "job_count", b"job_count", "job_done_count", b"job_done_count", "job_paused_count", b"job_paused_count", "release_state", b"release_state", "service_count", b"service_count", "service_stopped_count", b"service_stopped_count", "task_running_count", b"task_running_count", "task_unready_count", b"task_unready_count", "task_wanted_count", b"task_wanted_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

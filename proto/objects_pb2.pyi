@@ -2663,6 +2663,7 @@ class TaskStatus(_message.Message):
     IPV4_ONLY_FIELD_NUMBER: _builtins.int
     UP_UNIX_MS_FIELD_NUMBER: _builtins.int
     SCAN_ANSWERED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    STOPPED_BY_OPERATOR_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     ready: _builtins.bool
     """may get traffic"""
@@ -2704,6 +2705,8 @@ class TaskStatus(_message.Message):
     """when its start was over; 0: it has not been ready"""
     scan_answered_unix_ms: _builtins.int
     """the last `Task.scan_asked_unix_ms` that `written` takes into account"""
+    stopped_by_operator: _builtins.bool
+    """by StopTask, so exit code 0 does not mean that its work is done"""
     @_builtins.property
     def hindrances(self) -> _containers.RepeatedScalarFieldContainer[Global___Hindrance.ValueType]:
         """of a pending task: what keeps hosts from it, as far as planners act on it"""
@@ -2759,10 +2762,11 @@ class TaskStatus(_message.Message):
         ipv4_only: _builtins.bool = ...,
         up_unix_ms: _builtins.int = ...,
         scan_answered_unix_ms: _builtins.int = ...,
+        stopped_by_operator: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk_stop", b"disk_stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv4_only", b"ipv4_only", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "listens", b"listens", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "scan_answered_unix_ms", b"scan_answered_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "starting", b"starting", "state", b"state", "untried_ports", b"untried_ports", "up_unix_ms", b"up_unix_ms", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv4_only", b"ipv4_only", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "listens", b"listens", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "scan_answered_unix_ms", b"scan_answered_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "starting", b"starting", "state", b"state", "stopped_by_operator", b"stopped_by_operator", "untried_ports", b"untried_ports", "up_unix_ms", b"up_unix_ms", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

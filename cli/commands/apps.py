@@ -48,7 +48,7 @@ def ls(options: argparse.Namespace) -> int:
             view.app.meta.name,
             str(view.service_count) + f" ({view.service_stopped_count} stopped)" * bool(view.service_stopped_count),
             f"{view.task_running_count - view.task_unready_count}/{view.task_wanted_count}",
-            f"{view.job_done_count}/{view.job_count}" if view.job_count else "-",
+            _jobs_text(view),
             str(view.app.generation),
             words.age(view.app.meta.updated_unix_ms, now),
             app_state(view, known) + _release_note(view),
@@ -58,6 +58,11 @@ def ls(options: argparse.Namespace) -> int:
     )
     _mention_other_tenants(options, cluster, apps)
     return code
+
+
+def _jobs_text(view: control_pb2.AppView) -> str:
+    paused = f" ({view.job_paused_count} paused)" if view.job_paused_count else ""
+    return f"{view.job_done_count}/{view.job_count}{paused}" if view.job_count else "-"
 
 
 def _release_note(view: control_pb2.AppView) -> str:

@@ -46,7 +46,9 @@ def follow_deploy(
     """Does what `Following.follow` does, and ends with the app's URLs. `rolls_back`: the app has `on_failure:
     rollback`, so the deploy is done only when the cluster has judged its release."""
     app, number = reply.app.meta.name, reply.app.release
-    rolls_back = rolls_back and bool(following.changed)
+    rolls_back = rolls_back and bool(
+        following.changed or following.unproven or reply.verdict.state == Release.STATE_GOING
+    )
     if rolls_back:  # a leader before 0.17.0 gives no verdict
         following = replace(following, confirm=lambda wait: _wait_judged(wait, following, number))
     try:
@@ -71,9 +73,10 @@ def follow_deploy(
             failure = CommandFailed(failure.operation, ours.message, EXIT_TASKS_FAILED)  # the cluster saw it first
         if failure.exit_code not in _FAILURES or _failed_before(failure, ours):
             raise
-        if rolls_back and (listing.previous or ours.rolled_back):
+        was_taken_back = ours.rolled_back and ours.state == Release.STATE_FAILED and listing.app.release == number + 1
+        if was_taken_back or (rolls_back and (listing.previous or ours.rolled_back)):
             return _take_back(cluster, app, number, failure, timeout_ms, stream)
-        raise _with_versions(failure, listing) from None
+        raise _with_versions(failure, listing, number) from None
     if code == EXIT_OK:
         for url in reply.urls:
             print(f"  {harmless(url)}", file=stream)
@@ -129,11 +132,11 @@ def _take_back(cluster: Cluster, app: str, number: int, failure: CommandFailed, 
     raise CommandFailed(failure.operation, message, EXIT_ROLLED_BACK)
 
 
-def _with_versions(failure: CommandFailed, listing: ListReleasesReply) -> CommandFailed:
+def _with_versions(failure: CommandFailed, listing: ListReleasesReply, number: int) -> CommandFailed:
     if len(listing.releases) < 2:
         return failure
     lines = [failure.message, *(f"{each[0].upper()}{each[1:]}." for each in running_words(listing))]
-    if listing.previous:
+    if listing.previous and listing.app.release == number:
         lines.append(
             f"To take all services back to release {listing.previous}: fairway rollback {listing.app.meta.name}"
         )

@@ -182,7 +182,12 @@ class Following:
         """Returns the lines of the services that are waited for."""
         progress = deploy_progress(reply, self.changed, earlier, unstable, awaits_removals=bool(self.generation))
         if self.only_services:
-            return Progress(tuple(line for line in progress.lines if line.name in self.services))
+            named = (each for each in reply.services if each.meta.name in self.services)
+            names = {
+                *self.services,
+                *(dependency.service for each in named for dependency in each.transition.depends_on),
+            }
+            return Progress(tuple(line for line in progress.lines if line.name in names))
         if not self.only_changed:
             return progress
         changed = (each for each in reply.services if each.meta.name in self.changed)
@@ -221,7 +226,7 @@ class Following:
             dependency.service
             for service in reply.services
             if service.meta.name in going
-            for dependency in service.spec.depends_on
+            for dependency in (*service.spec.depends_on, *service.transition.depends_on)
         }
         return any(
             line.mark == "failed" and (line.name in self.changed or line.name in needed) for line in progress.lines

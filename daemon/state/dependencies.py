@@ -35,7 +35,8 @@ def dependency_wait(draft: Draft, service: objects.Service) -> str | None:
     if waiting := waits_for(service, partial(sibling, draft, service), draft.tasks_of):
         return waiting
     for other in filter(None, (sibling(draft, service, name) for name in service.transition.predecessors)):
-        if not (other.removing and all(map(ended, draft.tasks_of(other.meta.id)))):
+        starts_no_task = other.removing or is_job(other.spec)
+        if not (starts_no_task and all(map(ended, draft.tasks_of(other.meta.id)))):
             return f"waits until service {other.meta.name} has stopped"
     return None
 
@@ -56,7 +57,7 @@ def has_completed(service: objects.Service, tasks: Sequence[objects.Task]) -> bo
         fresh = (run for run in service.runs if run.generation == service.generation)
         return any(run.outcome == objects.JobRun.OUTCOME_SUCCEEDED for run in fresh)
     # A service that runs again and again has completed once one of its past runs has.
-    whole = (task for task in tasks if not (task.interrupted and task.by_service_stop))
+    whole = (task for task in tasks if not task.interrupted)
     slots = {task.slot for task in whole if succeeded(task) and task.generation == service.generation}
     return len(slots) >= max(service.spec.replicas, 1) and not is_cancelled(service)
 
@@ -66,7 +67,7 @@ def unfinished_migrations(services: Mapping[str, objects.Service], tasks_of: Tas
 
     def is_due(service: objects.Service) -> bool:
         tasks = tasks_of(service.meta.id)
-        is_idle = service.skipped or service.spec.HasField("schedule") or _is_inactive(service, tasks)
+        is_idle = service.skipped or service.spec.HasField("schedule") or _is_switched_off(service, tasks)
         return not (is_idle or has_completed(service, tasks))
 
     return {name for name in migrations_of(services) if is_due(services[name])}
@@ -110,7 +111,8 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
         if other is None or other.removing or other.skipped:
             continue  # nothing to wait for
         tasks = tasks_of(other.meta.id)
-        if (there and _is_inactive(other, tasks)) or (_is_rollback(service) and _outdated(dependency, other, tasks)):
+        is_left_out = _is_switched_off if dependency.condition == dependency.CONDITION_COMPLETED else _is_inactive
+        if (there and is_left_out(other, tasks)) or (_is_rollback(service) and _outdated(dependency, other, tasks)):
             continue
         if is_approved and _is_up(tasks):
             continue
@@ -166,6 +168,12 @@ def _is_inactive(other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
     if is_global(other.spec):
         return not is_job(other.spec) and not any(wanted(task) for task in tasks)
     return other.spec.replicas == 0
+
+
+def _is_switched_off(migration: objects.Service, tasks: Sequence[objects.Task]) -> bool:
+    """Returns whether a migration is meant to have no task. One that was only stopped or cut off is still due."""
+    is_halted = migration.stopped or is_cancelled(migration) or any(map(kept, tasks))
+    return not is_halted and _is_inactive(migration, tasks)
 
 
 def _reason(

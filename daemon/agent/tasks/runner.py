@@ -490,6 +490,7 @@ class TaskRunner:
         elif asked:
             state, message = objects.TASK_STATE_EXITED, self.task.desired_message or "stopped"
         elif self._ended_by_operator:
+            self.status.stopped_by_operator = True
             state, message = objects.TASK_STATE_EXITED, STOPPED_BY_OPERATOR
         elif out_of_memory:
             state, message = objects.TASK_STATE_FAILED, "out of memory: it used more than its memory limit"

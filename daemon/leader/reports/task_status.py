@@ -12,6 +12,7 @@ from copy import deepcopy
 
 from daemon.state.allocator import leases_held_by
 from daemon.state.draft import Draft
+from daemon.state.migrations import is_migrating
 from daemon.state.tasks import ENDED_STATES, resumable
 from proto import objects_pb2 as objects
 from proto.host_pb2 import TaskReport
@@ -43,6 +44,8 @@ class StatusMerge:
             after = deepcopy(before)
             known = after.absence.reported if resumable(after) else after.status
             merge_status(known, report.status, self.draft.now_unix_ms)
+            if known.stopped_by_operator and not known.exit_code and is_migrating(self.draft, before):
+                known.state = objects.TASK_STATE_FAILED
             if after.address and report.status.state in ENDED_STATES:  # also of a task that counts as lost
                 after.status.written = report.status.written
             if report.gone and after.address:

@@ -12,9 +12,10 @@ from daemon.state.migrations import CANCELLED, is_migration
 from daemon.state.services import is_job
 from daemon.state.task_steps import stop_task
 from daemon.state.tasks import alive
-from proto.objects_pb2 import JobRun, RestartPolicy, Service
+from proto.objects_pb2 import JobRun, Service
 from proto.rules.levels import ORDER_LEVEL
 from proto.rules.runs import run_number
+from spec.formatting import names_text
 
 
 def plan_cancel(draft: Draft, service: Service, number: int) -> tuple[Service, str]:
@@ -24,12 +25,10 @@ def plan_cancel(draft: Draft, service: Service, number: int) -> tuple[Service, s
     tasks = [*filter(alive, draft.tasks_of(service.meta.id))]
     if is_job(service.spec):
         numbers = {run.number for run in going(service)}
-    elif is_migration(draft.store, service) or service.spec.restart.condition != RestartPolicy.CONDITION_ANY:
+    elif is_migration(draft.store, service) or service.migration_generation:
         numbers = set(sorted(map(run_number, tasks))[:1])  # a later one waits for it
     else:
-        raise Refused(
-            f"{name} is no job or migration; to stop it, run `fairway service stop {name}`", Kind.NOT_POSSIBLE
-        )
+        raise Refused(f"{name} is no job or migration{_other_runs(draft, service)}", Kind.NOT_POSSIBLE)
     if not (numbers := numbers & {number} if number else numbers):
         raise Refused(f"{name} has no {f'run {number}' if number else 'run'} in progress", Kind.NOT_POSSIBLE)
     outcome = JobRun.OUTCOME_STOPPED if service.spec.HasField("schedule") else JobRun.OUTCOME_FAILED
@@ -43,6 +42,12 @@ def plan_cancel(draft: Draft, service: Service, number: int) -> tuple[Service, s
         if run_number(task) in numbers and not draft.full:  # the orchestrator stops the rest
             stop_task(draft, task, CANCELLED)
     return after, f"{name}: cancelled run {', '.join(map(str, sorted(numbers)))}"
+
+
+def _other_runs(draft: Draft, service: Service) -> str:
+    jobs = filter(going, draft.store.table(Service).by("app", (service.meta.tenant, service.app)))
+    names = sorted(f"{job.app}/{job.meta.name}" for job in jobs)
+    return f"; you can cancel {names_text(names, 'jobs')}" if names else ""
 
 
 def plan_pause(draft: Draft, service: Service, paused: bool) -> tuple[Service, str]:

@@ -9,14 +9,14 @@ from dataclasses import dataclass, field
 
 from daemon.leader.orchestration.services.revisions import start_rollout
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
-from daemon.leader.orchestration.services.secrets import files_of, newest_of, versions_of
+from daemon.leader.orchestration.services.secrets import files_of, mounted_files, newest_of, versions_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.file_sealing import FINGERPRINT_BYTES, same_content
 from daemon.state.draft import Draft
 from daemon.state.files import format_file_kind
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import gone, named_volumes
+from daemon.state.tasks import alive, gone, named_volumes
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
@@ -289,7 +289,13 @@ def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name
             if file.kind == kind and not file.in_trash and (key not in newest or newest[key].version < file.version):
                 newest[key] = file
         found = [newest[key] for key in sorted(newest)]
-    return [control.FileView(file=redacted(file, content=bool(name)), services=users_of(store, file)) for file in found]
+    views = [
+        control.FileView(file=redacted(file, content=bool(name)), services=users_of(store, file)) for file in found
+    ]
+    for view in views:  # tasks keep an earlier version while their service's update waits or fails
+        tasks = store.table(objects.Task).grouped(mounted_files, view.file.meta.id)
+        view.services[:] = sorted({*view.services, *(f"{task.app}/{task.service}" for task in tasks if alive(task))})
+    return views
 
 
 def users_of(store: Store, file: objects.TaskFile) -> list[str]:

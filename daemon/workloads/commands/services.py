@@ -8,6 +8,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state import anonymous_volumes
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_app
+from daemon.state.migrations import is_migrating
 from daemon.state.routes import losing_https
 from daemon.state.services import Part, external_ids, external_name, is_global, is_job
 from daemon.state.stop_order import needs_of
@@ -61,6 +62,10 @@ def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects
         start_with_dependencies(draft, [service])
     after = draft.edit(service)
     after.spec.replicas = replicas
+    if not replicas and any(is_migrating(draft, task) for task in draft.tasks_of(service.meta.id)):
+        after.cancelled_generation = service.generation  # else its dependants would go on without it
+    elif replicas > service.spec.replicas:
+        after.cancelled_generation = 0
     if tasks_max(after.spec) > 1 and (after.spec.container_name or after.spec.fixed_addresses):
         raise Refused(
             f"service {service.app}/{service.meta.name} cannot be scaled: it has a container_name or an address that "

@@ -44,7 +44,7 @@ class Order:
         self._leaving = {name: each for name, each in self._before.items() if name not in self._staying}
         self._needs = needs_of((name, each.spec) for name, each in self._staying.items())
         self._migrations = migrations_of(self._staying)
-        self._unfinished = unfinished_migrations(self._staying, self.draft.tasks_of).intersection(self.named)
+        self._unfinished = unfinished_migrations(self._staying, self.draft.tasks_of)
         self._needed_to_migrate = self._migrations.union(
             *(dependencies_of(each, self._needs) for each in self._migrations)
         )
@@ -185,7 +185,7 @@ class Order:
         return any(_repository(each.spec) == _repository(migration.spec) for each in earlier)
 
     def _wait_for_predecessors(self, service: Service) -> None:
-        """Never lets a renamed service run beside itself on the same data."""
+        """Never lets a renamed service run beside itself on the same data, nor a renamed job. That stays paused."""
         name, known = service.meta.name, service.transition.predecessors
         before = self._before.get(name, Service())
         gained = _held_alone(service.spec) - _held_alone(before.spec)
@@ -193,6 +193,10 @@ class Order:
             gained = set()
         servers = (each for each in self._leaving.values() if not (is_job(each.spec) or self._runs_once(each)))
         found = {each.meta.name for each in servers if gained & _held_alone(each.spec)}
+        for old in self._leaving.values():
+            if name not in self._before and _is_same_job(old.spec, service.spec):
+                found.add(old.meta.name)
+                service.schedule_paused |= old.schedule_paused
         known[:] = sorted(found.union(known) - self._staying.keys())
 
     def _start_after(self, giver: Service, taker: str) -> None:
@@ -205,6 +209,11 @@ class Order:
 
 def _has_same_image(one: Service, other: Service) -> bool:
     return one.spec.container.image == other.spec.container.image or "" != one.image_digest == other.image_digest
+
+
+def _is_same_job(one: ServiceSpec, other: ServiceSpec) -> bool:
+    is_same_program = _repository(one) == _repository(other) and one.container.command == other.container.command
+    return one.HasField("schedule") and other.HasField("schedule") and is_same_program
 
 
 def _repository(spec: ServiceSpec) -> str:

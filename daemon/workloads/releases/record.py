@@ -81,7 +81,7 @@ def _is_unchanged(
 ) -> bool:
     numbers = {release_number_of(releases, each, each.generation) for each in services.values()}
     same_parts = services.keys() == set(releases[0].services) and networks == dict(releases[0].networks)
-    return numbers == {releases[0].number} and same_parts
+    return numbers == {releases[0].number} and same_parts and releases[0].state != Release.STATE_UNFINISHED
 
 
 def _close(draft: Draft, app: objects.App, release: Release) -> Release:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from daemon.leader.orchestration.services.revisions import find_revision, plan_revert, same_tasks
+from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.leader.orchestration.services.rollout import is_reverting
 from daemon.node.errors import Refused
 from daemon.state.causes import Admit, Cause
 from daemon.state.draft import Draft
-from daemon.state.transitions import with_present_secrets
-from daemon.workloads.releases.rollouts import check_origins
+from daemon.workloads.releases.rollouts import check_origins, keep_rotations
 from proto.objects_pb2 import Rollout, Service
 
 
@@ -22,9 +21,7 @@ def plan_automatic_revert(draft: Draft, service_id: str, admit: Admit) -> None:
     def revert(into: Draft) -> None:
         revision = find_revision(service)
         check_origins(into.store, service, revision)
-        settled, _ = with_present_secrets(into.store, service, revision)
-        if not same_tasks(settled, service):  # else the rotation is what has failed
-            revision = settled
+        revision = keep_rotations(into.store, service, revision, is_abort=True)
         plan_revert(into.store, into.leases, service, revision, into.now_unix_ms, rollout.message)[1].into(into)
 
     try:

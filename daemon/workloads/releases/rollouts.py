@@ -40,9 +40,9 @@ def plan_steer(
             )
         revision = find_revision(service, request.to_revision)
         check_origins(draft.store, service, revision)
+        is_abort = request.action == Request.ABORT or (_under_way(service) and not request.to_revision)
+        revision = keep_rotations(draft.store, service, revision, is_abort=is_abort)
         if request.action == Request.ROLL_BACK:
-            is_abort = _under_way(service) and not request.to_revision
-            revision = revision if is_abort else _with_present_secrets(draft.store, service, revision)
             earlier = {service.meta.name: revision.spec}
             app = control.AppSpec(name=service.app, tenant=service.meta.tenant, services=earlier)
             check_earlier_versions(draft.store, app, {service.meta.name: service})
@@ -68,10 +68,15 @@ def promotion_warnings(store: Store, service: objects.Service, request: control.
     ]
 
 
-def _with_present_secrets(store: Store, service: objects.Service, revision: objects.Revision) -> objects.Revision:
-    """Raises Refused if the revision differs in nothing but rotated secrets."""
+def keep_rotations(
+    store: Store, service: objects.Service, revision: objects.Revision, *, is_abort: bool
+) -> objects.Revision:
+    """Returns the revision with today's secrets. If it differs in nothing else, an abort undoes the rotation itself,
+    and any other rollback raises Refused."""
     settled, rotated = with_present_secrets(store, service, revision)
     if rotated and same_tasks(settled, service):
+        if is_abort:
+            return revision
         raise Refused(
             f"revision {revision.generation} differs only by an earlier value of secret {rotated}; set a value with "
             f"`fairway secret rotate {rotated} FILE`, or choose another revision with --to",

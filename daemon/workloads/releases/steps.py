@@ -67,8 +67,10 @@ def _switch(draft: Draft, services: Mapping[str, Service], changing: Sequence[Se
     started = [each for each in changing if each.meta.name not in unstarted and not each.transition.retiring]
     moved = {host_port(port) for each in started for port in each.transition.awaited_ports}
     for service in started:
-        for name in ("awaited_ports", "depends_on", "predecessors"):
-            service.transition.ClearField(name)
+        transition = service.transition
+        transition.ClearField("awaited_ports")
+        transition.ClearField("depends_on")
+        transition.predecessors[:] = [name for name in transition.predecessors if sibling(draft, service, name)]
     for service in changing:
         transition = service.transition
         _drop_ports(transition.kept_ports, moved)

@@ -69,3 +69,13 @@ def test_a_failure_action_has_them_too(cluster, is_granted):
     done = anna.deploy(compose({"web": service(2, "exit 1", deploy=update)}), ok=False)
     assert (done.returncode, keys(cluster)) == ((8, ["old"]) if is_granted else (7, []))
     assert ("roll-back-service" in cluster.fairway("audit").stdout) is is_granted
+
+
+def test_a_rotation_during_a_failed_release_shows_who_has_the_old_value(cluster):
+    set_key(cluster, "create", "leaked")
+    cluster.deploy(compose({"web": service(1, **{"x-fairway": USES_KEY})}, secrets=EXTERNAL))
+    cluster.deploy(compose({"web": service(2, "exit 1", **{"x-fairway": USES_KEY})}, secrets=EXTERNAL), ok=False)
+    cluster.fairway("secret", "rotate", "key", "-", "--detach", stdin="new")
+    assert cluster.fairway("secret", "show", "key").stdout.count("shop/web") == 2
+    cluster.fairway("service", "rollback", "shop/web")
+    assert (running(cluster, "web"), keys(cluster)) == (["1"], ["new"])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cli.failure import EXIT_TASKS_FAILED
+from cli.failure import EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
 from daemon.state.endpoints import frontend_of
 from proto.objects_pb2 import Service
 from tests.simulated.releases.apps import SERVE, compose, running, service, states, task_ids
@@ -115,6 +115,7 @@ def test_nothing_runs_new_code_after_a_failed_migration(cluster, job):
     witness = Witness(cluster)
     for release in (2, 3):
         assert cluster.deploy(whole(release, "exit 1", **job), ok=False).returncode == EXIT_TASKS_FAILED
+    assert cluster.deploy(whole(3, "exit 1", **job), "worker", ok=False).returncode == EXIT_TASKS_FAILED
     cluster.sleep(65)
     assert ("cleanup", "1") in witness.started
     cluster.fairway("trigger", "shop/cleanup")
@@ -124,6 +125,28 @@ def test_nothing_runs_new_code_after_a_failed_migration(cluster, job):
     cluster.deploy(whole(4, **job))
     cluster.sleep(65)
     assert witness.started[-1] == ("cleanup", "4") and not witness.broken
+
+
+@pytest.mark.parametrize("command", ["service stop shop/migrate", "task stop shop/migrate.1", "scale shop/migrate=0"])
+def test_a_migration_that_was_stopped_has_not_worked(cluster, command):
+    cluster.deploy(whole(1))
+    second = whole(2, "trap 'exit 0' TERM; sleep 30 & wait")
+    cluster.deploy(second, "--detach")
+    cluster.wait_serving("shop/migrate", 1)
+    cluster.fairway(*command.split())
+    cluster.sleep(20)
+    assert running(cluster) == ["1", "1"]
+    began_s = cluster.simulation.now_s
+    cluster.deploy(second)
+    assert cluster.simulation.now_s > began_s + 30 and states(cluster)[0][1] == "done"
+
+
+def test_a_repeated_deploy_reports_the_rollback_of_the_release_that_it_joined(cluster):
+    for release in (1, 2):
+        cluster.deploy(compose({"web": service(release)}))
+    cluster.deploy(failing := compose({"web": service(3, "exit 1")}, rolls_back=True), "--detach")
+    done = cluster.deploy(failing, ok=False)
+    assert done.returncode == EXIT_ROLLED_BACK and "back on release 2" in done.stderr
 
 
 def test_a_renamed_migration_waits_for_the_one_at_work_however_long(cluster):
@@ -140,10 +163,14 @@ def test_a_renamed_schedule_finishes_its_run(cluster):
     cluster.fairway("trigger", "-d", "shop/mail")
     cluster.wait_serving("shop/mail", 1)
     run = cluster.container(cluster.serving("shop/mail")[0])
-    cluster.deploy(compose({"web": service(2), "send": scheduled(2)}))
-    assert run.running
+    cluster.fairway("service", "pause", "shop/mail")
+    cluster.deploy(compose({"web": service(2), "send": scheduled(2, "sleep 40")}))
+    cluster.fairway("trigger", "-d", "shop/send")
+    cluster.sleep(5)
+    assert run.running and cluster.service("shop/send").schedule_paused and not cluster.serving("shop/send")
     cluster.poll(lambda: names(cluster) == ["send", "web"], "the old job is gone")
     assert not run.signals
+    cluster.wait_serving("shop/send", 1)
 
 
 def test_a_slow_old_task_does_not_fail_a_release_that_has_worked(cluster):

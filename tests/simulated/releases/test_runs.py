@@ -26,6 +26,7 @@ def test_a_paused_schedule_outlasts_a_deploy(cluster):
     count = cluster.service("shop/send").run_count
     assert "fairway service resume shop/send" in cluster.deploy(compose({"send": scheduled(2)})).stdout
     cluster.sleep(130)
+    assert "(1 paused)" in cluster.fairway("ls").stdout
     assert cluster.service("shop/send").run_count == count
     cluster.fairway("service", "resume", "shop/send")
     cluster.sleep(60)
@@ -34,4 +35,6 @@ def test_a_paused_schedule_outlasts_a_deploy(cluster):
 
 def test_a_server_cannot_be_cancelled(cluster):
     cluster.deploy(compose({"web": service(1)}))
-    assert "fairway service stop shop/web" in cluster.fairway("cancel", "shop/web", ok=False).stderr
+    name = cluster.fairway("run", "--detach", "shop/web", "--", "sleep", "300").stdout.strip()
+    cluster.wait_serving(name, 1)
+    assert f"you can cancel {name}" in cluster.fairway("cancel", "shop/web", ok=False).stderr

@@ -55,8 +55,8 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
         releases = store.table(Release).grouped(files_of_release, identifier)
         if any(each.app == file.app and draft.get(Release, each.meta.id) is not None for each in releases):
             return
-        tasks = store.table(objects.Task).grouped(_mounted, identifier)
-        mounted = (_mounted(now) for each in tasks if (now := draft.get(objects.Task, each.meta.id)))
+        tasks = store.table(objects.Task).grouped(mounted_files, identifier)
+        mounted = (mounted_files(now) for each in tasks if (now := draft.get(objects.Task, each.meta.id)))
         if draft.full or any(mounted) or _unlocks_data(draft, file):
             staying.add(identifier)
         elif _may_have_moved(store, file):
@@ -99,7 +99,7 @@ def _unlocks_data(draft: Draft, file: objects.TaskFile) -> bool:
     return any(map(is_listed, latest)) or bool(anonymous_volumes.of_app(draft, file.meta.tenant, file.app))
 
 
-def _mounted(task: objects.Task) -> set[str]:
+def mounted_files(task: objects.Task) -> set[str]:
     return set() if gone(task) else _ids(spec_of(task).container.files)
 
 

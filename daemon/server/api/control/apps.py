@@ -122,6 +122,7 @@ class ControlApps:
                 task_unready_count=unready,
                 task_wanted_count=wanted,
                 release_state=current_release(store, app).state,
+                job_paused_count=sum(service.schedule_paused for service in services),
                 job_count=sum(is_job(service.spec) for service in services),
                 job_done_count=sum(last_run_succeeded(service) for service in services),
             )
