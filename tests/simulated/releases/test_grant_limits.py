@@ -85,7 +85,7 @@ def test_a_tag_does_not_take_an_apps_image_for_the_tenants(cluster: Cluster, bui
 
 @pytest.mark.parametrize("kind", PARTS)
 def test_a_fixed_name_must_be_granted(cluster: Cluster, kind: str) -> None:
-    ci, text = granted(cluster), using(kind, name="session-key", **PARTS[kind])
+    ci, text = granted(cluster, "--domain", "preview.test"), using(kind, name="session-key", **PARTS[kind])
     assert f"--use {kind}/session-key" in ci.deploy(text, *NAMED, ok=False).stderr
     cluster.fairway("auth", "grant", "ci", *PATTERN, "--use", f"{kind}/session-key")
     ci.deploy(text, *NAMED)

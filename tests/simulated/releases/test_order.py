@@ -56,10 +56,10 @@ def test_it_stays_if_its_successor_fails(cluster, witness, remedy):
 def test_a_stop_of_the_app_includes_it_and_switches_nothing(cluster):
     cluster.deploy(compose({"web": site(1)}))
     cluster.deploy(compose({"app": site(2, SLOW)}), "--detach")
-    cluster.fairway("stop", "shop")
+    cluster.fairway("stop", "--name", "shop")
     cluster.sleep(5)
     assert not running(cluster, "web") and routes(cluster, "web")
-    cluster.fairway("start", "shop", "--detach")
+    cluster.fairway("start", "--name", "shop", "--detach")
     cluster.poll(lambda: names(cluster) == ["app"], "the release goes on")
 
 
@@ -119,7 +119,9 @@ def test_nothing_runs_new_code_after_a_failed_migration(cluster, job):
     cluster.sleep(65)
     assert ("cleanup", "1") in witness.started
     cluster.fairway("trigger", "shop/cleanup")
-    assert cluster.fairway("run", "shop/web", "--", "sh", "-c", "echo $RELEASE").stdout == "1\n"
+    once = cluster.fairway("run", "--detach", "shop/web", "--", "sleep", "5")
+    cluster.wait_serving(name := once.stdout.strip(), 1)
+    assert (name.removeprefix("shop/"), "1") in witness.started and "previous version" in once.stderr
     assert "degraded (release 3 failed)" in cluster.fairway("ls").stdout
     assert {"service": "cleanup", "numbers": [1]} in cluster.json("history", "shop")["services"]
     cluster.deploy(whole(4, **job))

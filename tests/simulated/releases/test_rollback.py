@@ -246,11 +246,14 @@ def test_a_rollback_lets_a_running_migration_finish(cluster: Cluster, kind: str)
     assert (running(cluster, "web"), ran) == (["1"], ["1", "2"])
 
 
-def test_a_rollback_warns_of_a_new_migration_that_it_stops(cluster: Cluster) -> None:
+def test_a_rollback_lets_a_new_migration_finish(cluster: Cluster) -> None:
     cluster.deploy(compose({"web": service(1)}))
     cluster.deploy(migrating(2, "service", "sleep 60"), "--detach")
     cluster.simulation.sleep(10)
-    assert "migrate is stopped before its end" in cluster.fairway("rollback", "shop").stderr
+    at_work = cluster.container(cluster.serving("shop/migrate")[0])
+    assert "stays until its run has ended" in cluster.fairway("rollback", "shop").stdout
+    cluster.poll(lambda: not cluster.tasks("shop/migrate"), "it is removed")
+    assert not at_work.signals
 
 
 def test_a_worker_that_once_ended_well_is_no_migration(cluster: Cluster) -> None:
