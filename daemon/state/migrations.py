@@ -10,7 +10,7 @@ from daemon.state.stop_order import dependencies_of, needs_of
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, assigned, ended
 from daemon.state.transitions import is_leaving
-from proto.objects_pb2 import TASK_STATE_RUNNING, RestartPolicy, Service, Task
+from proto.objects_pb2 import HEALTH_HEALTHY, TASK_STATE_RUNNING, RestartPolicy, Service, Task
 from raft.store import Store
 
 START_MS_MAX = 30_000  # without progress; a task that cannot start holds up nothing
@@ -64,6 +64,13 @@ def dependent_migration(draft: Draft, service: Service) -> Task | None:
         if service.meta.name in dependencies_of(task.service, needs):
             return task
     return None
+
+
+def may_be_step(task: Task) -> bool:
+    """Returns whether a task that is no job may run to its end: it is never restarted, and nothing says it serves."""
+    spec = spec_of(task)
+    serves = spec.ports or spec.http.port or task.status.listens or task.status.health == HEALTH_HEALTHY
+    return spec.restart.condition == RestartPolicy.CONDITION_NONE and not (serves or is_job(spec))
 
 
 def migration_wait(task: Task) -> str:

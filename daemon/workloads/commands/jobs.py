@@ -11,7 +11,7 @@ from daemon.node.ids import id_of
 from daemon.state.dependencies import all_dependencies, unfinished_migrations
 from daemon.state.disk_use import is_disk_stopped
 from daemon.state.draft import Draft
-from daemon.state.migrations import is_cancelled
+from daemon.state.migrations import is_cancelled, is_migration
 from daemon.state.releases import is_released
 from daemon.state.services import ONCE_SUFFIX, has_own_volumes, is_job
 from daemon.state.tasks import ended, named_volumes, next_restart, succeeded, wanted
@@ -59,7 +59,8 @@ def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
     """Starts another run of a job, and returns the job. Raises Refused."""
     name = f"{service.app}/{service.meta.name}"
     if not is_job(service.spec):
-        raise Refused(f"service {name} is not a job", Kind.NOT_POSSIBLE)
+        hint = f"; `fairway restart {name}` runs it again" if is_migration(draft.store, service) else ""
+        raise Refused(f"service {name} is not a job{hint}", Kind.NOT_POSSIBLE)
     if service.removing:
         raise Refused(f"job {name} is being removed", Kind.NOT_POSSIBLE)
     if service.stopped:

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from daemon.node.host.conditions import PROXY
 from daemon.state.cluster_addresses import proxy_fails
+from daemon.state.migrations import may_be_step
 from daemon.state.primaries import why_without_primary
 from daemon.state.routes import has_routes, serves_ingress
 from daemon.state.tasks import serving
@@ -74,7 +75,19 @@ def check_app_serving(
         _check_hosts(store, services, confirmed, reply)
     reply.warnings.extend(filter(None, (_silent_ports(store, service) for service in services)))
     reply.warnings.extend(_ipv6_only_servers(store, services))
+    reply.warnings.extend(_unfinished_steps(store, services))
     return reply
+
+
+def _unfinished_steps(store: Store, services: Sequence[objects.Service]) -> Iterator[str]:
+    for service in (each for each in services if each.spec.depends_on and not each.skipped):
+        if any(
+            serving(task) and may_be_step(task) for task in store.table(objects.Task).by("service", service.meta.id)
+        ):
+            yield (
+                f"service {service.meta.name} still runs, so its exit code is not known; if a deploy should wait for "
+                "that, set `deploy.mode: replicated-job`"
+            )
 
 
 def _ipv6_only_servers(store: Store, services: Sequence[objects.Service]) -> list[str]:

@@ -9,7 +9,7 @@ from functools import cached_property, partial
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
 from daemon.state.dependencies import all_dependencies, is_awaited, migrations_of, waits_for
 from daemon.state.draft import Draft
-from daemon.state.migrations import CANCELLED, is_cancelled
+from daemon.state.migrations import CANCELLED, is_cancelled, may_be_step
 from daemon.state.releases import services_of
 from daemon.state.services import gets_traffic, is_global, is_job
 from daemon.state.tasks import age_key, done_well, end_reason, ended, kept, next_restart, serving, wanted
@@ -22,6 +22,7 @@ from spec.formatting import duration_text
 
 PROGRESS_MS_MAX = 600_000  # for which a new task may stay as it is without being ready, besides its start period
 RECOVERY_MS = 60_000  # for which a task that has failed too often must stay ready
+STEP_MS_MAX = 60_000  # for which a task that may run to its end is waited for
 MESSAGE_CHARACTERS_MAX = 500
 Rollout = objects.Rollout
 
@@ -221,10 +222,25 @@ class Judge:
                 return f"{task.meta.name}: {end_reason(last)}"
         return ""
 
+    def _awaits_end(self, service: objects.Service, task: objects.Task) -> bool:
+        """Returns whether the task is taken for a step of the release, such as a smoke test, that has yet to end.
+        Only its earlier versions tell it from a worker; without any, an app that rolls back gives it some time."""
+        if not may_be_step(task) or task.meta.created_unix_ms < self.release.meta.created_unix_ms:
+            return False
+        tasks = self.store.table(objects.Task).by("service", service.meta.id)
+        earlier = [each for each in tasks if each.generation < task.generation and each.status.started_unix_ms]
+        is_patient = self.release.roll_back_on_failure
+        is_young = self.now_unix_ms - task.meta.updated_unix_ms < STEP_MS_MAX
+        if any(done_well(each) and not each.interrupted for each in earlier):
+            return is_young or (is_patient and self.now_unix_ms - task.meta.updated_unix_ms < PROGRESS_MS_MAX)
+        return is_patient and is_young and not any(each.interrupted or not ended(each) for each in earlier)
+
     def _has_started(self, service: objects.Service, task: objects.Task) -> bool:
         if done_well(task) or kept(task):
             return True
         if not serving(task) or is_awaited(service.meta.name, (each.spec for each in self.services.values())):
+            return False
+        if self._awaits_end(service, task):
             return False
         is_adopted = task.meta.created_unix_ms < self.release.meta.created_unix_ms  # as by a rollback
         needed_ms = 1000 * settle_s(task, service.spec) if (self.settle and not is_adopted) or task.attempt else 0

@@ -182,3 +182,22 @@ def test_a_slow_old_task_does_not_fail_a_release_that_has_worked(cluster):
     cluster.deploy(app(1))
     assert "still stopping" in cluster.deploy(app(2), "--timeout", "40s").stdout
     assert states(cluster)[0] == (2, "done", 0)
+
+
+@pytest.mark.parametrize(
+    ("is_known", "rolls_back", "code"),
+    [
+        (True, True, EXIT_ROLLED_BACK),
+        (False, True, EXIT_ROLLED_BACK),
+        (True, False, EXIT_TASKS_FAILED),
+        (False, False, 0),
+    ],
+)
+def test_a_step_that_nothing_depends_on_counts(cluster, is_known, rolls_back, code):
+    def app(release, script):
+        smoke = {"smoke": service(release, script, restart="no", depends_on=["web"])} if script else {}
+        return compose({"web": service(release), **smoke}, rolls_back=rolls_back)
+
+    cluster.deploy(app(1, "true" if is_known else ""))
+    done = cluster.deploy(app(2, "sleep 20; exit 1"), ok=False)
+    assert done.returncode == code and ("exit code is not known" in done.stderr) is not bool(code)
