@@ -98,6 +98,7 @@ class Following:
         settles_s: float | None = None  # all is ready, and nobody needs to look again before then
         earlier: set[str] | None = None
         serving: tuple[Line, ...] = ()  # the app's own line, once the wait has come to its routes and ports
+        again_s = 0.0  # when the leader, which was not done, is asked again
         only_old_left = False
         while True:
             until_s = deadline_s if settles_s is None else min(settles_s, deadline_s)
@@ -117,7 +118,7 @@ class Following:
                     progress = self._progress(reply, earlier)
                     now_s, before_s = time.monotonic(), settles_s
                     settled_s = settling.settled_at_s(reply, now_s)
-                    settles_s = settled_s if progress.done else None
+                    settles_s = max(settled_s, again_s) if progress.done else None
                     is_settled, shown = settles_s is not None and settles_s <= now_s, progress
                     verdict.poll(now=is_settled or any(line.mark in _FAILING for line in progress.lines))
                     only_old_left = verdict.has_worked and self._progress(_without_old(reply), earlier).done
@@ -137,7 +138,7 @@ class Following:
                     if self.stops and progress.done:
                         return ""
                     if is_settled and not verdict.allows_success:
-                        settles_s = time.monotonic() + CHECK_AGAIN_S
+                        settles_s = again_s = time.monotonic() + CHECK_AGAIN_S
                     elif is_settled:
                         line = self._serving_line(cluster)
                         if serving or line.mark != "done":
@@ -145,7 +146,7 @@ class Following:
                             live.show(Progress((*shown.lines, line)))
                         if line.mark == "done":
                             return ""
-                        settles_s = time.monotonic() + CHECK_AGAIN_S
+                        settles_s = again_s = time.monotonic() + CHECK_AGAIN_S
                     if settles_s != before_s:
                         break  # to look until another time
             except WaitedTooLong:

@@ -34,6 +34,7 @@ class Life:
         self.stack = stack
         self.facts: dict[str, list[str]] = {}  # by step
         self.failure = ""  # of the step that ended the life early
+        self._last_errors: dict[str, list[str]] = {}  # by step
         self._engine = engine
         self._client = stack.client(stack.port)
         self._file = stack.file()
@@ -56,7 +57,7 @@ class Life:
     def worse_than_recorded(self) -> list[str]:
         recorded = dict(map(json.loads, (RECORDED / f"{self.stack.name}.jsonl").read_text().splitlines()))
         found = [
-            f"{step}: only with Compose: {fact}"
+            f"{step}: only with Compose: {fact} {self._last_errors[step]}"
             for step, facts in self.facts.items()
             for fact in recorded[step]
             if fact not in facts
@@ -76,6 +77,7 @@ class Life:
             wait(lambda: len(afterwards) >= REQUESTS_AFTERWARDS, "the requests are sent", ANSWER_S_MAX, POLL_S)
         errors = [repr(each.exception())[:100] for each in meanwhile + afterwards if each.exception()]
         log.info("%s: %s: %d requests failed %s", self.stack.name, step, len(errors), errors[-1:])
+        self._last_errors[step] = errors[-3:]
         records = self._soon(self._client.read)
         facts = {f"has {kind}-{each}": f"{kind}-{each}" in records for kind in ("after", "job-at") for each in STEPS}
         facts["no request fails"] = not errors and step in STEPS_IN_SERVICE

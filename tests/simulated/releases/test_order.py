@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from cli.failure import EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
+from daemon.server.api.control import serving
 from daemon.state.endpoints import frontend_of
 from proto.objects_pb2 import Service
 from tests.simulated.releases.apps import SERVE, compose, running, service, states, task_ids
@@ -193,11 +196,13 @@ def test_a_slow_old_task_does_not_fail_a_release_that_has_worked(cluster):
         (False, False, 0),
     ],
 )
-def test_a_step_that_nothing_depends_on_counts(cluster, is_known, rolls_back, code):
+def test_a_step_that_nothing_depends_on_counts(cluster, is_known, rolls_back, code, monkeypatch):
     def app(release, script):
         smoke = {"smoke": service(release, script, restart="no", depends_on=["web"])} if script else {}
         return compose({"web": service(release), **smoke}, rolls_back=rolls_back)
 
     cluster.deploy(app(1, "true" if is_known else ""))
+    monkeypatch.setattr(serving, "verdict_on", asked := Mock(wraps=serving.verdict_on))
     done = cluster.deploy(app(2, "sleep 20; exit 1"), ok=False)
+    assert asked.call_count < 100
     assert done.returncode == code and ("exit code is not known" in done.stderr) is not bool(code)
