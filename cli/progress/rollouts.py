@@ -150,7 +150,7 @@ class Following:
                     if settles_s != before_s:
                         break  # to look until another time
             except WaitedTooLong:
-                if settles_s is None and only_old_left:
+                if settles_s is None and only_old_left and self._serving_line(cluster).mark == "done":
                     return "old tasks are still stopping"
                 if settles_s is None or settles_s > deadline_s:
                     raise
