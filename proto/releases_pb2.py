@@ -93,7 +93,7 @@ except AttributeError:
   proto_dot_shipped__pb2 = proto_dot_objects__pb2.proto.shipped_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/releases.proto\x12\nfairway.v1\x1a\x13proto/objects.proto\"\xef\x05\n\x07Release\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\x0e\n\x06number\x18\x03 \x01(\x04\x12\x33\n\x08services\x18\x04 \x03(\x0b\x32!.fairway.v1.Release.ServicesEntry\x12\x33\n\x08networks\x18\x05 \x03(\x0b\x32!.fairway.v1.Release.NetworksEntry\x12\x11\n\ttoo_large\x18\x06 \x01(\x08\x12\r\n\x05\x61\x63tor\x18\x07 \x01(\t\x12#\n\x06\x61uthor\x18\xa2\x07 \x01(\x0b\x32\x12.fairway.v1.Author\x12%\n\x06\x63ommit\x18\x08 \x01(\x0b\x32\x15.fairway.v1.GitCommit\x12\x1c\n\x14roll_back_on_failure\x18\t \x01(\x08\x12\x0f\n\x07\x62\x61\x63k_to\x18\n \x01(\x04\x12,\n\x0bimages_from\x18\x0b \x01(\x0b\x32\x17.fairway.v1.ReleaseName\x12\x0f\n\x07\x63hanged\x18\x0c \x03(\t\x12(\n\x05state\x18\r \x01(\x0e\x32\x19.fairway.v1.Release.State\x12\x0f\n\x07message\x18\x0e \x01(\t\x12\x13\n\x0brolled_back\x18\x0f \x01(\x08\x12\x10\n\x08warnings\x18\x10 \x03(\t\x1aL\n\rServicesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12*\n\x05value\x18\x02 \x01(\x0b\x32\x1b.fairway.v1.ReleasedService:\x02\x38\x01\x1aH\n\rNetworksEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12&\n\x05value\x18\x02 \x01(\x0b\x32\x17.fairway.v1.NetworkSpec:\x02\x38\x01\"g\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bSTATE_GOING\x10\x01\x12\x0e\n\nSTATE_DONE\x10\x02\x12\x10\n\x0cSTATE_FAILED\x10\x03\x12\x14\n\x10STATE_UNFINISHED\x10\x04\"\xf1\x01\n\x0fReleasedService\x12%\n\x04spec\x18\x01 \x01(\x0b\x32\x17.fairway.v1.ServiceSpec\x12\x14\n\x0cimage_digest\x18\x02 \x01(\t\x12\x37\n\x06labels\x18\x03 \x03(\x0b\x32\'.fairway.v1.ReleasedService.LabelsEntry\x12\x12\n\nservice_id\x18\x04 \x01(\t\x12\x12\n\ngeneration\x18\x05 \x01(\x04\x12\x11\n\tcompleted\x18\x06 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"i\n\tGitCommit\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07subject\x18\x02 \x01(\t\x12\x10\n\x08modified\x18\x03 \x01(\x08\x12\x11\n\tnot_built\x18\x04 \x01(\x08\x12\x1a\n\x11\x63ommitted_unix_ms\x18\xb6\x07 \x01(\x03\"\xbd\x01\n\x04Loss\x12#\n\x04kind\x18\x01 \x01(\x0e\x32\x15.fairway.v1.Loss.Kind\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0f\n\x07message\x18\x04 \x01(\t\"`\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\r\n\tKIND_DATA\x10\x01\x12\x0f\n\x0bKIND_DOMAIN\x10\x02\x12\x11\n\rKIND_VARIABLE\x10\x03\x12\x0f\n\x0bKIND_COMMIT\x10\x04\"*\n\x0bReleaseName\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0e\n\x06number\x18\x02 \x01(\x04\"\"\n\x13ListReleasesRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\"\xa7\x01\n\x11ListReleasesReply\x12\x1c\n\x03\x61pp\x18\x01 \x01(\x0b\x32\x0f.fairway.v1.App\x12%\n\x08releases\x18\x02 \x03(\x0b\x32\x13.fairway.v1.Release\x12-\n\x08services\x18\x03 \x03(\x0b\x32\x1b.fairway.v1.ServiceReleases\x12\x10\n\x08previous\x18\x04 \x01(\x04\x12\x0c\n\x04urls\x18\x05 \x03(\t\"3\n\x0fServiceReleases\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x0f\n\x07numbers\x18\x02 \x03(\x04\"D\n\x16\x43ompareReleasesRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0e\n\x06\x62\x65\x66ore\x18\x02 \x01(\x04\x12\r\n\x05\x61\x66ter\x18\x03 \x01(\x04\"\x9c\x01\n\x12RollBackAppRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x12\n\nto_release\x18\x02 \x01(\x04\x12\x10\n\x08run_jobs\x18\x03 \x01(\x08\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x16\n\x0e\x66\x61iled_release\x18\x05 \x01(\x04\x12\x0f\n\x07\x66\x61ilure\x18\x06 \x01(\t\x12\x16\n\x0enewest_secrets\x18\x07 \x01(\x08\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/releases.proto\x12\nfairway.v1\x1a\x13proto/objects.proto\"\xa2\x06\n\x07Release\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\x0e\n\x06number\x18\x03 \x01(\x04\x12\x33\n\x08services\x18\x04 \x03(\x0b\x32!.fairway.v1.Release.ServicesEntry\x12\x33\n\x08networks\x18\x05 \x03(\x0b\x32!.fairway.v1.Release.NetworksEntry\x12\x11\n\ttoo_large\x18\x06 \x01(\x08\x12\r\n\x05\x61\x63tor\x18\x07 \x01(\t\x12#\n\x06\x61uthor\x18\xa2\x07 \x01(\x0b\x32\x12.fairway.v1.Author\x12%\n\x06\x63ommit\x18\x08 \x01(\x0b\x32\x15.fairway.v1.GitCommit\x12\x1c\n\x14roll_back_on_failure\x18\t \x01(\x08\x12\x0f\n\x07\x62\x61\x63k_to\x18\n \x01(\x04\x12,\n\x0bimages_from\x18\x0b \x01(\x0b\x32\x17.fairway.v1.ReleaseName\x12\x0f\n\x07\x63hanged\x18\x0c \x03(\t\x12(\n\x05state\x18\r \x01(\x0e\x32\x19.fairway.v1.Release.State\x12\x0f\n\x07message\x18\x0e \x01(\t\x12\x13\n\x0brolled_back\x18\x0f \x01(\x08\x12\x10\n\x08warnings\x18\x10 \x03(\t\x12\x17\n\x0epolled_unix_ms\x18\xe8\x07 \x01(\x03\x12\x18\n\x0fresumed_unix_ms\x18\xe9\x07 \x01(\x03\x1aL\n\rServicesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12*\n\x05value\x18\x02 \x01(\x0b\x32\x1b.fairway.v1.ReleasedService:\x02\x38\x01\x1aH\n\rNetworksEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12&\n\x05value\x18\x02 \x01(\x0b\x32\x17.fairway.v1.NetworkSpec:\x02\x38\x01\"g\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bSTATE_GOING\x10\x01\x12\x0e\n\nSTATE_DONE\x10\x02\x12\x10\n\x0cSTATE_FAILED\x10\x03\x12\x14\n\x10STATE_UNFINISHED\x10\x04\"\xf1\x01\n\x0fReleasedService\x12%\n\x04spec\x18\x01 \x01(\x0b\x32\x17.fairway.v1.ServiceSpec\x12\x14\n\x0cimage_digest\x18\x02 \x01(\t\x12\x37\n\x06labels\x18\x03 \x03(\x0b\x32\'.fairway.v1.ReleasedService.LabelsEntry\x12\x12\n\nservice_id\x18\x04 \x01(\t\x12\x12\n\ngeneration\x18\x05 \x01(\x04\x12\x11\n\tcompleted\x18\x06 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"i\n\tGitCommit\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07subject\x18\x02 \x01(\t\x12\x10\n\x08modified\x18\x03 \x01(\x08\x12\x11\n\tnot_built\x18\x04 \x01(\x08\x12\x1a\n\x11\x63ommitted_unix_ms\x18\xb6\x07 \x01(\x03\"\xbd\x01\n\x04Loss\x12#\n\x04kind\x18\x01 \x01(\x0e\x32\x15.fairway.v1.Loss.Kind\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0f\n\x07message\x18\x04 \x01(\t\"`\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\r\n\tKIND_DATA\x10\x01\x12\x0f\n\x0bKIND_DOMAIN\x10\x02\x12\x11\n\rKIND_VARIABLE\x10\x03\x12\x0f\n\x0bKIND_COMMIT\x10\x04\"*\n\x0bReleaseName\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0e\n\x06number\x18\x02 \x01(\x04\"\"\n\x13ListReleasesRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\"\xa7\x01\n\x11ListReleasesReply\x12\x1c\n\x03\x61pp\x18\x01 \x01(\x0b\x32\x0f.fairway.v1.App\x12%\n\x08releases\x18\x02 \x03(\x0b\x32\x13.fairway.v1.Release\x12-\n\x08services\x18\x03 \x03(\x0b\x32\x1b.fairway.v1.ServiceReleases\x12\x10\n\x08previous\x18\x04 \x01(\x04\x12\x0c\n\x04urls\x18\x05 \x03(\t\"3\n\x0fServiceReleases\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x0f\n\x07numbers\x18\x02 \x03(\x04\"D\n\x16\x43ompareReleasesRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x0e\n\x06\x62\x65\x66ore\x18\x02 \x01(\x04\x12\r\n\x05\x61\x66ter\x18\x03 \x01(\x04\"\x9c\x01\n\x12RollBackAppRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\x12\x12\n\nto_release\x18\x02 \x01(\x04\x12\x10\n\x08run_jobs\x18\x03 \x01(\x08\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x16\n\x0e\x66\x61iled_release\x18\x05 \x01(\x04\x12\x0f\n\x07\x66\x61ilure\x18\x06 \x01(\t\x12\x16\n\x0enewest_secrets\x18\x07 \x01(\x08\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -107,33 +107,33 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RELEASEDSERVICE_LABELSENTRY']._loaded_options = None
   _globals['_RELEASEDSERVICE_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_RELEASE']._serialized_start=58
-  _globals['_RELEASE']._serialized_end=809
-  _globals['_RELEASE_SERVICESENTRY']._serialized_start=554
-  _globals['_RELEASE_SERVICESENTRY']._serialized_end=630
-  _globals['_RELEASE_NETWORKSENTRY']._serialized_start=632
-  _globals['_RELEASE_NETWORKSENTRY']._serialized_end=704
-  _globals['_RELEASE_STATE']._serialized_start=706
-  _globals['_RELEASE_STATE']._serialized_end=809
-  _globals['_RELEASEDSERVICE']._serialized_start=812
-  _globals['_RELEASEDSERVICE']._serialized_end=1053
-  _globals['_RELEASEDSERVICE_LABELSENTRY']._serialized_start=1008
-  _globals['_RELEASEDSERVICE_LABELSENTRY']._serialized_end=1053
-  _globals['_GITCOMMIT']._serialized_start=1055
-  _globals['_GITCOMMIT']._serialized_end=1160
-  _globals['_LOSS']._serialized_start=1163
-  _globals['_LOSS']._serialized_end=1352
-  _globals['_LOSS_KIND']._serialized_start=1256
-  _globals['_LOSS_KIND']._serialized_end=1352
-  _globals['_RELEASENAME']._serialized_start=1354
-  _globals['_RELEASENAME']._serialized_end=1396
-  _globals['_LISTRELEASESREQUEST']._serialized_start=1398
-  _globals['_LISTRELEASESREQUEST']._serialized_end=1432
-  _globals['_LISTRELEASESREPLY']._serialized_start=1435
-  _globals['_LISTRELEASESREPLY']._serialized_end=1602
-  _globals['_SERVICERELEASES']._serialized_start=1604
-  _globals['_SERVICERELEASES']._serialized_end=1655
-  _globals['_COMPARERELEASESREQUEST']._serialized_start=1657
-  _globals['_COMPARERELEASESREQUEST']._serialized_end=1725
-  _globals['_ROLLBACKAPPREQUEST']._serialized_start=1728
-  _globals['_ROLLBACKAPPREQUEST']._serialized_end=1884
+  _globals['_RELEASE']._serialized_end=860
+  _globals['_RELEASE_SERVICESENTRY']._serialized_start=605
+  _globals['_RELEASE_SERVICESENTRY']._serialized_end=681
+  _globals['_RELEASE_NETWORKSENTRY']._serialized_start=683
+  _globals['_RELEASE_NETWORKSENTRY']._serialized_end=755
+  _globals['_RELEASE_STATE']._serialized_start=757
+  _globals['_RELEASE_STATE']._serialized_end=860
+  _globals['_RELEASEDSERVICE']._serialized_start=863
+  _globals['_RELEASEDSERVICE']._serialized_end=1104
+  _globals['_RELEASEDSERVICE_LABELSENTRY']._serialized_start=1059
+  _globals['_RELEASEDSERVICE_LABELSENTRY']._serialized_end=1104
+  _globals['_GITCOMMIT']._serialized_start=1106
+  _globals['_GITCOMMIT']._serialized_end=1211
+  _globals['_LOSS']._serialized_start=1214
+  _globals['_LOSS']._serialized_end=1403
+  _globals['_LOSS_KIND']._serialized_start=1307
+  _globals['_LOSS_KIND']._serialized_end=1403
+  _globals['_RELEASENAME']._serialized_start=1405
+  _globals['_RELEASENAME']._serialized_end=1447
+  _globals['_LISTRELEASESREQUEST']._serialized_start=1449
+  _globals['_LISTRELEASESREQUEST']._serialized_end=1483
+  _globals['_LISTRELEASESREPLY']._serialized_start=1486
+  _globals['_LISTRELEASESREPLY']._serialized_end=1653
+  _globals['_SERVICERELEASES']._serialized_start=1655
+  _globals['_SERVICERELEASES']._serialized_end=1706
+  _globals['_COMPARERELEASESREQUEST']._serialized_start=1708
+  _globals['_COMPARERELEASESREQUEST']._serialized_end=1776
+  _globals['_ROLLBACKAPPREQUEST']._serialized_start=1779
+  _globals['_ROLLBACKAPPREQUEST']._serialized_end=1935
 # @@protoc_insertion_point(module_scope)

@@ -111,6 +111,8 @@ class Release(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     ROLLED_BACK_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    POLLED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    RESUMED_UNIX_MS_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     number: _builtins.int
     """from 1"""
@@ -126,6 +128,10 @@ class Release(_message.Message):
     """why it failed"""
     rolled_back: _builtins.bool
     """the next release is a rollback"""
+    polled_unix_ms: _builtins.int
+    """when a leader last noted that it was under way"""
+    resumed_unix_ms: _builtins.int
+    """after a jump of the clock, or a time without a leader; its deadlines count from here"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: the number"""
@@ -174,10 +180,12 @@ class Release(_message.Message):
         message: _builtins.str = ...,
         rolled_back: _builtins.bool = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        polled_unix_ms: _builtins.int = ...,
+        resumed_unix_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "commit", b"commit", "images_from", b"images_from", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "author", b"author", "back_to", b"back_to", "changed", b"changed", "commit", b"commit", "images_from", b"images_from", "message", b"message", "meta", b"meta", "networks", b"networks", "number", b"number", "roll_back_on_failure", b"roll_back_on_failure", "rolled_back", b"rolled_back", "services", b"services", "state", b"state", "too_large", b"too_large", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actor", b"actor", "app", b"app", "author", b"author", "back_to", b"back_to", "changed", b"changed", "commit", b"commit", "images_from", b"images_from", "message", b"message", "meta", b"meta", "networks", b"networks", "number", b"number", "polled_unix_ms", b"polled_unix_ms", "resumed_unix_ms", b"resumed_unix_ms", "roll_back_on_failure", b"roll_back_on_failure", "rolled_back", b"rolled_back", "services", b"services", "state", b"state", "too_large", b"too_large", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

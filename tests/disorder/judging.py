@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from daemon.state.services import gets_traffic
 from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
+from proto.releases_pb2 import Release
 from proto.rules.primary import has_primary_probe
 from spec.volumes.trash import in_trash
 from tests.disorder import apps
@@ -74,7 +75,8 @@ def _parts(
     app_names = {app.meta.name for app in stored.all(objects.App) if app.meta.name.startswith(prefix)}
     yield from _both("app", names, app_names)
     services = {f"{service.app}/{service.meta.name}" for service in _ours(stored.all(objects.Service), prefix)}
-    yield from _both("service", set(wanted), services)
+    kept = _kept_by_failed_releases(stored)
+    yield from _both("service", {*wanted, *(f"{each.app}/{each.meta.name}" for each in kept)}, services)
     networks = {(each.app, each.meta.name) for each in stored.all(objects.Network) if each.app.startswith(prefix)}
     actual = {
         f"{service.app}/{service.meta.name}": versions.get(f"{service.app}/{service.meta.name}", {}).get(
@@ -83,6 +85,8 @@ def _parts(
         for service in stored.all(objects.Service)
     }  # a service that went back has the networks that it had
     needed = {(name.partition("/")[0], (actual.get(name) or each).network) for name, each in wanted.items()}
+    specs = ((each.app, version.spec) for each in kept for version in (each, *each.revisions))
+    needed |= networks & {(app, name) for app, spec in specs for name in spec.networks}
     yield from _both("network", {"/".join(each) for each in needed}, {"/".join(each) for each in networks})
     for volume in stored.all(objects.Volume):
         orphaned = volume.app not in names and not in_trash(volume)  # an entry of the trash outlives its app
@@ -95,6 +99,14 @@ def _parts(
     for task in stored.all(objects.Task):
         if task.service_id not in present:
             yield f"task {task.app}/{task.meta.name} ({task.meta.id}) is of no service"
+
+
+def _kept_by_failed_releases(stored: Stored) -> list[objects.Service]:
+    """Returns the services that a deploy has dropped, and that stay because its release has failed."""
+    current = {(app.meta.name, app.release) for app in stored.all(objects.App)}
+    releases = (each for each in stored.all(Release) if (each.app, each.number) in current)
+    failed = {each.app for each in releases if each.state == Release.STATE_FAILED}
+    return [each for each in stored.all(objects.Service) if each.transition.retiring and each.app in failed]
 
 
 def _both(what: str, wanted: set[str], there: set[str]) -> Iterator[str]:

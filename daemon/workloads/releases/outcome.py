@@ -197,7 +197,7 @@ class Judge:
         met = (
             task for other in others for task in _current_tasks(self.store, other) if done_well(task) or serving(task)
         )
-        made_unix_ms = self.release.meta.created_unix_ms or self.now_unix_ms
+        made_unix_ms = self.release.resumed_unix_ms or self.release.meta.created_unix_ms or self.now_unix_ms
         return max([made_unix_ms, self._migrated_unix_ms, *(task.meta.updated_unix_ms for task in met)])
 
     def _is_late(self, service: objects.Service, since_unix_ms: int, task: objects.Task) -> bool:

@@ -16,6 +16,9 @@ from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from raft.store import Store
 
+NOTE_INTERVAL_MS = 240_000
+GAP_MS_MAX = 300_000  # between two notes
+
 
 def is_undecided(release: Release) -> bool:
     """Returns whether the release is under way, or has failed and may work after all."""
@@ -37,6 +40,8 @@ def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: A
     app = draft.store.table(objects.App).unique("name", (release.meta.tenant, release.app))
     if app is None or app.release != release.number or not is_undecided(release):
         return
+    if release.state == Release.STATE_GOING and _note_time(draft, release):
+        return
     outcome = outcome_of(draft.store, app, release, draft.now_unix_ms)
     fails = outcome.state == Release.STATE_FAILED and release.state == Release.STATE_GOING
     if fails and release.roll_back_on_failure:
@@ -51,6 +56,16 @@ def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: A
         else:
             return
     record_outcome(draft, app, release, outcome)
+
+
+def _note_time(draft: Draft, release: Release) -> bool:
+    """Keeps time that no leader has seen pass from failing a release. Returns whether it changed the release."""
+    passed_ms = draft.now_unix_ms - (release.polled_unix_ms or release.meta.created_unix_ms)
+    if passed_ms >= NOTE_INTERVAL_MS:
+        draft.edit(release).polled_unix_ms = draft.now_unix_ms
+    if passed_ms > GAP_MS_MAX:
+        draft.edit(release).resumed_unix_ms = draft.now_unix_ms
+    return passed_ms >= NOTE_INTERVAL_MS
 
 
 def plan_failure(

@@ -206,3 +206,12 @@ def test_a_step_that_nothing_depends_on_counts(cluster, is_known, rolls_back, co
     done = cluster.deploy(app(2, "sleep 20; exit 1"), ok=False)
     assert asked.call_count < 100
     assert done.returncode == code and ("exit code is not known" in done.stderr) is not bool(code)
+
+
+def test_a_jump_of_the_clock_fails_no_release(cluster):
+    cluster.deploy(compose({"web": site(1)}))
+    cluster.deploy(compose({"web": site(2, SLOW)}, rolls_back=True), "--detach")
+    cluster.sleep(3)
+    cluster.hosts[0].jump_clock(3600)
+    cluster.wait_released()
+    assert states(cluster)[0] == (2, "done", 0)
