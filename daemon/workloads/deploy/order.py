@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from daemon.leader.orchestration.services.job_runs import has_timely_run
 from daemon.leader.orchestration.services.revisions import keep_revision
 from daemon.state.allocator import host_port
 from daemon.state.dependencies import has_completed, migrations_of, unfinished_migrations
@@ -127,7 +128,9 @@ class Order:
             has_failed = any(wanted(task) and ended(task) and not done_well(task) for task in tasks)
             return self._is_at_work(service) or (self.is_rollback and has_failed)  # for its log
         if service.spec.HasField("schedule"):
-            return self._is_at_work(service) or bool(self._starting)
+            return bool(self._starting) or (
+                self._is_at_work(service) and has_timely_run(service, self.draft.now_unix_ms)
+            )
         spec = as_published(service).spec
         is_in_use = any(map(serving, tasks)) or bool(spec.http.routes) or any(map(is_balanced, spec.ports))
         return (is_in_use and bool(self._starting)) or dependent_migration(self.draft, service) is not None

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping, MutableSequence, Sequence, Set
 from functools import partial
 
+from daemon.leader.orchestration.services.job_runs import has_timely_run
 from daemon.state.allocator import HostPort, host_port
 from daemon.state.dependencies import sibling, unfinished_migrations, waits_for
 from daemon.state.draft import Draft
@@ -84,7 +85,7 @@ def _switch(draft: Draft, services: Mapping[str, Service], changing: Sequence[Se
 def _is_needed_by_run(draft: Draft, service: Service) -> bool:
     tasks = draft.tasks_of(service.meta.id)
     if service.spec.HasField("schedule"):
-        return any(assigned(task) and not ended(task) for task in tasks)
+        return has_timely_run(service, draft.now_unix_ms) and any(assigned(task) and not ended(task) for task in tasks)
     return any(is_migrating(draft, task) for task in tasks) or dependent_migration(draft, service) is not None
 
 

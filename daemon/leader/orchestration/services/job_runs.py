@@ -66,6 +66,14 @@ def schedule_of(service: objects.Service) -> Cron | None:
         return None
 
 
+def has_timely_run(service: objects.Service, now_unix_ms: int) -> bool:
+    """Returns whether a scheduled job has a run in progress that has not lasted beyond the next two starts."""
+    if (cron := schedule_of(service)) is None:
+        return False
+    following = filter(None, (cron.next_after(run.started_unix_ms) for run in going(service)))
+    return any(now_unix_ms < (cron.next_after(each) or each) for each in following)
+
+
 def begin_scheduled(service: objects.Service, now_unix_ms: int, held: bool = False) -> None:
     """Advances the schedule to now. Starts at most one run, for the latest due time, and none if the job is `held`."""
     cron = schedule_of(service)
