@@ -227,7 +227,7 @@ class Following:
             dependency.service
             for service in reply.services
             if service.meta.name in going
-            for dependency in (*service.spec.depends_on, *service.transition.depends_on)
+            for dependency in _dependencies(service)
         }
         return any(
             line.mark == "failed" and (line.name in self.changed or line.name in needed) for line in progress.lines
@@ -281,8 +281,17 @@ def _as_judged(progress: Progress, verdict: Verdict) -> Progress:
 
 
 def _goes_back(progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
-    going = {line.name for line in progress.lines if line.mark == "going"}
-    return any(each.rollout.back_to and not each.rollout.of_app for each in reply.services if each.meta.name in going)
+    """Returns whether a service goes back by itself, or has done so while others still start their new version."""
+    names = {line.name for line in progress.lines if line.mark == "going"}
+    going = [each for each in reply.services if each.meta.name in names]
+    if any(each.rollout.back_to and not each.rollout.of_app for each in going):
+        return True
+    is_back = any(line.mark == "back" for line in progress.lines)
+    return is_back and any(each.rollout.released or not _dependencies(each) for each in going)
+
+
+def _dependencies(service: objects_pb2.Service) -> list[objects_pb2.Dependency]:
+    return [*service.spec.depends_on, *service.transition.depends_on]
 
 
 def _without_old(reply: control_pb2.ListTasksReply) -> control_pb2.ListTasksReply:
@@ -325,10 +334,7 @@ def _waiting(failed: Line, reply: control_pb2.ListTasksReply) -> str:
     waiting = [
         service
         for service in reply.services
-        if any(
-            dependency.service == failed.name
-            for dependency in (*service.spec.depends_on, *service.transition.depends_on)
-        )
+        if any(dependency.service == failed.name for dependency in _dependencies(service))
         and not any(task.service_id == service.meta.id and _runs_as_new(task, service) for task in reply.tasks)
     ]
     if not waiting:
