@@ -26,7 +26,7 @@ from daemon.server.api.host.images import ImagesApi
 from daemon.server.api.host.task_secrets import SecretsApi
 from daemon.server.assembly.feature import Feature
 from daemon.server.assembly.parts import Parts
-from daemon.workloads.commands.controller import clone_loop, restart_loop
+from daemon.workloads.controller import clone_loop, restart_loop
 from daemon.workloads.images.blob_sending import BlobSender
 from daemon.workloads.images.missing.controller import MissingImageController
 from daemon.workloads.images.unused.controller import remove_unused_images

@@ -172,6 +172,7 @@ def test_version_before_its_migration(cluster: Cluster, monkeypatch: pytest.Monk
 
 def test_success_without_settling(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(settling.Settling, "_needed_s", lambda *_: 0.0)
+    monkeypatch.setattr("daemon.workloads.releases.outcome.settle_s", lambda *_: 0.0)
     with fires(cluster, Rule.WORDS, "no settled task"):
         deploy(cluster, 1)
 
@@ -182,7 +183,7 @@ def test_success_without_settling(cluster: Cluster, monkeypatch: pytest.MonkeyPa
 )
 def test_deploy_that_misreports(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, mark: str, words: str) -> None:
     assert deploy(cluster, 1) == 0
-    monkeypatch.setattr(following, "deploy_progress", lambda *_: Progress((Line("web", mark, ""),)))
+    monkeypatch.setattr(following, "deploy_progress", lambda *_, **__: Progress((Line("web", mark, ""),)))
     with fires(cluster, Rule.WORDS, words):
         deploy(cluster, 2, "--settle", "0s")
 

@@ -138,10 +138,11 @@ class Judge:
             return _failed(failed)
         if rollout.state in (Rollout.STATE_PAUSED, Rollout.STATE_WAITING):
             return GOING
+        present = [task for task in tasks_of(service.meta.id) if wanted(task)]
+        if present and all(map(kept, present)) and not is_job(service.spec):
+            return DONE  # its hosts are cut off, and its rollout begins on their return
         since_unix_ms = self._could_start_at(service)
-        has_no_host = is_global(service.spec) and not (
-            is_job(service.spec) or any(map(wanted, tasks_of(service.meta.id)))
-        )
+        has_no_host = is_global(service.spec) and not (is_job(service.spec) or present)
         if waiting := "has no host" if has_no_host else waits_for(service, self.services.get, tasks_of):
             return (
                 Outcome(Release.STATE_GOING, waiting) if self.now_unix_ms - since_unix_ms > PROGRESS_MS_MAX else GOING

@@ -17,8 +17,8 @@ from daemon.state.services import is_job
 from daemon.state.task_spec import with_spec
 from daemon.state.tasks import next_job_retry, next_restart, serving, succeeded
 from daemon.state.tenants import name_in_cluster
-from daemon.workloads.commands.app_restart import plan_app_restart
 from daemon.workloads.commands.restart import plan_restart
+from daemon.workloads.releases.app_restart import plan_app_restart
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.process import clock

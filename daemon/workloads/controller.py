@@ -8,8 +8,8 @@ from daemon.leader.loops import Loop, any_of
 from daemon.leader.writer import Writer
 from daemon.state.causes import Admit
 from daemon.state.draft import Draft
-from daemon.workloads.commands.app_restart import is_restarting, plan_restart_step
 from daemon.workloads.commands.clones import is_cloning, plan_clones
+from daemon.workloads.releases.app_restart import is_restarting, plan_restart_step
 from proto.objects_pb2 import App, Volume
 from proto.process.fault_boundary import RoundFaultBoundary
 
