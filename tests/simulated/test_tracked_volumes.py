@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from daemon.operations.join import initialise
+from proto.objects_pb2 import Volume
 from proto.rules.levels import TRACKING_LEVEL
 from proto.storage_pb2 import Claim
 from storage.errors import StorageFailure
@@ -57,6 +58,7 @@ def test_copies_are_added_and_removed_while_the_task_runs(cluster):
     assert data.writers() == 1
     data.move(data.copies[0])
     deploy(cluster)
+    cluster.wait_stored(lambda: not cluster.store.get(Volume, data.id).copies, "the dropped copy is cleared away")
     data.move(data.other())
     assert data.records() == data.written()
 
