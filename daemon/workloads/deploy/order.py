@@ -236,8 +236,8 @@ def _held_alone(spec: ServiceSpec) -> set[tuple[str, str]]:
 
 
 def _excludes(old: ServiceSpec, new: ServiceSpec) -> bool:
-    """Returns whether both claim an address, name or port that cannot be switched from one to the other."""
-    if _addresses(old) & _addresses(new) or (old.HasField("export") and new.HasField("export")):
+    """Returns whether both claim an address or port that cannot be switched from one to the other."""
+    if _addresses(old) & _addresses(new):
         return True
     for one, other in ((old, new), (new, old)):
         if one.http.routes and any((port.protocol, port.published) in INGRESS_PORTS for port in other.ports):
