@@ -224,7 +224,9 @@ class ServiceHealth:
         oldest = min(filter(alive, self.tasks), key=age_key, default=None)
         advice = FAILURE_ADVICE
         if oldest is not None and oldest.status.started_unix_ms:
-            advice += "; to end a run that hangs, deploy with `x-fairway.job.deadline`"
+            advice += (
+                f"; `fairway cancel {oldest.app}/{oldest.service}` ends the run, as `x-fairway.job.deadline` would"
+            )
         return self._trouble(why, advice, oldest)
 
     def automatic_rollback(self) -> ServiceProblem | None:
