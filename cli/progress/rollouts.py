@@ -99,7 +99,7 @@ class Following:
         earlier: set[str] | None = None
         serving: tuple[Line, ...] = ()  # the app's own line, once the wait has come to its routes and ports
         again_s = 0.0  # when the leader, which was not done, is asked again
-        only_old_left = False
+        only_old_left = only_verdict_left = False
         while True:
             until_s = deadline_s if settles_s is None else min(settles_s, deadline_s)
             try:
@@ -122,6 +122,7 @@ class Following:
                     is_settled, shown = settles_s is not None and settles_s <= now_s, progress
                     verdict.poll(now=is_settled or any(line.mark in _FAILING for line in progress.lines))
                     only_old_left = verdict.has_worked and self._progress(_without_old(reply), earlier).done
+                    only_verdict_left = verdict.may_await_worker and progress.done and settled_s <= now_s
                     if not is_settled and (unstable := settling.unstable(now_s)):
                         shown = self._progress(reply, earlier, unstable)
                     failures.report(reply)
@@ -153,6 +154,8 @@ class Following:
                 if settles_s is None and only_old_left and self._serving_line(cluster).mark == "done":
                     return "old tasks are still stopping"
                 if settles_s is None or settles_s > deadline_s:
+                    if only_verdict_left and self._serving_line(cluster).mark == "done":
+                        return ""
                     raise
                 settles_s = None  # one more listing: this process may have stalled, or lost its watch
 

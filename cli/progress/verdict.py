@@ -37,6 +37,12 @@ class Verdict:
     def allows_success(self) -> bool:
         return self.release.state not in (Release.STATE_GOING, Release.STATE_FAILED)
 
+    @property
+    def may_await_worker(self) -> bool:
+        """Returns whether ready tasks are enough at a timeout. The leader waits a while for a task that may run to its
+        end, which must not fail a script that deploys a worker."""
+        return self.release.state == Release.STATE_GOING and not self.release.roll_back_on_failure
+
     def decides(self, service: str) -> bool:
         """Returns whether the leader, rather than the client, says when this service has failed."""
         return self.release.state == Release.STATE_GOING and service in self.release.changed

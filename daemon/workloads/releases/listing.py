@@ -34,7 +34,12 @@ def verdict_on(store: Store, app: objects.App, number: int) -> Release:
     """Returns the stored outcome of a release. One that is no longer kept counts as unfinished."""
     found = store.table(Release).unique("name", (*key_of(app), str(number))) or Release(state=Release.STATE_UNFINISHED)
     return Release(
-        number=number, state=found.state, message=found.message, changed=found.changed, rolled_back=found.rolled_back
+        number=number,
+        state=found.state,
+        message=found.message,
+        changed=found.changed,
+        rolled_back=found.rolled_back,
+        roll_back_on_failure=found.roll_back_on_failure,
     )
 
 

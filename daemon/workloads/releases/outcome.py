@@ -225,7 +225,8 @@ class Judge:
 
     def _awaits_end(self, service: objects.Service, task: objects.Task) -> bool:
         """Returns whether the task is taken for a step of the release, such as a smoke test, that has yet to end.
-        Only its earlier versions tell it from a worker; without any, an app that rolls back gives it some time."""
+        Only its earlier versions tell it from a worker; without any, it gets some time if it follows another service
+        or the app rolls back."""
         if not may_be_step(task) or task.meta.created_unix_ms < self.release.meta.created_unix_ms:
             return False
         tasks = self.store.table(objects.Task).by("service", service.meta.id)
@@ -234,7 +235,8 @@ class Judge:
         is_young = self.now_unix_ms - task.meta.updated_unix_ms < STEP_MS_MAX
         if any(done_well(each) and not each.interrupted for each in earlier):
             return is_young or (is_patient and self.now_unix_ms - task.meta.updated_unix_ms < PROGRESS_MS_MAX)
-        return is_patient and is_young and not any(each.interrupted or not ended(each) for each in earlier)
+        is_likely = is_patient or bool(service.spec.depends_on)
+        return is_likely and is_young and not any(each.interrupted or not ended(each) for each in earlier)
 
     def _has_started(self, service: objects.Service, task: objects.Task) -> bool:
         if done_well(task) or kept(task):

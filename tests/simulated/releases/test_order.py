@@ -193,7 +193,7 @@ def test_a_slow_old_task_does_not_fail_a_release_that_has_worked(cluster):
         (True, True, EXIT_ROLLED_BACK),
         (False, True, EXIT_ROLLED_BACK),
         (True, False, EXIT_TASKS_FAILED),
-        (False, False, 0),
+        (False, False, EXIT_TASKS_FAILED),
     ],
 )
 def test_a_step_that_nothing_depends_on_counts(cluster, is_known, rolls_back, code, monkeypatch):
@@ -205,7 +205,15 @@ def test_a_step_that_nothing_depends_on_counts(cluster, is_known, rolls_back, co
     monkeypatch.setattr(serving, "verdict_on", asked := Mock(wraps=serving.verdict_on))
     done = cluster.deploy(app(2, "sleep 20; exit 1"), ok=False)
     assert asked.call_count < 100
-    assert done.returncode == code and ("exit code is not known" in done.stderr) is not bool(code)
+    assert done.returncode == code
+
+
+@pytest.mark.parametrize("options", [(), ("--timeout", "20s")])
+def test_a_worker_that_is_never_restarted_fails_no_deploy(cluster, options):
+    worker = service(1, "sleep 3600", restart="no", depends_on=["web"])
+    assert "exit code is not known" in cluster.deploy(compose({"web": service(1), "worker": worker}), *options).stderr
+    cluster.sleep(60)
+    assert states(cluster) == [(1, "done", 0)]
 
 
 def test_a_jump_of_the_clock_fails_no_release(cluster):
