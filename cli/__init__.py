@@ -1,1 +1,1 @@
-"""The `fairway` command."""
+"""Implements the `fairway` command."""

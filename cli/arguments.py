@@ -1,4 +1,4 @@
-"""The argument parser, built from the catalogue."""
+"""Builds the argument parser from the command catalogue."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from cli.failure import EXIT_OK, EXIT_USAGE
 from cli.suggestions import meant
 
 _FIRST_WORDS = frozenset(command.path.partition(" ")[0] for command in catalogue.COMMANDS)
-# The same: they mean what they mean after it.
+# Compose options that may come before the command, with the same meaning as after it.
 _OF_COMPOSE = frozenset({"-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"})
-# These read no Compose file, so those options only choose the app.
+# These commands read no Compose file, so Compose options only select the app.
 _BY_NAME = frozenset({"cp", "exec", "kill", "logs", "ps", "restart", "run", "scale", "start", "stats", "stop", "top"})
 _WITH_VALUE = {
     "--context": "--context",
     "--socket": "--socket",
     "-c": "--context",
     "--tenant": "--tenant",
-}  # before the command
+}  # global options that may come before the command
 
 
 class _Parser(argparse.ArgumentParser):
@@ -49,14 +49,16 @@ class _Parser(argparse.ArgumentParser):
 
 
 def parse(arguments: Sequence[str]) -> argparse.Namespace:
-    """The options of one command; `run` names the function. Exits with status 2 on wrong usage and with 0
-    after --help."""
-    before, of_compose, words = _split(arguments)
-    if of_compose and words[:1] == ["rm"]:  # its own -f would skip the question
-        _fail(f"rm takes no {of_compose[0]} before it; type: fairway rm APP/SERVICE")
-    chosen = _chosen_project(of_compose) if of_compose and _BY_NAME.intersection(words[:1]) else None
+    """Parses a command line. The result's `run` names the function to call.
+
+    Exits with status 2 on a usage error, and with 0 after --help.
+    """
+    before, compose_options, words = _split(arguments)
+    if compose_options and words[:1] == ["rm"]:  # its own -f would skip the question
+        _fail(f"rm takes no {compose_options[0]} before it; type: fairway rm APP/SERVICE")
+    chosen = _chosen_project(compose_options) if compose_options and _BY_NAME.intersection(words[:1]) else None
     if chosen is None:
-        words[1:1] = of_compose
+        words[1:1] = compose_options
     if words == ["help", "all"]:
         print(overview.full_help(), end="", flush=True)
         sys.exit(EXIT_OK)
@@ -86,39 +88,39 @@ def _chosen_project(words: Sequence[str]) -> argparse.Namespace:
 
 
 def _split(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
-    """Returns Fairway's options before the command, those of `docker compose`, and the words from the command on."""
+    """Splits the arguments into leading Fairway options, leading Compose options, and the rest."""
     before: list[str] = []
-    of_compose: list[str] = []
-    place = 0
-    while place < len(arguments) and arguments[place].startswith("-"):
-        name, equals, value = arguments[place].partition("=")
+    compose_options: list[str] = []
+    index = 0
+    while index < len(arguments) and arguments[index].startswith("-"):
+        name, equals, value = arguments[index].partition("=")
         if name in _WITH_VALUE:
             if not equals:
-                place += 1
-                if place == len(arguments):
+                index += 1
+                if index == len(arguments):
                     _fail(f"{name} needs a value")
-                value = arguments[place]
+                value = arguments[index]
             before += [_WITH_VALUE[name], value]
         elif name in _OF_COMPOSE:
-            of_compose += arguments[place : place + (1 if equals else 2)]
-            place += 0 if equals else 1
+            compose_options += arguments[index : index + (1 if equals else 2)]
+            index += 0 if equals else 1
         elif name in ("-v", "--version"):
             return before, [], ["version"]
         elif name in ("-h", "--help"):
             return before, [], ["--help"]
         else:
-            rest = arguments[place + 1 :]
+            rest = arguments[index + 1 :]
             hint = foreign_words.global_hint(name, rest) or "options follow the command"
             _fail(f"there is no option {name} before a command: {hint}")
-        place += 1
-    words = [*arguments[place:]]
+        index += 1
+    words = [*arguments[index:]]
     if len(words) > 1 and words[0] == "compose" and words[1].partition("=")[0] in _OF_COMPOSE:
-        return _split([*arguments[:place], *words[1:]])
-    return before, of_compose, words
+        return _split([*arguments[:index], *words[1:]])
+    return before, compose_options, words
 
 
 def _stands_alone(words: Sequence[str]) -> str:
-    """A command that has verbs, too, and is typed without one: `audit`."""
+    """Returns the command if its subcommands are optional and none was given, as in `fairway audit`; otherwise ""."""
     first, second = (*words, "", "")[:2]
     paths = catalogue.PATHS
     return first if first in paths and first in catalogue.FAMILIES and f"{first} {second}" not in paths else ""
@@ -130,7 +132,7 @@ def _fail(message: str, about: str = "fairway") -> NoReturn:
 
 
 def _refuse(options: argparse.Namespace, unknown: Sequence[str]) -> NoReturn:
-    """What the parser of the command could not place: an option that it lacks, or one name too many."""
+    """Exits with a usage error for an unknown option or a surplus argument."""
     parser: argparse.ArgumentParser = options.parser
     command = parser.prog.removeprefix("fairway ")
     given = next((word for word in unknown if word.startswith("-") and word != "-"), "")
@@ -140,8 +142,8 @@ def _refuse(options: argparse.Namespace, unknown: Sequence[str]) -> NoReturn:
     name = given.partition("=")[0]
     hint = foreign_words.option_hint(command, name)
     if not hint:
-        known = [each for each in catalogue.COMMANDS if each.path == command]
-        near = _nearest(name, [word for each in known for option in options_of(each) for word in _shown(option)])
+        known = [entry for entry in catalogue.COMMANDS if entry.path == command]
+        near = _nearest(name, [word for entry in known for option in options_of(entry) for word in _shown(option)])
         hint = f"did you mean {near}?" if near else ""
     _fail(f"{command} has no option {name}" + (f": {hint}" if hint else ""), parser.prog)
 
@@ -151,15 +153,18 @@ def _shown(option: Option) -> Sequence[str]:
 
 
 def _nearest(name: str, known: Sequence[str]) -> str:
-    import difflib  # only now: help is asked for more often
+    import difflib  # imported late to keep --help fast
 
     return next(iter(difflib.get_close_matches(name, known, n=1, cutoff=0.7)), "")
 
 
 @functools.cache
 def build(words: frozenset[str], alone: str = "") -> argparse.ArgumentParser:
-    """For a command line of these words: commands whose first word is not among them are known by name only, which
-    takes a fraction of the time. `alone`: the command that has verbs, and is meant without one."""
+    """Builds a parser for the commands whose first word is in `words`.
+
+    Other commands are registered by name only, which is much faster. `alone` is a command that has subcommands but was
+    typed without one.
+    """
     raw: Any = argparse.RawDescriptionHelpFormatter
     parser = _Parser(prog="fairway", allow_abbrev=False)
     _add_connection(parser, None)
@@ -180,12 +185,12 @@ def build(words: frozenset[str], alone: str = "") -> argparse.ArgumentParser:
 
 
 def _family(families: dict[str, Any], family: str) -> Any:
-    """What the commands of a family are added to; "host token" is one within "host"."""
+    """Returns the subparsers of a command family, creating them if needed. Families nest, as in "host token"."""
     if family not in families:
-        around, _, word = family.rpartition(" ")
-        described = catalogue.family_help(family)
-        group = _family(families, around).add_parser(
-            word, description=described, help=catalogue.FAMILIES[family], allow_abbrev=False
+        parent, _, word = family.rpartition(" ")
+        description = catalogue.family_help(family)
+        group = _family(families, parent).add_parser(
+            word, description=description, help=catalogue.FAMILIES[family], allow_abbrev=False
         )
         group.set_defaults(parser=group)
         families[family] = group.add_subparsers(metavar="COMMAND", title="commands")
@@ -205,14 +210,14 @@ def _add_command(children: Any, word: str, command: Command, raw: Any) -> None:
     for option in options_of(command):
         added = parser.add_argument(*option.names, **option.settings)
         if option.also:
-            unseen = {"dest": added.dest, "help": argparse.SUPPRESS, "default": argparse.SUPPRESS, "required": False}
-            parser.add_argument(*option.also, **{**option.settings, **unseen})
+            hidden = {"dest": added.dest, "help": argparse.SUPPRESS, "default": argparse.SUPPRESS, "required": False}
+            parser.add_argument(*option.also, **{**option.settings, **hidden})
     _add_connection(parser, argparse.SUPPRESS)
     parser.set_defaults(run=command.run, parser=parser, command_words=command.path.split())
 
 
 def _add_connection(parser: argparse.ArgumentParser, default: Any) -> None:
-    # Not given below the command, they keep what was given before it: hence SUPPRESS there.
+    # Subcommands pass SUPPRESS as the default, so that they do not overwrite a value given before the command.
     group = parser.add_argument_group("connection")
     group.add_argument(
         "--context",

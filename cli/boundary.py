@@ -1,5 +1,8 @@
-"""What a Compose file may read on the machine that deploys it. Whoever can change the file may not be the one who runs
-the command, as in CI, and everything that is read can end up in a task."""
+"""Limits what a Compose file may read on the machine that deploys it.
+
+In CI, for example, the file's author is not the user who runs the command, and anything that is read can end up in a
+task.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,10 @@ from cli import contexts
 
 DAEMON_SETTINGS = Path("/etc/fairway/fairwayd.toml")
 _DAEMON_FOLDERS = {"state_folder": "/var/lib/fairway", "run_folder": "/run/fairway"}
-_CONTEXTS, _STATE = "the credentials of your contexts", "the state of fairwayd"
+_CONTEXTS = "the credentials of your contexts"
+_STATE = "the state of fairwayd"
 _OWN = "the credentials of this command"
-# Whoever has one of these can act in the cluster as the command does.
+# Each of these gives its holder the command's access to the cluster.
 TOKEN_VARIABLES = frozenset({"FAIRWAY_TOKEN", "FAIRWAY_ID_TOKEN", "ACTIONS_ID_TOKEN_REQUEST_TOKEN"})
 
 
@@ -27,31 +31,38 @@ def without_tokens(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 class Forbidden(PermissionError):
-    """No option allows it; `strerror` says why."""
+    """Reports a read that no option can allow. `strerror` gives the reason."""
 
 
 class Boundary:
-    """`allowed`: further folders or files that the person has named. Paths count by where their links lead."""
+    """Checks paths against the project folder, after resolving symbolic links.
+
+    `allowed` lists further files and folders that the user has permitted.
+    """
 
     def __init__(self, environment: Mapping[str, str], allowed: Sequence[str] = ()) -> None:
         self._environment = environment
-        self._allowed = [_real(each) for each in (*allowed, os.devnull)]
+        self._allowed = [_real(path) for path in (*allowed, os.devnull)]
         self._project = _real(".")
         self._private: dict[Path, str] | None = None
         self.crossings: list[str] = []  # a line for each read outside the project and `allowed`
 
     def set_project(self, folder: str) -> None:
-        self._project, self._private = _real(folder), None
+        self._project = _real(folder)
+        self._private = None
 
     def quiet(self) -> Boundary:
-        """Returns the same boundary with a list of crossings of its own."""
+        """Returns a copy with its own empty `crossings`, so that its reads are not reported with ours."""
         other = copy.copy(self)
         other.crossings = []
         return other
 
     def check(self, path: str | Path, key: str, *, filtered: bool = False) -> None:
-        """Call this before a file or a whole folder is read. `key`: what names it, for messages. `filtered`: an ignore
-        file may leave parts of the folder out. Raises Forbidden."""
+        """Checks a file or folder before it is read, and adds to `crossings` if it is outside the project.
+
+        `key` is the Compose key that names the path. `filtered` means that an ignore file may exclude parts of the
+        folder. Raises Forbidden for credentials and daemon state.
+        """
         real = _real(path)
         if not os.path.exists(real):  # noqa: PTH110 - Path.exists raises for a folder that may not be searched
             return
@@ -67,12 +78,15 @@ class Boundary:
                     raise Forbidden(0, f"it contains {what} ({private}), which a Compose file may never read")
                 self.crossings.append(f"{key}: {real} contains {what}; move {private} out of it")
                 break
-        if not any(real.is_relative_to(each) for each in (self._project, *self._allowed)):
+        if not any(real.is_relative_to(root) for root in (self._project, *self._allowed)):
             folder = shlex.quote(str(real if real.is_dir() or real.parent == Path("/") else real.parent))
             self.crossings.append(f"{key}: {real} is outside the project; allow it with --allow-read {folder}")
 
     def _private_paths(self) -> Iterator[tuple[Path, str]]:
-        """Those that exist. A folder that has the project in it cannot be off limits as a whole."""
+        """Yields each existing path that must never be read, with its description.
+
+        A folder that contains the project cannot be forbidden as a whole, so only its sensitive parts are.
+        """
         for folder in map(_real, _context_folders(self._environment)):
             if not (folder.is_relative_to(self._project) or self._project.is_relative_to(folder)):
                 yield from _existing(_CONTEXTS, folder)
@@ -95,16 +109,16 @@ def _existing(what: str, *paths: Path) -> Iterator[tuple[Path, str]]:
 
 
 def _context_folders(environment: Mapping[str, str]) -> Iterator[Path]:
-    """The one in use, the default one, and with sudo that of the user who called it."""
+    """Yields the current and the default context folder and, under sudo, that of the invoking user."""
     yield from (contexts.folder_of(environment), contexts.folder_of({}))
     with contextlib.suppress(KeyError, ImportError):
-        import pwd  # Windows has none
+        import pwd  # not available on Windows
 
         yield contexts.folder_of({"XDG_CONFIG_HOME": f"{pwd.getpwnam(environment['SUDO_USER']).pw_dir}/.config"})
 
 
 def _daemon_folders() -> Iterator[str]:
-    """The default ones, and those in the settings of this machine's daemon."""
+    """Yields the local daemon's default and configured folders."""
     try:
         host = tomllib.loads(DAEMON_SETTINGS.read_text("utf-8")).get("host", {})
     except (OSError, ValueError):

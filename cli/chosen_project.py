@@ -1,9 +1,9 @@
-"""Holds Compose's options before a command that takes names, as in `fairway -p shop logs web`."""
+"""Holds the Compose options given before a command, as in `fairway -p shop logs web`."""
 
 from __future__ import annotations
 
 import argparse
 from contextvars import ContextVar
 
-# They stand in for the current folder, and confine bare names to their app.
+# These options select the app instead of the current folder. Unqualified names are looked up only in that app.
 CHOSEN_PROJECT: ContextVar[argparse.Namespace | None] = ContextVar("project", default=None)

@@ -1,4 +1,4 @@
-"""The cloud-init file with which a new machine joins a cluster. Pure."""
+"""Generates the cloud-init file with which a new machine joins a cluster. Pure."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ _DOWNLOADED = "/var/cache/apt/archives/fairway.deb"
 
 
 def install_steps(package: str) -> list[str]:
-    """The shell commands that install the Debian package at `URL[#sha256=DIGEST]`. Raises CommandFailed."""
+    """Returns shell commands that install the Debian package at `URL[#sha256=DIGEST]`. Raises CommandFailed."""
     found = _PACKAGE.fullmatch(package)
     if found is None or (found["scheme"] == "http" and not found["digest"]):
         raise CommandFailed("--package", "give an https URL, or an http URL that ends with #sha256=DIGEST", EXIT_USAGE)
-    protocols = "=https,http" if found["digest"] else "=https"  # also of redirects
+    protocols = "=https,http" if found["digest"] else "=https"  # also applies to redirects
     return [
         f"curl -fsSL --proto {protocols} --retry 10 --retry-all-errors -o {_DOWNLOADED} {shlex.quote(found['url'])}",
         *([f"echo '{found['digest']}  {_DOWNLOADED}' | sha256sum -c"] if found["digest"] else []),
@@ -32,7 +32,10 @@ def install_steps(package: str) -> list[str]:
 def cloud_config(
     token: str, addresses: Sequence[str], install: Sequence[str], *, voter: bool, expires: str, public: bool = False
 ) -> str:
-    """Without `install`, the machine's image must have Fairway. `public`: the host needs a public address."""
+    """Returns the text of the cloud-init file.
+
+    If `install` is empty, the machine image must include Fairway. `public` gives the host a public address.
+    """
     settings = f'[join]\naddresses = {_quoted(list(addresses))}\ntoken_file = "{TOKEN_FILE_DEFAULT}"\n'
     if voter and LAN in addresses:
         settings += "announce = true\n"
@@ -58,5 +61,5 @@ def _file(path: str, mode: str, text: str) -> list[str]:
 
 
 def _quoted(texts: list[str]) -> str:
-    """JSON's strings are TOML's too."""
+    """Formats a TOML array of strings, using the compatible JSON syntax."""
     return json.dumps(texts, ensure_ascii=False)

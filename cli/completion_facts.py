@@ -1,4 +1,4 @@
-"""What may follow each command on a command line, from the catalogue. Pure."""
+"""Derives shell completion data from the command catalogue. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from cli.catalogue.families import FAMILIES, LISTED
 from cli.catalogue.form_options import options_of
 from spec.stored import STORED
 
-# Words in the metavar of an argument, and the kind of names that complete.py lists for it.
+# Maps a word in an argument's metavar to the kind of names that complete.py lists for it.
 KINDS = {
     "APP/SERVICE": "APP/SERVICE",
     "SERVICE=N": "SERVICE=",
@@ -17,36 +17,40 @@ KINDS = {
     "APP[/SERVICE]": "APP|APP/SERVICE",
     "CONTEXT": "CONTEXT",
     "TENANT": "TENANT",
-    "FILE": "FILE",  # of this machine: the shells know them
+    "FILE": "FILE",  # local files, which the shell completes itself
     "FOLDER": "FILE",
-    **{each.noun.upper(): each.noun.upper() for each in STORED},
+    **{kind.noun.upper(): kind.noun.upper() for kind in STORED},
 }
-TEXT = "-"  # a value that nothing is known of
+TEXT = "-"  # free text, without completions
 EVERYWHERE = {"--context": "CONTEXT", "--socket": "FILE", "--tenant": "TENANT"}
 
 
 @dataclass
 class Facts:
-    """`below`: words that lead to further commands; `words`: choices of an argument. Both with what they mean.
-    `values`: what an option takes: a kind, choices with commas between them, or TEXT."""
+    """Describes what may follow a command.
+
+    `below` maps subcommands to their descriptions, and `words` does the same for choices of positional arguments.
+    `values` maps an option to what it takes: a kind of name, comma-separated choices, or TEXT.
+    """
 
     below: dict[str, str] = field(default_factory=dict)
     words: dict[str, str] = field(default_factory=dict)
     options: dict[str, str] = field(default_factory=lambda: {"--help": "show help", **dict.fromkeys(EVERYWHERE, "")})
     values: dict[str, str] = field(default_factory=lambda: dict(EVERYWHERE))
     kinds: str = ""
-    runs_command: bool = False  # what follows the first name is a command line of its own
+    runs_command: bool = False  # the words after the first name are another command line, as with `exec`
 
 
 def facts() -> dict[str, Facts]:
-    """By the path of a command or family; "" is what follows `fairway`."""
+    """Returns the completion data by command or family path. The key "" is the top level."""
     found: dict[str, Facts] = {"": Facts()}
     for command in LISTED.values():
         path = command.path.split()
         for depth, word in enumerate(path):
-            around, here = " ".join(path[:depth]), " ".join(path[: depth + 1])
-            about = FAMILIES.get(here, "") or command.summary
-            found.setdefault(around, Facts()).below.setdefault(word, about)
+            parent = " ".join(path[:depth])
+            current = " ".join(path[: depth + 1])
+            description = FAMILIES.get(current, "") or command.summary
+            found.setdefault(parent, Facts()).below.setdefault(word, description)
         _add(found.setdefault(command.path, Facts()), command)
     return found
 

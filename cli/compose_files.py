@@ -1,4 +1,4 @@
-"""The Compose files that a command is about, found and read as Compose does."""
+"""Finds and reads a command's Compose files in the same way as Docker Compose."""
 
 from __future__ import annotations
 
@@ -18,18 +18,20 @@ T = TypeVar("T")
 
 
 def is_file_name(name: str) -> bool:
-    """Whether a name after the command is a file's rather than a service's."""
+    """Returns whether a positional argument names a file rather than a service."""
     return name == "-" or "/" in name or name.endswith((".yaml", ".yml", ".json")) or Path(name).is_file()
 
 
 def read_model(paths: Sequence[str], choices: model.Choices) -> model.Model:
-    """The project of these files, or of those that Compose finds; warnings are printed."""
+    """Loads the given Compose files, or else the default ones, and prints any warnings."""
     return _warned(_read(lambda: model.load(paths, os.environ, choices)))
 
 
 def read_project(options: argparse.Namespace, region: str = "", services: Sequence[str] = ()) -> project.Project:
-    """The app that the files of the command's COMPOSE options define together; warnings are printed. `services`
-    are the names after the command that are not files."""
+    """Loads the project that the command's COMPOSE options select, and prints any warnings.
+
+    `services` are the positional arguments that are not files.
+    """
     choices = model.Choices(
         options.name,
         options.profile,
@@ -39,21 +41,21 @@ def read_project(options: argparse.Namespace, region: str = "", services: Sequen
         region=region,
         enabled=services,
     )
-    paths = [*(each for each in options.file if each not in services), *options.files]
-    read = _warned(_read(lambda: project.load(paths, os.environ, choices)))
-    options.about = read.spec.name
-    return read
+    paths = [*(name for name in options.file if name not in services), *options.files]
+    loaded = _warned(_read(lambda: project.load(paths, os.environ, choices)))
+    options.about = loaded.spec.name
+    return loaded
 
 
 def files_here() -> tuple[Sequence[str], model.Choices]:
-    """Returns what the options before the command say; without any, Compose finds this folder's files."""
+    """Returns the files and settings given before the command. If there are none, the current folder applies."""
     if (chosen := CHOSEN_PROJECT.get()) is None:
         return [], model.Choices()
     return chosen.files, model.Choices(chosen.name or "", chosen.profile, chosen.env_file, chosen.project_directory)
 
 
 def app_here() -> str:
-    """Returns the name of the app of `files_here`; "" where there is no file."""
+    """Returns the name of the app that `files_here` selects, or "" if the current folder has no Compose file."""
     paths, choices = files_here()
     try:
         return choices.name or _read(lambda: model.load(paths, os.environ, choices)).name
@@ -64,7 +66,7 @@ def app_here() -> str:
 
 
 class NoFile(CommandFailed):
-    """None was given, and none was found."""
+    """Reports that no Compose file was given or found."""
 
 
 def _read(load: Callable[[], T]) -> T:

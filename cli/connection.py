@@ -1,4 +1,4 @@
-"""A connection to a cluster, and calls to it whose failures are sentences."""
+"""Connects to a cluster, makes API calls, and turns their failures into readable errors."""
 
 from __future__ import annotations
 
@@ -38,10 +38,8 @@ T = TypeVar("T")
 
 CONNECT_SECONDS_MAX = 3.0
 CALL_SECONDS_MAX = 30.0
-RATE_LIMITED_SECONDS_MAX = (
-    120.0  # for which a call is sent again while the leader is busy, or its caller above the limit
-)
-UNCHECKED_SECONDS_MAX = 2.0  # after which a voter is checked again before it is sent a change
+RATE_LIMITED_SECONDS_MAX = 120.0  # how long a call is retried while the leader is busy or the caller is rate limited
+UNCHECKED_SECONDS_MAX = 2.0  # after this long, a voter is checked again before a change is sent to it
 MESSAGE_BYTES_MAX = 64 << 20
 OPTIONS = [
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
@@ -57,8 +55,10 @@ OPTIONS = [
 
 
 def connect(options: argparse.Namespace, *, prompts: bool = True, all_tenants: bool = False) -> Cluster:
-    """The cluster that a command's options, or else the environment, choose. `all_tenants`: for commands about hosts,
-    which tenants share."""
+    """Returns a connection to the cluster that the options or the environment select.
+
+    `all_tenants` is for commands about hosts, which all tenants share.
+    """
     for_people = getattr(options, "output", "json") != "json"
     tenant = ALL_TENANTS if all_tenants else chosen_tenant(options)
     target = choose_target(options.context, options.socket, os.environ)
@@ -68,18 +68,20 @@ def connect(options: argparse.Namespace, *, prompts: bool = True, all_tenants: b
 
 
 def chosen_tenant(options: argparse.Namespace) -> str:
-    """Empty where neither the options nor the environment name one."""
+    """Returns the tenant that the options or the environment select, or ""."""
     named = getattr(options, "tenant", None)
     if not getattr(options, "all_tenants", False):
-        return named or os.environ.get("FAIRWAY_TENANT", "").strip().strip("'\"")  # as files of variables leave it
+        return named or os.environ.get("FAIRWAY_TENANT", "").strip().strip("'\"")  # env files may leave quotes
     if named:
         raise CommandFailed(" ".join(options.command_words), "use either --tenant or --all-tenants", EXIT_USAGE)
     return ALL_TENANTS
 
 
 def connect_local(options: argparse.Namespace) -> Cluster:
-    """For what concerns one host: the daemon of this host, whatever the current context is, unless --context or
-    FAIRWAY_CONTEXT names an ssh context."""
+    """Returns a connection for a command that concerns a single host.
+
+    It uses the local daemon and ignores the current context, unless --context or FAIRWAY_CONTEXT names an SSH context.
+    """
     path = os.environ.get("FAIRWAY_SOCKET")
     named = None if options.socket else options.context or (None if path else os.environ.get("FAIRWAY_CONTEXT"))
     if named and ssh.is_url(named):
@@ -94,7 +96,7 @@ def connect_local(options: argparse.Namespace) -> Cluster:
 
 @dataclass(frozen=True)
 class _Methods:
-    """Stands in for a stub: each method goes through `call`, within `seconds_max` unless it is given a timeout."""
+    """Imitates a gRPC stub. Each method goes through `call`, with `seconds_max` as its default timeout."""
 
     call: Callable[[Callable[[Any], Any]], Any]
     seconds_max: float = CALL_SECONDS_MAX
@@ -106,22 +108,25 @@ class _Methods:
 
 
 class Cluster:
-    """A connection that is made when first needed, to the first place that answers."""
+    """Connects on first use to the first usable socket or address of a target."""
 
     def __init__(self, target: Target, *, for_people: bool = False, tenant: str = "", prompts: bool = True) -> None:
-        """`for_people`: what is in the replies is printed as text, to a terminal perhaps. `prompts`: ssh may ask for a
-        passphrase."""
+        """Prepares the connection without opening it.
+
+        Set `for_people` if replies are printed as text, so that their colour codes are escaped. `prompts` lets ssh ask
+        for a passphrase.
+        """
         self.target = target
         self._for_people = for_people
         self._prompts = prompts
-        self.tenant = tenant  # that every call asks for; may be ALL_TENANTS
-        self.region = ""  # that every call is passed on to; see cli/regions.py
-        self.call_seconds_max = CALL_SECONDS_MAX  # of `ask` and `read`
-        self._place = ""  # of the latest connection
-        self._given_up: list[str] = []  # places, the latest last
-        self._has_alternatives = True  # to the latest connection; not if every place was tried for it
+        self.tenant = tenant  # sent with every call; may be ALL_TENANTS
+        self.region = ""  # if set, every call is forwarded to this region; see cli/regions.py
+        self.call_seconds_max = CALL_SECONDS_MAX  # the timeout of `ask` and `read`
+        self._place = ""  # the socket path or address of the latest connection
+        self._given_up: list[str] = []  # addresses that failed, most recent last
+        self._has_alternatives = True  # false if the latest connection was a last resort after trying all addresses
         self._channel: grpc.Channel | None = None
-        self._checked: grpc.Channel | None = None  # the one whose daemon knows tenants
+        self._checked: grpc.Channel | None = None  # the channel whose daemon is known to support tenants
         self._tunnel: ssh.Tunnel | None = None
         self._connecting = threading.Lock()
         self._checked_s = 0.0  # when the voter was last seen to have a leader
@@ -129,7 +134,7 @@ class Cluster:
 
     @property
     def is_local(self) -> bool:
-        """Whether this is a host's own socket, which serves Local too."""
+        """Returns whether calls go to a host's Unix socket, which also serves the Local API."""
         return (bool(self.target.socket) or self.target.is_ssh) and not self.region
 
     def close(self) -> None:
@@ -142,7 +147,7 @@ class Cluster:
 
     @contextlib.contextmanager
     def for_thread(self) -> Iterator[Cluster]:
-        """A connection for another thread's streams. Threads share an ssh session, since each would be a login."""
+        """Yields a connection for another thread's streams. An SSH session is shared, to avoid further logins."""
         if self.target.is_ssh:
             yield self
             return
@@ -156,26 +161,30 @@ class Cluster:
         self._connect(operation)
 
     def channel(self) -> grpc.Channel:
-        """For a caller that makes its own calls, and names tenant and region in them. Raises CommandFailed."""
+        """Returns the raw channel. The caller must add tenant and region to its calls. Raises CommandFailed."""
         if self._channel is None:
             self._reload()
         return self._connect("")
 
     def sibling(self, target: Target, region: str = "") -> Cluster:
-        """Another connection with the same tenant and settings."""
+        """Returns another connection with the same tenant and settings."""
         other = Cluster(target, for_people=self._for_people, tenant=self.tenant, prompts=self._prompts)
         other.region = region
         return other
 
     def successor(self, *, failed: bool) -> Cluster:
-        """A new connection, while the calls on this one go on. After a failure it tries this voter last."""
+        """Returns a new connection and leaves this one open. If `failed`, the new one tries this voter last."""
         following = self.sibling(self.target, self.region)
         following._given_up = self._without_place() if failed else self._given_up
         return following
 
     def has_leader(self) -> bool | None:
-        """Whether the voter is still of use, as far as there is a choice. None: it does not answer."""
-        channel, target = self._channel, self.target
+        """Returns whether the connected voter is still usable, or None if it does not answer.
+
+        Open Unix socket and SSH connections always count as usable.
+        """
+        channel = self._channel
+        target = self.target
         if channel is None or (self._tunnel is not None and not self._tunnel.is_open):
             return None
         if not target.pem:
@@ -188,7 +197,7 @@ class Cluster:
             return None
 
     def ask(self, operation: str, *, repeatable: bool = False) -> control_pb2_grpc.ControlStub:
-        """`call` for one request and one reply: `cluster.ask("remove the app").RemoveApp(request)`."""
+        """Returns a stub for unary calls, as in `cluster.ask("remove the app").RemoveApp(request)`. See `call`."""
 
         def check_level(method: str) -> None:
             if (rule := METHODS["fairway.v1.Control"][method]).level:  # an older daemon would not know the method
@@ -198,27 +207,30 @@ class Cluster:
         return cast("control_pb2_grpc.ControlStub", methods)
 
     def read(self, operation: str) -> control_pb2_grpc.ControlStub:
-        """The same for methods that change nothing, and so are repeatable."""
+        """Returns a stub for read-only calls, which are safe to retry."""
         return self.ask(operation, repeatable=True)
 
     def ask_once(self, operation: str, invoke: Callable[[control_pb2_grpc.ControlStub], T]) -> T:
-        """Makes a call that a command can do without: it tries no other address, and waits for no rate limit."""
+        """Makes an optional call, without retrying at another address or after a rate limit."""
         return self._attempt(operation, lambda channel: invoke(self._control(channel)), False)
 
     def ask_local(self, operation: str) -> control_pb2_grpc.LocalStub:
-        """The same for `local`."""
+        """Returns a stub for unary calls to the Local API."""
         return cast("control_pb2_grpc.LocalStub", _Methods(partial(self.local, operation)))
 
     def call(
         self, operation: str, invoke: Callable[[control_pb2_grpc.ControlStub], T], *, repeatable: bool = False
     ) -> T:
-        """One call of Control. `operation` begins the message of a failure. With `repeatable`, the other
-        addresses are tried where one is unavailable: only for what changes nothing the second time."""
-        until_s, told = time.monotonic() + RATE_LIMITED_SECONDS_MAX, not sys.stderr.isatty()
+        """Calls the Control API. `operation` is the prefix of any error message.
+
+        With `repeatable`, the call is retried at other addresses if one is unavailable, so it must be idempotent.
+        """
+        until_s = time.monotonic() + RATE_LIMITED_SECONDS_MAX
+        told = not sys.stderr.isatty()
         while True:
             try:
                 return self._attempt(operation, lambda channel: invoke(self._control(channel)), repeatable)
-            except CommandFailed as failure:  # the daemon pauses before this refusal
+            except CommandFailed as failure:  # no sleep is needed: the daemon delays its rate-limit refusal
                 if refusal_code(failure.__cause__) != TOO_FAST or time.monotonic() > until_s:
                     raise
             if not told:
@@ -226,7 +238,7 @@ class Cluster:
                 print(f"The cluster is busy; trying again for up to {RATE_LIMITED_SECONDS_MAX:g} s.", file=sys.stderr)
 
     def local(self, operation: str, invoke: Callable[[control_pb2_grpc.LocalStub], T]) -> T:
-        """One call of Local, which only a host's own socket serves."""
+        """Calls the Local API, which only a host's Unix socket serves."""
         if self.region:
             raise CommandFailed(operation, f"this needs a host of region {self.region}; run it there")
         return self._attempt(operation, lambda channel: invoke(control_pb2_grpc.LocalStub(channel)), False)
@@ -234,7 +246,7 @@ class Cluster:
     def stream(
         self, operation: str, invoke: Callable[[control_pb2_grpc.ControlStub], Iterator[T]]
     ) -> Generator[T, None, None]:
-        """The replies of a streaming call; the call is cancelled when the iterator is closed."""
+        """Yields the replies of a streaming call. Closing the generator cancels the call."""
         self._leave_failed_voter()
         self._open_streams += 1
         try:
@@ -252,21 +264,21 @@ class Cluster:
             self._open_streams -= 1
 
     def reconnect(self) -> None:
-        """The next call connects anew, to the next address."""
+        """Closes the connection, so that the next call tries the other addresses first."""
         self.close()
         self._given_up = self._without_place()
         self._reload()
 
     def _without_place(self) -> list[str]:
-        return [*(each for each in self._given_up if each != self._place), self._place]
+        return [*(place for place in self._given_up if place != self._place), self._place]
 
     def _reload(self) -> None:
-        """A command may run for days, while others renew its context."""
+        """Reloads the stored context, which other commands may have renewed while this one was running."""
         target = self.target
         if target.folder is not None and target.pem:
             with contextlib.suppress(CommandFailed):
                 stored = stored_target(contexts.read(target.folder), target.context)
-                if not set(stored.addresses).isdisjoint(target.addresses):  # else it is another cluster's now
+                if not set(stored.addresses).isdisjoint(target.addresses):  # else the name means another cluster now
                     self.target = replace(target, addresses=stored.addresses, pem=stored.pem)
 
     def _control(self, channel: grpc.Channel) -> control_pb2_grpc.ControlStub:
@@ -275,8 +287,8 @@ class Cluster:
             # An older build would ignore the tenant and act in another one.
             _check_tenants(stub, self.tenant)
             self._checked = channel
-        named = (TENANT, quote(self.tenant, safe="*")), (REGION, self.region)
-        if metadata := tuple(each for each in named if each[1]):
+        headers = (TENANT, quote(self.tenant, safe="*")), (REGION, self.region)
+        if metadata := tuple(header for header in headers if header[1]):
             for name, method in list(vars(stub).items()):
                 setattr(stub, name, partial(method, metadata=metadata))
         return stub
@@ -310,8 +322,9 @@ class Cluster:
         raise AssertionError("every attempt returns or raises")
 
     def _leave_failed_voter(self) -> None:
-        """It may have failed while the command built an image or waited for a confirmation."""
-        channel, target = self._channel, self.target
+        """Drops the connection if its voter has failed, for example during an image build or a prompt."""
+        channel = self._channel
+        target = self.target
         if channel is None or not target.pem or len(target.addresses) < 2 or self._open_streams:
             return
         if time.monotonic() - self._checked_s < UNCHECKED_SECONDS_MAX:
@@ -322,7 +335,8 @@ class Cluster:
             self.reconnect()
 
     def _explain(self, operation: str, error: grpc.RpcError) -> CommandFailed:
-        failure, tunnel = explain(operation, error), self._tunnel
+        failure = explain(operation, error)
+        tunnel = self._tunnel
         if failure.exit_code == EXIT_UNREACHABLE and not refusal_code(error) and tunnel and not tunnel.is_open:
             return CommandFailed(operation, tunnel.why_closed(), EXIT_UNREACHABLE)
         return failure
@@ -334,8 +348,8 @@ class Cluster:
             if self._channel is None:
                 if self.target.refresh is not None:
                     self.target = self.target.refresh(self.target)
-                fresh = [each for each in self.target.places if each not in self._given_up]
-                places = fresh + [each for each in self._given_up if each in self.target.places]
+                fresh = [place for place in self.target.places if place not in self._given_up]
+                places = fresh + [place for place in self._given_up if place in self.target.places]
                 open_any = self._open_ssh if self.target.is_ssh else self._open_best
                 self._place, self._channel = open_any(operation, places)
                 self._checked_s = time.monotonic()
@@ -355,10 +369,15 @@ class Cluster:
         raise CommandFailed(operation, "; ".join(reasons), EXIT_UNREACHABLE)
 
     def _open_best(self, operation: str, places: Sequence[str], renews: bool = True) -> tuple[str, grpc.Channel]:
-        """The first voter that answers and has a leader, so that no change is sent to one that is frozen, cut off or
-        removed. Failing that, any daemon: the call itself then says what is wrong."""
-        target, reasons, refused_by_tls = self.target, {}, False
-        without_leader: list[tuple[str, str]] = []  # places, each with its address
+        """Connects to the first voter that answers and has a leader.
+
+        This keeps changes away from voters that are frozen, partitioned or removed. If there is no such voter, it
+        connects to any daemon, so that the call itself reports the problem.
+        """
+        target = self.target
+        reasons = {}
+        refused_by_tls = False
+        without_leader: list[tuple[str, str]] = []  # (configured address, resolved address)
         failing: list[tuple[str, str]] = []
         self._has_alternatives = True
         for place, address, error in race_records(places, _probe, records_of):
@@ -387,7 +406,8 @@ class Cluster:
                     return place, channel
                 by_tls = refusal.code() == grpc.StatusCode.UNAVAILABLE and is_refused_by_tls(refusal)
                 if by_tls or refusal_code(refusal) == CA_REPLACED:
-                    reasons[place], refused_by_tls = f"{place}: {explain('', refusal)}", True
+                    reasons[place] = f"{place}: {explain('', refusal)}"
+                    refused_by_tls = True
                 else:
                     failing.insert(0 if refusal_code(refusal) else len(failing), (place, address))
             channel.close()
@@ -407,7 +427,7 @@ class Cluster:
 
 
 def _get_context(target: Target, place: str, channel: grpc.Channel) -> GetContextReply:
-    """Also updates the stored context. Raises RpcError."""
+    """Calls GetContext and updates the stored context from the reply. Raises RpcError."""
     control = control_pb2_grpc.ControlStub(channel)
     reply = control.GetContext(renewal.question(target.pem), timeout=CONNECT_SECONDS_MAX)
     if reply.has_leader and target.folder is not None:
@@ -425,7 +445,7 @@ def _blame_context(target: Target, message: str) -> str:
 
 
 def _check_tenants(stub: control_pb2_grpc.ControlStub, tenant: str) -> None:
-    """Raises grpc.RpcError, or CommandFailed."""
+    """Raises CommandFailed if the daemon does not support tenants, or RpcError if the call fails."""
     try:
         stub.CheckTenants(CheckTenantsRequest(), timeout=CALL_SECONDS_MAX)
     except grpc.RpcError as error:
@@ -436,7 +456,7 @@ def _check_tenants(stub: control_pb2_grpc.ControlStub, tenant: str) -> None:
 
 
 def _probe(place: str) -> None:
-    """Connects and hangs up: an operating system error says more than gRPC does, and at once."""
+    """Opens and closes a plain connection, because an OS error comes sooner and says more than gRPC's."""
     if place.startswith("/"):
         with system.unix_socket() as unix:
             unix.settimeout(CONNECT_SECONDS_MAX)
@@ -465,7 +485,10 @@ def feature_level_of(cluster: Cluster, operation: str) -> int:
 
 
 def require_levels(cluster: Cluster, operation: str, needed: Sequence[tuple[int, str]]) -> None:
-    """Raises CommandFailed if the cluster is below one of these levels. Each has a plural that says what needs it."""
+    """Raises CommandFailed if the cluster is below a needed feature level.
+
+    Each level is paired with the name of the feature, as a plural noun for the message.
+    """
     present = feature_level_of(cluster, operation) if needed else 0
     for level, what in needed:
         if present < level:

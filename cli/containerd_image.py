@@ -1,7 +1,7 @@
-"""An image of a containerd on this machine as an OCI archive, made while it is sent.
+"""Streams an image from the local containerd as an OCI archive.
 
-https://github.com/opencontainers/image-spec/blob/main/image-layout.md; of an index the manifest of this machine's
-platform is taken.
+For a multi-platform image, only this machine's platform is included. The format is specified at
+https://github.com/opencontainers/image-spec/blob/main/image-layout.md.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ _LAYOUT = b'{"imageLayoutVersion":"1.0.0"}'
 
 
 class ContainerdImage:
-    """Use as a context. `name` is the image's whole name; raises CommandFailed where there is none of it."""
+    """Opens an image in containerd. Use it as a context manager.
+
+    `name` is the image's full name. Raises CommandFailed if there is no such image.
+    """
 
     def __init__(self, text: str, socket: str, namespace: str) -> None:
         self._asked = f"load the image {text}"
@@ -57,24 +60,28 @@ class ContainerdImage:
         close_channel(self._channel)
 
     def archive(self) -> Iterator[bytes]:
-        """The archive's bytes, in pieces."""
-        digest, size, kind = self._target.digest, self._target.size, self._target.media_type
+        """Yields the archive in chunks."""
+        digest = self._target.digest
+        size = self._target.size
+        media_type = self._target.media_type
         document = self._document(digest)
         for _ in range(INDEX_DEPTH_MAX):
             if "manifests" not in document:
                 break
             entry = self._of_platform(document["manifests"])
-            digest, size, kind = str(entry["digest"]), int(entry["size"]), str(entry.get("mediaType", ""))
+            digest = str(entry["digest"])
+            size = int(entry["size"])
+            media_type = str(entry.get("mediaType", ""))
             document = self._document(digest)
-        top = {"schemaVersion": 2, "manifests": [{"mediaType": kind, "digest": digest, "size": size}]}
+        index = {"schemaVersion": 2, "manifests": [{"mediaType": media_type, "digest": digest, "size": size}]}
         yield from _member("oci-layout", _LAYOUT)
-        yield from _member("index.json", json.dumps(top).encode())
+        yield from _member("index.json", json.dumps(index).encode())
         blobs = {digest: size}
         for blob in (document["config"], *document.get("layers", ())):
             blobs[str(blob["digest"])] = int(blob["size"])
-        for each, size_bytes in blobs.items():
-            yield tar_header(f"blobs/{each.replace(':', '/')}", size_bytes)
-            yield from self._read(each)
+        for blob_digest, size_bytes in blobs.items():
+            yield tar_header(f"blobs/{blob_digest.replace(':', '/')}", size_bytes)
+            yield from self._read(blob_digest)
             yield bytes(-size_bytes % tarfile.BLOCKSIZE)
         yield bytes(2 * tarfile.BLOCKSIZE)
 
@@ -102,8 +109,8 @@ class ContainerdImage:
     def _of_platform(self, entries: list[dict[str, Any]]) -> dict[str, Any]:
         wanted = _ARCHITECTURES.get(platform.machine(), platform.machine())
         for entry in entries:
-            its = entry.get("platform") or {}
-            if its.get("os", "linux") == "linux" and its.get("architecture", wanted) == wanted:
+            entry_platform = entry.get("platform") or {}
+            if entry_platform.get("os", "linux") == "linux" and entry_platform.get("architecture", wanted) == wanted:
                 return entry
         raise CommandFailed(self._asked, f"the image is not for linux/{wanted}, which this machine is")
 
@@ -131,12 +138,12 @@ class ContainerdImage:
             raise self._failure(error) from error
 
     def _failure(self, error: Any) -> CommandFailed:
-        words = error.details() or error.code().name
+        message = error.details() or error.code().name
         if error.code() is grpc.StatusCode.NOT_FOUND:
-            words += ": containerd has the image in part only; pull it there for this platform"
+            message += ": containerd has the image in part only; pull it there for this platform"
         elif user_id() != 0:
-            words += " (containerd answers root)"
-        return CommandFailed(self._asked, f"containerd at {self._socket}: {words}")
+            message += " (containerd answers root)"
+        return CommandFailed(self._asked, f"containerd at {self._socket}: {message}")
 
 
 def _member(name: str, data: bytes) -> Iterator[bytes]:

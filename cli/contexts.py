@@ -1,7 +1,7 @@
-"""Contexts: the clusters this person can reach from here, kept in ~/.config/fairway/contexts.json.
+"""Stores contexts: the addresses and credentials of the user's clusters.
 
-The folder holds `contexts.json` and a folder of PEM files for each context; all are readable by their owner only.
-Release 0.4 refuses unknown keys in contexts.json, so anything new goes into the context's folder.
+The folder, by default ~/.config/fairway, holds `contexts.json` and a subfolder of PEM files for each context. Only
+their owner can read them. Release 0.4 rejects unknown keys in contexts.json, so new data go into the subfolder.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from proto.process import durable
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 _PEM_FILES = ("certificate", "key", "ca")
-_NEXT_PEM = "next-pem.json"  # all three, while they are being replaced
-_VOTERS = "voters.json"  # the addresses that came from the cluster; the others are the user's
+_NEXT_PEM = "next-pem.json"  # holds all three new PEM files while the old ones are being replaced
+_VOTERS = "voters.json"  # the addresses learned from the cluster, as opposed to those that the user added
 FILE_BYTES_MAX = 1 << 20
 VOTERS_MAX = 32
 LOCK_SECONDS_MAX = 30.0
@@ -36,8 +36,11 @@ _held = threading.local()
 
 @dataclass(frozen=True)
 class Context:
-    """How to reach one cluster. `addresses` are host:port, tried in turn; the rest are paths of PEM files,
-    relative to the folder of contexts. An ssh context has ssh:// URLs and no files."""
+    """Describes how to reach one cluster.
+
+    `addresses` are host:port pairs, tried in order. `certificate`, `key` and `ca` are paths of PEM files, relative to
+    the contexts folder. An SSH context has ssh:// URLs and no files.
+    """
 
     name: str
     addresses: list[str]
@@ -53,14 +56,14 @@ class Context:
 
 @dataclass(frozen=True)
 class Contexts:
-    """The contents of contexts.json."""
+    """Holds the contents of contexts.json."""
 
     folder: Path
     current: str = ""
     known: dict[str, Context] = field(default_factory=dict)
 
     def find(self, name: str) -> Context:
-        """Raises CommandFailed where there is none of this name."""
+        """Returns the named context. Raises CommandFailed if it does not exist."""
         if name not in self.known:
             names = ", ".join(sorted(self.known)) or "none yet"
             raise CommandFailed(f"context {name}", f"there is no such context; known: {names}")
@@ -68,7 +71,7 @@ class Contexts:
 
 
 def folder_of(environment: Mapping[str, str]) -> Path:
-    """$FAIRWAY_CONFIG, else $XDG_CONFIG_HOME/fairway, else ~/.config/fairway."""
+    """Returns $FAIRWAY_CONFIG, or else $XDG_CONFIG_HOME/fairway, or else ~/.config/fairway."""
     if given := environment.get("FAIRWAY_CONFIG"):
         return Path(given)
     base = environment.get("XDG_CONFIG_HOME")
@@ -76,7 +79,7 @@ def folder_of(environment: Mapping[str, str]) -> Path:
 
 
 def home_folder() -> Path:
-    """A container may run with no HOME, under a user id that has no entry in /etc/passwd."""
+    """Returns the home folder, or a placeholder if there is no HOME or passwd entry, as in some containers."""
     try:
         return Path.home()
     except RuntimeError:
@@ -84,7 +87,7 @@ def home_folder() -> Path:
 
 
 def read(folder: Path) -> Contexts:
-    """Raises CommandFailed where the file is there and cannot be understood."""
+    """Reads the contexts. Raises CommandFailed if the file exists but is unreadable or invalid."""
     path = folder / "contexts.json"
     try:
         data = json.loads(path.read_bytes())
@@ -98,7 +101,7 @@ def read(folder: Path) -> Contexts:
 
 @contextlib.contextmanager
 def locked(folder: Path) -> Iterator[None]:
-    """Keeps other commands from the folder's files; reentrant. A read-only folder needs no lock and gets none."""
+    """Locks the folder against other commands. The lock is reentrant, and is skipped for a read-only folder."""
     if getattr(_held, "folder", None) == folder:
         yield
         return
@@ -122,26 +125,26 @@ def _wait_for_lock(descriptor: int, folder: Path) -> None:
 
 @contextlib.contextmanager
 def _changing(folder: Path) -> Iterator[Contexts]:
-    """The contexts as they are now: any command may have changed them since they were read."""
+    """Locks the contexts and reads them again, since another command may have changed them."""
     _make_private_folder(folder)
     with locked(folder):
         yield read(folder)
 
 
 def use(contexts: Contexts, name: str) -> None:
-    """Makes `name` the context of every command that names none; "" for none."""
-    with _changing(contexts.folder) as now:
+    """Sets the current context. An empty name unsets it."""
+    with _changing(contexts.folder) as latest:
         if name:
-            now.find(name)
-        _write(now.folder, name, now.known)
+            latest.find(name)
+        _write(latest.folder, name, latest.known)
 
 
 def remove(contexts: Contexts, name: str) -> None:
-    with _changing(contexts.folder) as now:
-        now.find(name)
-        known = {key: value for key, value in now.known.items() if key != name}
-        _write(now.folder, "" if now.current == name else now.current, known)
-        shutil.rmtree(now.folder / name, ignore_errors=True)
+    with _changing(contexts.folder) as latest:
+        latest.find(name)
+        known = {key: value for key, value in latest.known.items() if key != name}
+        _write(latest.folder, "" if latest.current == name else latest.current, known)
+        shutil.rmtree(latest.folder / name, ignore_errors=True)
 
 
 def check_name(name: str) -> None:
@@ -157,62 +160,70 @@ def add(
     cluster_id: str = "",
     voters: Sequence[str] = (),
 ) -> str:
-    """Stores a context and returns its name: `name`, or that with a number where another cluster has it.
-    `pem` holds "certificate", "key" and "ca"; nothing for an ssh context. `voters`: those of `addresses` that came
-    from the cluster. Becomes the current context where there is none."""
+    """Stores a context and returns its name, which gets a numeric suffix if another cluster has `name`.
+
+    `pem` holds "certificate", "key" and "ca", or is empty for an SSH context. `voters` are the addresses that came from
+    the cluster. The context becomes current if no other is.
+    """
     check_name(name)
-    with _changing(contexts.folder) as now:
-        chosen, number = name, 1
-        while chosen in now.known and (not cluster_id or now.known[chosen].cluster_id != cluster_id):
+    with _changing(contexts.folder) as latest:
+        chosen = name
+        number = 1
+        while chosen in latest.known and (not cluster_id or latest.known[chosen].cluster_id != cluster_id):
             number += 1
             chosen = f"{name}-{number}"
         paths = _own_paths(chosen) if pem else dict.fromkeys(_PEM_FILES, "")
         context = Context(name=chosen, addresses=addresses, cluster_id=cluster_id, **paths)
         if pem:
-            replace_pem(now, context, pem)
-            _write_voters(now, context, voters)
-        _write(now.folder, now.current or chosen, {**now.known, chosen: context})
+            replace_pem(latest, context, pem)
+            _write_voters(latest, context, voters)
+        _write(latest.folder, latest.current or chosen, {**latest.known, chosen: context})
     return chosen
 
 
 def change_addresses(contexts: Contexts, name: str, added: Sequence[str], removed: Sequence[str]) -> list[str]:
-    """Added ones are tried first. Returns the new list."""
-    with _changing(contexts.folder) as now:
-        context = now.find(name)
-        if unknown := [each for each in removed if each not in context.addresses]:
+    """Adds and removes addresses, and returns the new list. Added addresses come first."""
+    with _changing(contexts.folder) as latest:
+        context = latest.find(name)
+        if unknown := [address for address in removed if address not in context.addresses]:
             raise CommandFailed(f"context {name}", f"it has no address {unknown[0]}; see: fairway context ls")
-        addresses = [each for each in dict.fromkeys([*added, *context.addresses]) if each not in removed]
+        addresses = [address for address in dict.fromkeys([*added, *context.addresses]) if address not in removed]
         if not addresses:
             raise CommandFailed(f"context {name}", "it needs at least one address")
-        _write(now.folder, now.current, {**now.known, name: replace(context, addresses=addresses)})
+        _write(latest.folder, latest.current, {**latest.known, name: replace(context, addresses=addresses)})
     return addresses
 
 
 def learn_addresses(folder: Path, name: str, used: Mapping[str, bytes], working: str, voters: Sequence[str]) -> None:
-    """Puts `working` first, adds new voters and drops former ones. `working` always stays: this machine may not reach
-    the voters' new addresses. `used`: the PEM texts that reached the cluster."""
+    """Moves the address `working` to the front, adds new voters and drops former ones.
+
+    `working` is always kept, because this machine may be unable to reach the voters' new addresses. `used` holds the
+    PEM data with which the connection was made.
+    """
     voters = list(voters[:VOTERS_MAX])
 
     def planned(known: Contexts) -> tuple[Context, bool]:
         context = known.find(name)
         before = voters_of(known, context)
-        listed = dict.fromkeys([*(each for each in context.addresses if each == working), *context.addresses, *voters])
-        kept = [each for each in listed if each in voters or each not in before or each == working]
+        listed = dict.fromkeys(
+            [*(address for address in context.addresses if address == working), *context.addresses, *voters]
+        )
+        kept = [address for address in listed if address in voters or address not in before or address == working]
         return replace(context, addresses=kept), kept != context.addresses or before != voters
 
     if not voters or not planned(read(folder))[1] or not _is_ours(_file_of(folder).parent):
         return
-    with _changing(folder) as now:
-        context = planned(now)[0]
-        if read_pem(now, context)["ca"] == used["ca"]:  # else the name may now stand for another cluster
-            _write(folder, now.current, {**now.known, name: context})
-            _write_voters(now, context, voters)
+    with _changing(folder) as latest:
+        context = planned(latest)[0]
+        if read_pem(latest, context)["ca"] == used["ca"]:  # else the name may now stand for another cluster
+            _write(folder, latest.current, {**latest.known, name: context})
+            _write_voters(latest, context, voters)
 
 
 def voters_of(contexts: Contexts, context: Context) -> list[str]:
-    """The addresses that the cluster last named."""
+    """Returns the voter addresses that the cluster last reported."""
     try:
-        return [str(each) for each in json.loads((contexts.folder / context.name / _VOTERS).read_bytes())]
+        return [str(address) for address in json.loads((contexts.folder / context.name / _VOTERS).read_bytes())]
     except (OSError, ValueError, TypeError):
         return []
 
@@ -223,7 +234,7 @@ def _write_voters(contexts: Contexts, context: Context, voters: Sequence[str]) -
 
 
 def read_pem(contexts: Contexts, context: Context) -> dict[str, bytes]:
-    """ "certificate", "key" and "ca"; refuses a private key that others can read, as ssh does."""
+    """Returns the context's "certificate", "key" and "ca". Like ssh, rejects a private key that others can read."""
     if context.is_ssh:
         return {}
     found = {}
@@ -245,7 +256,7 @@ def read_pem(contexts: Contexts, context: Context) -> dict[str, bytes]:
 
 
 def require_renewable(folder: Path, name: str) -> None:
-    """Raises CommandFailed unless a command may replace the context's PEM files on its own."""
+    """Raises CommandFailed unless the context's PEM files may be replaced automatically."""
     context = read(folder).find(name)
     if any(getattr(context, kind) != path for kind, path in _own_paths(name).items()):
         raise CommandFailed("", f"its files are not those in {folder / name}")
@@ -254,7 +265,7 @@ def require_renewable(folder: Path, name: str) -> None:
 
 
 def replace_pem(contexts: Contexts, context: Context, pem: Mapping[str, bytes]) -> None:
-    """All three files or none, also across a crash."""
+    """Replaces all three PEM files atomically, even across a crash."""
     with locked(contexts.folder):
         _make_private_folder(contexts.folder / context.name)
         texts = {kind: pem[kind].decode("latin-1") for kind in _PEM_FILES}
@@ -289,7 +300,7 @@ def _finish_replacing(contexts: Contexts, context: Context, pem: Mapping[str, by
 
 
 def export(contexts: Contexts, name: str) -> str:
-    """The context as one JSON text, its private key included, for `load_export` elsewhere."""
+    """Returns the context as JSON for `load_export`, including its private key."""
     context = contexts.find(name)
     voters = voters_of(contexts, context)
     return export_text(name, context.addresses, read_pem(contexts, context), context.cluster_id, voters)
@@ -325,7 +336,7 @@ def load_export(contexts: Contexts, text: str | bytes, name: str = "") -> str:
 
 
 def _file_of(folder: Path) -> Path:
-    """contexts.json may be a link into the user's dotfiles."""
+    """Returns the real path of contexts.json, which may be a symbolic link into the user's dotfiles."""
     return Path(os.path.realpath(folder / "contexts.json"))
 
 
@@ -334,7 +345,10 @@ def _own_paths(name: str) -> dict[str, str]:
 
 
 def _is_ours(folder: Path) -> bool:
-    """Under `sudo -E` it is not: root would leave files that their owner cannot read."""
+    """Returns whether the current user owns the folder and can write to it.
+
+    This is false under `sudo -E`, where root would leave files that the folder's owner cannot read.
+    """
     try:
         found = folder.stat()
     except OSError:

@@ -1,4 +1,4 @@
-"""Times and durations as options take them."""
+"""Parses times and durations in command-line options."""
 
 from __future__ import annotations
 
@@ -13,8 +13,11 @@ _UNIX_SECONDS_DIGITS = 10  # from 2001 to 2286
 
 
 def option_duration_ms(name: str, text: str, low_ms: int = 1, *, needs_unit: bool = False) -> int:
-    """Parses a duration such as "10m" or "2 weeks". A bare number is seconds, except for the lifetimes of credentials
-    and records (`needs_unit`), where it could as well be days."""
+    """Parses a duration such as "10m" or "2 weeks".
+
+    A bare number means seconds. `needs_unit` rejects it, for lifetimes of credentials and records, where the user might
+    mean days.
+    """
     try:
         found = duration_ms(f"{text}s" if text.isdecimal() and not needs_unit else _in_days(text))
     except ValueError as error:
@@ -26,20 +29,20 @@ def option_duration_ms(name: str, text: str, low_ms: int = 1, *, needs_unit: boo
 
 
 def _in_days(text: str) -> str:
-    """ "2 weeks" -> "14d"; other text stays."""
+    """Converts a duration such as "2 weeks" to "14d". Returns other text unchanged."""
     match = re.fullmatch(r"(\d{1,4}) ?(d|days?|w|weeks?|y|years?)", text.strip().lower())
     return f"{int(match[1]) * _DAYS[match[2][0]]}d" if match else text
 
 
 def since_unix_ms(text: str, now_unix_ms: int, name: str = "--since") -> int:
-    """A duration before now, or a date and time (local where it names no zone); 0 for ""."""
+    """Parses a duration before now, or a date and time, which is local by default. Returns 0 for ""."""
     if not text:
         return 0
     try:
         return max(1, now_unix_ms - duration_ms(_in_days(text.removesuffix(" ago"))))
     except ValueError:
         pass
-    if text.isdecimal() and len(text) == _UNIX_SECONDS_DIGITS:  # as `docker logs` takes it
+    if text.isdecimal() and len(text) == _UNIX_SECONDS_DIGITS:  # a Unix timestamp, as in `docker logs`
         return int(text) * 1000
     try:
         return int(datetime.datetime.fromisoformat(text).astimezone().timestamp() * 1000)

@@ -16,10 +16,10 @@ from proto.objects_pb2 import Mount, Service
 
 
 class EditedFiles:
-    """Reads the project once, when a service first needs it."""
+    """Compares deployed files with the local project, which is loaded on first use."""
 
     def of(self, service: Service) -> Iterator[str]:
-        """Yields their paths as the Compose file has them; none if there is no readable project of that app."""
+        """Yields the changed paths as written in the Compose file, or nothing if the app's project is not here."""
         copied = (each for each in service.spec.container.mounts if each.kind == Mount.KIND_SHIPPED or each.no_copy)
         deployed = {each.shipped.source: each.shipped.digest for each in copied if each.shipped.size_bytes}
         if not deployed or (here := self._project) is None or here.spec.name != service.app:
@@ -40,5 +40,5 @@ class EditedFiles:
 
 
 def _lacks_mount_point(outer: LocalMount, mounts: Iterable[LocalMount]) -> bool:
-    """A deploy adds that, so the digests differ anyway."""
-    return any(outer.path in each.path.parents and not each.path.exists() for each in mounts)
+    """Returns whether a nested mount point is missing. A deploy adds it, so the digests differ without any edit."""
+    return any(outer.path in mount.path.parents and not mount.path.exists() for mount in mounts)

@@ -1,4 +1,4 @@
-"""How a command ends: the exit codes, and the one exception that carries a sentence for the person."""
+"""Defines the exit codes and the exception that ends a command with an error message."""
 
 from __future__ import annotations
 
@@ -41,8 +41,10 @@ OWN_EXIT_STATUS = "`exec` and `run` return the exit status of their command. `ru
 
 
 class CommandFailed(Exception):
-    """Ends the command: "fairway: <asked>: <message>" on stderr, and `exit_code`."""
+    """Ends the command with `exit_code` and "fairway: <operation>: <message>" on stderr."""
 
     def __init__(self, operation: str, message: str, exit_code: int = EXIT_FAILED) -> None:
         super().__init__(f"{operation}: {message}" if operation else message)
-        self.operation, self.message, self.exit_code = operation, message, exit_code
+        self.operation = operation
+        self.message = message
+        self.exit_code = exit_code

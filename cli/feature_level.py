@@ -1,4 +1,4 @@
-"""What an older build of the cluster would pass over is refused before it is asked for."""
+"""Rejects requests that an older cluster would silently ignore."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from proto.rules.levels import SITES_LEVEL
 
 
 def require_level(cluster: Cluster, operation: str, level: int, what: str) -> None:
-    """Raises CommandFailed where the cluster's feature level is below the one that `what`, a plural, needs."""
+    """Raises CommandFailed if the cluster's feature level is below `level`. `what` names the feature in the plural."""
     require_levels(cluster, operation, [(level, what)])
 
 
 def require_public_addresses(daemon: Cluster, address: str) -> None:
-    """Of this host's own fairwayd, where an `address` is given."""
+    """Raises CommandFailed if `address` is set and the host's daemon does not support public addresses."""
     operation = "--public-address"
     if address and daemon.ask_local(operation).Status(control_pb2.LocalStatusRequest()).feature_level < SITES_LEVEL:
         raise CommandFailed(operation, "this host's fairwayd is too old for it: upgrade fairway, and restart fairwayd")

@@ -11,8 +11,10 @@ _reading = threading.Lock()
 
 
 def file_chunks(file: IO[bytes]) -> Iterator[bytes]:
-    """Begins at the start of a file that can seek. It keeps its own position, because gRPC's thread of a failed
-    attempt may still be reading."""
+    """Yields the file in chunks, from its start if it is seekable.
+
+    Each iterator tracks its own offset, because the gRPC thread of a failed attempt may still be reading.
+    """
     offset = 0
     while True:
         with _reading:

@@ -1,7 +1,8 @@
-"""The words of Docker, Compose, Swarm, Kubernetes and Nomad, and what they are called here.
+"""Translates commands of Docker, Compose, Swarm, Kubernetes and Nomad to Fairway's. Pure.
 
-`translate` sees a command line before it is parsed. Where a word means the same here, it returns Fairway's own words.
-Where it does not, it raises Hint, whose sentence names the command to type. Commands of our own always win. Pure."""
+`translate` runs before parsing. It rewrites a command that has an exact equivalent. For other known commands it raises
+Hint, which says what to type instead. Fairway's own commands always take precedence.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +12,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 
 from cli.catalogue import aliases
 
-# The same thing under another name: what follows it stays as it is.
+# Exact equivalents, whose arguments are passed on unchanged.
 SAME: Mapping[str, str] = {
     "up": "deploy",
     "list": "ls",
@@ -55,7 +56,7 @@ SAME: Mapping[str, str] = {
     "cluster-info": "status",
 }
 
-# {APP} is the next name that was typed, or APP where there is none; {} all names that are left, or nothing.
+# A placeholder such as {APP} becomes the next name that was typed, or else "APP". {} becomes all remaining names.
 HINTS: Mapping[str, str] = {
     "push": "image load --from-containerd {IMAGE}",
     "save": "image show {IMAGE}; images are not written out of the cluster",
@@ -145,7 +146,7 @@ HINTS: Mapping[str, str] = {
     "host eligibility": "host cordon HOST, or: fairway host activate HOST",
 }
 
-# What one calls the same thing in Kubernetes, and that thing's name in the table above.
+# Maps Kubernetes resource names and abbreviations to the names used in HINTS.
 _KINDS: Mapping[str, str] = {
     **dict.fromkeys(("po", "pods", "all"), "pod"),
     **dict.fromkeys(("no", "nodes"), "node"),
@@ -165,7 +166,7 @@ _OF_KINDS = frozenset({"get", "describe", "delete", "create"})
 
 _NO_NAMESPACES = "there are no namespaces; name an app, as in shop/web, or a tenant with --tenant"
 
-# Options that a command lacks, and what to do instead; "" is any command.
+# Advice for unsupported options, by (command, option). The command "" matches any.
 OPTION_HINTS: Mapping[tuple[str, str], str] = {
     ("", "--format"): "-o json prints everything, for jq or a script",
     ("", "--filter"): "-o json prints everything, for jq or a script",
@@ -197,11 +198,14 @@ GLOBAL_HINTS: Mapping[str, str] = {
 
 
 class Hint(Exception):
-    """A sentence for the person who typed it."""
+    """Tells the user which command to type instead."""
 
 
 def translate(words: Sequence[str], ours: Container[str]) -> list[str]:
-    """`words` begins with the command; `ours` are the paths of all commands ("ps", "host ls"). Raises Hint."""
+    """Returns the equivalent Fairway command line, or raises Hint.
+
+    `words` begins with the command. `ours` holds the paths of all Fairway commands, such as "ps" and "host ls".
+    """
     words = aliases.resolve(words)
     phrases = [" ".join(words[:length]) for length in (3, 2, 1) if length <= len(words)]
     if not words or any(phrase in ours for phrase in phrases):
@@ -223,12 +227,12 @@ def translate(words: Sequence[str], ours: Container[str]) -> list[str]:
 
 
 def instead(phrase: str, rest: Sequence[str]) -> str:
-    """ "there is no command 'job stop'; type: fairway rm shop" """
+    """Returns a hint such as "there is no command 'job stop'; type: fairway rm shop"."""
     return f"there is no command {phrase!r}; type: fairway {_filled(HINTS[phrase], _names(rest))}"
 
 
 def _of_kind(verb: str, rest: list[str]) -> str:
-    """As `kubectl get pods`, `kubectl describe node/host-1`."""
+    """Returns the hint for a kubectl command with a resource kind, such as `get pods` or `describe node/host-1`."""
     kind, slash, name = rest[0].partition("/") if rest else ("", "", "")
     phrase = f"{verb} {_KINDS.get(kind, kind)}"
     if phrase not in HINTS:
@@ -237,7 +241,7 @@ def _of_kind(verb: str, rest: list[str]) -> str:
 
 
 def _names(rest: Sequence[str]) -> list[str]:
-    """What is no option, without the kinds of Kubernetes: "deployment/web" and "deployment web" are "web"."""
+    """Returns the arguments without options and Kubernetes kinds: "deployment/web" and "deployment web" give "web"."""
     names = [word for word in rest if word == "-" or not word.startswith("-")]
     if len(names) > 1 and _KINDS.get(names[0], names[0]) in _KINDS.values():
         del names[0]
@@ -248,75 +252,80 @@ def _names(rest: Sequence[str]) -> list[str]:
 
 
 def _filled(template: str, names: list[str]) -> str:
-    left = [shlex.quote(name) for name in names]
+    remaining = [shlex.quote(name) for name in names]
 
     def fill(place: re.Match[str]) -> str:
         if place[1]:
-            return left.pop(0) if left else place[1]
-        found = " ".join(left)
-        left.clear()
+            return remaining.pop(0) if remaining else place[1]
+        found = " ".join(remaining)
+        remaining.clear()
         return found
 
-    return re.sub(r" ?\{\}", lambda _: f" {' '.join(left)}" if left else "", re.sub(r"\{([A-Z]+)\}", fill, template))
+    return re.sub(
+        r" ?\{\}", lambda _: f" {' '.join(remaining)}" if remaining else "", re.sub(r"\{([A-Z]+)\}", fill, template)
+    )
 
 
 def without_kinds(words: Sequence[str]) -> list[str]:
-    """ "deployment/web" as "web", in what precedes a command line of its own. An app may be called `deploy` or
-    `service`, so these stay."""
+    """Strips Kubernetes kinds from the arguments before "--", so that "deployment/web" becomes "web".
+
+    The prefixes `deploy/` and `service/` stay, because an app may have such a name.
+    """
     end = words.index("--") if "--" in words else len(words)
     return [*(_KIND_BEFORE_NAME.sub("", word) for word in words[:end]), *words[end:]]
 
 
 def option_hint(command: str, option: str) -> str:
-    """What to do instead of an option that the command lacks; "" where nothing is known."""
+    """Returns advice for an option that the command lacks, or ""."""
     return OPTION_HINTS.get((command, option)) or OPTION_HINTS.get(("", option), "")
 
 
 def global_hint(option: str, rest: Sequence[str]) -> str:
-    """The same for an option before the command; `rest` follows it."""
+    """Returns advice for an unknown option before the command, or "". `rest` holds the arguments after it."""
     return _filled(GLOBAL_HINTS.get(option, ""), _names(rest))
 
 
-# ---- what is more than another name --------------------------------------------------------------
+# Commands whose arguments must be rewritten too.
 _COMPOSE_VALUES = frozenset({"-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"})
 
 
 def _verb_first(rest: list[str]) -> list[str]:
-    """`compose -f F up` is `up -f F`."""
-    place = 0
-    while place < len(rest) and rest[place].startswith("-"):
-        place += 2 if rest[place] in _COMPOSE_VALUES else 1
-    return [*rest[place : place + 1], *rest[:place], *rest[place + 1 :]]
+    """Moves the verb before Compose's options: `-f F up` becomes `up -f F`."""
+    index = 0
+    while index < len(rest) and rest[index].startswith("-"):
+        index += 2 if rest[index] in _COMPOSE_VALUES else 1
+    return [*rest[index : index + 1], *rest[:index], *rest[index + 1 :]]
 
 
 def _stack_deploy(rest: list[str]) -> list[str]:
-    """`stack deploy -c F NAME` is `deploy -c F --name NAME`."""
-    words, place = ["deploy"], 0
-    while place < len(rest):
-        word = rest[place]
+    """Rewrites `stack deploy -c F NAME` as `deploy -c F --name NAME`."""
+    words = ["deploy"]
+    index = 0
+    while index < len(rest):
+        word = rest[index]
         if word in ("-c", "--compose-file"):
-            words += rest[place : place + 2]
-            place += 1
+            words += rest[index : index + 2]
+            index += 1
         else:
             words += [word] if word.startswith("-") else ["--name", word]
-        place += 1
+        index += 1
     return words
 
 
 def _kill(rest: list[str]) -> list[str]:
-    """With a signal it is `signal`; without one the task ends at once."""
-    named = any(word.startswith(("-s", "--signal")) for word in rest)
-    return ["signal", *rest] if named else ["task", "stop", "--time", "0", *rest]
+    """Rewrites `kill` as `signal` if a signal is given, and otherwise as an immediate `task stop`."""
+    has_signal = any(word.startswith(("-s", "--signal")) for word in rest)
+    return ["signal", *rest] if has_signal else ["task", "stop", "--time", "0", *rest]
 
 
 def _load(rest: list[str]) -> list[str]:
-    """`load -i FILE`, `load < FILE`."""
+    """Rewrites `load -i FILE` and `load < FILE` as `image load`."""
     words = [word.removeprefix("--input=") for word in rest if word not in ("-i", "--input")]
     return ["image", "load", *(words or ["-"])]
 
 
 def _host_update(rest: list[str]) -> list[str]:
-    """`node update --availability drain HOST`, `node update --label-add a=b HOST`."""
+    """Rewrites `node update --availability STATE HOST`. Raises Hint for other forms, such as --label-add."""
     verbs = {"active": "activate", "pause": "cordon", "drain": "drain"}
     words = [part for word in rest for part in (word.split("=", 1) if word.startswith("--") else [word])]
     if len(words) == 3 and words[0] == "--availability" and words[1] in verbs:

@@ -13,9 +13,9 @@ ANSWER_SECONDS_MAX = 10.0
 
 
 def commit_of(folder: Path) -> GitCommit | None:
-    """Returns None outside a repository, and where Git is missing or refuses the repository."""
+    """Returns the checked-out commit, or None if there is no repository or Git is missing or fails."""
     resolved = folder.resolve()
-    if not any(os.path.lexists(each / ".git") for each in (resolved, *resolved.parents)):
+    if not any(os.path.lexists(parent / ".git") for parent in (resolved, *resolved.parents)):
         return None
     head = _git(resolved, "log", "-1", "--no-show-signature", "--encoding=UTF-8", "--format=%H %ct %s")
     status = _git(resolved, "status", "--porcelain", "--untracked-files=no") if head else None
@@ -28,7 +28,8 @@ def commit_of(folder: Path) -> GitCommit | None:
 
 def common_ancestor(folder: Path, one: str, other: str) -> str | None:
     """Returns the newest commit that both contain, or None if this clone cannot tell."""
-    if not all(re.fullmatch(r"[0-9a-f]{40,64}", each) for each in (one, other)):  # another deployer has chosen one
+    # one ID is another deployer's input
+    if not all(re.fullmatch(r"[0-9a-f]{40,64}", commit) for commit in (one, other)):
         return None
     return (_git(folder, "merge-base", one, other) or "").strip() or None
 
@@ -36,9 +37,9 @@ def common_ancestor(folder: Path, one: str, other: str) -> str | None:
 def _git(folder: Path, *arguments: str) -> str | None:
     command = ["git", "--no-optional-locks", "-c", "core.fsmonitor=false", "-C", str(folder), *arguments]
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ANSWER_SECONDS_MAX, check=True
         )
     except (OSError, subprocess.SubprocessError):
         return None
-    return done.stdout.decode(errors="replace")
+    return result.stdout.decode(errors="replace")

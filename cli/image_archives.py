@@ -16,7 +16,7 @@ LOAD_SECONDS_MAX = 3600.0
 ATTEMPTS_MAX = 3
 PAUSE_SECONDS = 1.0
 
-Archive = Callable[[], Iterator[bytes]]  # reads it from its start; the iterator may raise CommandFailed or OSError
+Archive = Callable[[], Iterator[bytes]]  # each call reads from the start; iterating may raise CommandFailed or OSError
 
 
 def load(
@@ -28,10 +28,11 @@ def load(
     repeatable: bool = True,
     timeout_s: float = LOAD_SECONDS_MAX,
 ) -> control_pb2.LoadImageReply:
-    """`first` is the first message without its data. `repeatable` says whether the archive can be read again.
+    """Uploads an archive. `first` is the first message without its data.
 
-    An archive goes to the leader, so an election ends the call. Writing a large image can itself cause one, by
-    stalling the leader's disk. Loading the same archive twice does no harm, so it is sent again."""
+    The archive goes to the leader, so an election ends the call. A large image can itself cause one by stalling the
+    leader's disk. Loading is idempotent, so the upload is retried if the archive can be read again (`repeatable`).
+    """
     attempts_left = ATTEMPTS_MAX if repeatable else 1
     while True:
         attempts_left -= 1
@@ -56,8 +57,10 @@ def _send(cluster: Cluster, operation: str, messages: _Messages, timeout_s: floa
 
 
 class _Messages:
-    """The archive as messages. gRPC pulls them in a thread of its own and swallows what that raises, so a
-    failure to read is kept in `failure`."""
+    """Turns an archive into request messages.
+
+    gRPC iterates in its own thread and swallows exceptions, so a read error is saved in `failure`.
+    """
 
     def __init__(self, archive: Archive, operation: str, first: control_pb2.LoadImageRequest) -> None:
         self._archive = archive

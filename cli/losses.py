@@ -1,4 +1,4 @@
-"""Warns of what a deploy takes away, and lets a person or --stop-on-loss stop it."""
+"""Warns about what a deploy would remove, and lets the user or --stop-on-loss cancel it."""
 
 from __future__ import annotations
 
@@ -26,25 +26,25 @@ _WORDS = {
 
 @dataclass
 class Warnings:
-    """Prints each warning once, however many plans of one deploy have it."""
+    """Prints each warning once, even if a deploy is planned several times."""
 
     prefix: str = ""
     _shown: set[str] = field(default_factory=set)
 
     def show(self, plan: PlanAppReply) -> None:
-        for message in (*plan.warnings, *(each.message for each in plan.losses)):
+        for message in (*plan.warnings, *(loss.message for loss in plan.losses)):
             if message not in self._shown:
                 self._shown.add(message)
                 output.warn(self.prefix + message)
 
 
 def settle_commit_order(plan: PlanAppReply, folder: Path) -> None:
-    """Corrects the plan where Git knows that one commit follows the other. Their dates may be equal or wrong."""
+    """Corrects the plan's warning about an older commit using Git ancestry, since dates may be equal or wrong."""
     before, after = plan.commit_before, plan.commit_after
     if (older := common_ancestor(folder, before.id, after.id)) not in (before.id, after.id):
         return
-    for each in [each for each in plan.losses if each.kind == Loss.KIND_COMMIT]:
-        plan.losses.remove(each)
+    for loss in [loss for loss in plan.losses if loss.kind == Loss.KIND_COMMIT]:
+        plan.losses.remove(loss)
     if older != before.id:
         plan.losses.append(commit_loss(before, after))
 
@@ -59,17 +59,17 @@ def confirm_losses(
     """Prints the warnings, and returns if the deploy may go on. Raises CommandFailed with EXIT_WOULD_LOSE."""
     warnings.show(plan)
     accepted: set[bytes] = set()
-    while may_stop(options) and (new := [each for each in plan.losses if each.SerializeToString() not in accepted]):
+    while may_stop(options) and (new := [loss for loss in plan.losses if loss.SerializeToString() not in accepted]):
         what = f"would take {_kinds_text(new)} away from {app}"
         if options.stop_on_loss:
             message = f"nothing was changed: it {what}; if you mean that, deploy once without --stop-on-loss"
             raise CommandFailed(f"deploy {app}", message, EXIT_WOULD_LOSE)
         if not agrees(f"This {what}; see the warnings above.\nDeploy?"):
             raise CommandFailed(f"deploy {app}", "nothing was changed", EXIT_WOULD_LOSE)
-        accepted.update(each.SerializeToString() for each in new)
+        accepted.update(loss.SerializeToString() for loss in new)
         warnings.show(plan := replan())  # somebody may have deployed while the question was open
 
 
 def _kinds_text(losses: Sequence[Loss]) -> str:
-    kinds = list(dict.fromkeys(_WORDS.get(each.kind, "something") for each in losses))
+    kinds = list(dict.fromkeys(_WORDS.get(loss.kind, "something") for loss in losses))
     return names_text(kinds, "things", len(kinds))

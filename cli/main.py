@@ -1,4 +1,4 @@
-"""`fairway`: finds the command and runs it; every failure ends as a sentence and an exit code."""
+"""Runs a `fairway` command, and turns its failure into a message and an exit code."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from cli.printing.plain_text import harmless, harmless_streams
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The entry point. Returns the exit code that `failure.EXIT_STATUSES` lists."""
+    """Runs a command line and returns its exit code; see `failure.EXIT_STATUSES`."""
     given = list(sys.argv[1:] if arguments is None else arguments)
     if given[:1] in (["lab"], ["demo"]):
         return _main(given)
@@ -30,14 +30,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def program() -> int:
-    """`main` as a process of its own."""
+    """Runs `main` as the entry point of a process, and prepares a fast exit."""
     code = main()
     if code == EXIT_INTERRUPTED:
-        # Ctrl-C can leave a call of gRPC half made, and the interpreter would wait for it as it shuts down.
+        # Ctrl-C can leave a gRPC call half started, and the interpreter would wait for it at shutdown.
         atexit._run_exitfuncs()
         _flush()
         os._exit(code)
-    gc.freeze()  # the collections at exit would only delay it
+    gc.freeze()  # garbage collection would only delay the exit
     return code
 
 
@@ -55,7 +55,7 @@ def _main(given: list[str]) -> int:
         _flush()
         return EXIT_INTERRUPTED
     except BrokenPipeError:
-        # Whoever read the output has seen enough; the interpreter must not complain at its end either.
+        # The reader closed the pipe. Redirect stdout, so that the interpreter's final flush does not fail too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_OK
     return code
@@ -72,7 +72,7 @@ def _run(given: list[str]) -> int:
         from cli.commands import complete
 
         return complete.complete([word for word in given if word != "__complete"])
-    # gRPC's C core writes lines of its own to stderr when a connection ends; failures are said here.
+    # gRPC's C core logs to stderr when a connection ends. Silence it, since we report failures ourselves.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from cli import arguments
     from cli.chosen_project import CHOSEN_PROJECT
@@ -94,7 +94,7 @@ def _run(given: list[str]) -> int:
 
 
 def _say_names(given: list[str]) -> None:
-    """After a command that failed where a name was typed as kubectl has it."""
+    """Suggests a corrected command line if it has a kubectl-style name such as "deployment/web"."""
     from cli.foreign_words import without_kinds
 
     plain = without_kinds(given)

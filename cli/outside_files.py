@@ -1,4 +1,4 @@
-"""Files outside a Compose project: a warning, or an error if the cluster is strict."""
+"""Reports reads outside a Compose project as warnings, or as an error if the cluster is strict."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from proto import control_pb2
 
 
 def report_crossings(cluster: Cluster, operation: str, boundary: Boundary) -> None:
-    """Of what was read since the last call. Call it before any of that is sent. Raises CommandFailed."""
+    """Reports reads outside the project since the last call. Call it before sending the data. Raises CommandFailed."""
     lines = list(dict.fromkeys(boundary.crossings))
     boundary.crossings.clear()
     if lines and cluster.read(operation).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster.strict:

@@ -1,4 +1,4 @@
-"""Questions to the cluster that this host can answer for itself: with its disk full there may be no leader to ask."""
+"""Falls back to the local daemon when the cluster has no leader, for example because a disk is full."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def ask_or_own(
     *,
     repeatable: bool = False,
 ) -> T:
-    """The cluster's answer, or without a leader that of this host alone, with a warning."""
+    """Returns the cluster's reply. Without a leader, warns and returns the local daemon's reply."""
     try:
         return cluster.call(operation, invoke, repeatable=repeatable)
     except CommandFailed as failure:

@@ -1,4 +1,4 @@
-"""Before a deploy replaces what another project has deployed under the same name: says what goes, and asks."""
+"""Asks for confirmation before a deploy replaces another project's app of the same name."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ Change = control_pb2.ServiceChange
 
 
 def removed(plan: control_pb2.PlanAppReply) -> list[str]:
-    """Lines about the services that the files do not name any more."""
+    """Returns a line for each service that the deploy would remove."""
     return [
         f"- service {change.service}: {words.plural(change.replicas_before, 'task')} stopped"
         for change in plan.changes
@@ -20,15 +20,15 @@ def removed(plan: control_pb2.PlanAppReply) -> list[str]:
 
 
 def from_elsewhere(name: str, plan: control_pb2.PlanAppReply) -> str:
-    """What this project would do to the other one's app, in a sentence."""
-    going = [each.service for each in plan.changes if each.action == Change.REMOVE]
-    changed = [each.service for each in plan.changes if each.action in (Change.UPDATE, Change.SCALE)]
-    effects = [f"{verb} {', '.join(names)}" for verb, names in (("remove", going), ("change", changed)) if names]
+    """Describes what the deploy would do to the other project's app."""
+    dropped = [change.service for change in plan.changes if change.action == Change.REMOVE]
+    changed = [change.service for change in plan.changes if change.action in (Change.UPDATE, Change.SCALE)]
+    effects = [f"{verb} {', '.join(names)}" for verb, names in (("remove", dropped), ("change", changed)) if names]
     return f"app {name} was deployed from another project, and this one would {' and '.join(effects)} there"
 
 
 def confirm_take_over(name: str, plan: control_pb2.PlanAppReply) -> None:
-    """Returns where a person at the terminal agrees. Raises CommandFailed with EXIT_OTHER_PROJECT otherwise."""
+    """Raises CommandFailed with EXIT_OTHER_PROJECT unless the user confirms on a terminal."""
     what = from_elsewhere(name, plan)
     if has_terminal() and agrees(f"{what[0].upper()}{what[1:]}.\nReplace it?"):
         return

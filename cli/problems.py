@@ -21,7 +21,7 @@ CAUSES_MAX = 5
 
 
 def read_problems(cluster: Cluster, target: str) -> ListProblemsReply | None:
-    """Returns None if the cluster is too old to list them. Raises CommandFailed."""
+    """Returns the target's problems, or None if the cluster is too old to list them. Raises CommandFailed."""
     try:
         return cluster.read(f"explain {target or 'the problems'}").ListProblems(ListProblemsRequest(target=target))
     except CommandFailed as failure:
@@ -32,7 +32,7 @@ def read_problems(cluster: Cluster, target: str) -> ListProblemsReply | None:
 
 
 def problems_if_known(cluster: Cluster, target: str = "") -> ListProblemsReply | None:
-    """Returns None unless the cluster answers soon. A listing must work without it."""
+    """Returns the problems, or None if the call fails or is slow, since listings must work without them."""
     request = ListProblemsRequest(target=target)
     try:
         return cluster.ask_once(
@@ -53,29 +53,29 @@ def app_state(view: control_pb2.AppView, known: ListProblemsReply | None) -> str
 
 
 def service_state(view: control_pb2.ServiceView, known: ListProblemsReply | None) -> str:
-    """`known` holds the problems of this service alone."""
+    """Returns the service's health state. `known` must hold only this service's problems."""
     if known is None:
         return "unknown"
     if known.problems:
-        return _state(max(each.state for each in known.problems))
+        return _state(max(problem.state for problem in known.problems))
     is_job = view.service.spec.kind not in (objects_pb2.SERVICE_KIND_REPLICATED, objects_pb2.SERVICE_KIND_GLOBAL)
     return "healthy" if (view.running or is_job) and not view.service.stopped else "stopped"
 
 
 def print_problems(problems: Sequence[CurrentProblem]) -> None:
-    """Prints each problem with its causes, and the advice for the root."""
-    for number, each in enumerate(_effects(problems)):
-        print(("\n" if number else "") + _summary(each))
-        for cause in each.causes:
-            whose = "" if cause.subject_id == each.subject_id else f"{_subject(cause)}: "
-            print(f"  because {whose}{cause.reason}")
-        if advice := next(filter(None, (one.advice for one in (*reversed(each.causes), each))), ""):
+    """Prints each problem with its causes, and the advice for the root cause."""
+    for number, problem in enumerate(_effects(problems)):
+        print(("\n" if number else "") + _summary(problem))
+        for cause in problem.causes:
+            prefix = "" if cause.subject_id == problem.subject_id else f"{_subject(cause)}: "
+            print(f"  because {prefix}{cause.reason}")
+        if advice := next(filter(None, (entry.advice for entry in (*reversed(problem.causes), problem))), ""):
             print(f"  What to do: {advice}")
 
 
 def summaries(problems: Iterable[CurrentProblem]) -> list[str]:
     """Returns a line for each of the worst problems. Tasks that are only starting get none."""
-    lines = [_summary(each) for each in problems if each.state != HEALTH_STATE_STARTING]
+    lines = [_summary(problem) for problem in problems if problem.state != HEALTH_STATE_STARTING]
     if len(lines) > MENTIONED_MAX:
         lines[MENTIONED_MAX:] = [f"and {len(lines) - MENTIONED_MAX} more: fairway why"]
     return lines
@@ -83,7 +83,7 @@ def summaries(problems: Iterable[CurrentProblem]) -> list[str]:
 
 def warn_of_causes(problems: Iterable[CurrentProblem], service_ids: Container[str]) -> None:
     """Warns once of each root cause of these services' problems, with its next step."""
-    roots = (each.causes[-1] for each in problems if each.subject_id in service_ids and each.causes)
+    roots = (problem.causes[-1] for problem in problems if problem.subject_id in service_ids and problem.causes)
     outside = {(root.subject_id, root.name): root for root in roots if root.subject_id not in service_ids}
     for root in [*outside.values()][:CAUSES_MAX]:
         advice = f"; {root.advice}" if root.advice else ""
@@ -94,12 +94,12 @@ def warn_of_causes(problems: Iterable[CurrentProblem], service_ids: Container[st
 
 def _effects(problems: Sequence[CurrentProblem]) -> list[CurrentProblem]:
     """Leaves out the problems that are printed as the cause of another."""
-    causes = {(cause.subject_id, cause.name) for each in problems for cause in each.causes}
-    return [each for each in problems if (each.subject_id, each.name) not in causes]
+    causes = {(cause.subject_id, cause.name) for problem in problems for cause in problem.causes}
+    return [problem for problem in problems if (problem.subject_id, problem.name) not in causes]
 
 
 def _summary(problem: CurrentProblem) -> str:
-    state = max(each.state for each in (problem, *problem.causes) if each.subject_id == problem.subject_id)
+    state = max(entry.state for entry in (problem, *problem.causes) if entry.subject_id == problem.subject_id)
     return f"{_subject(problem)} ({_state(state)}): {problem.reason}"
 
 

@@ -1,4 +1,4 @@
-"""Has the cluster pull an image, and shows how far each layer is."""
+"""Asks the cluster to pull images, and shows the progress of each layer."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ DIGEST_LENGTH = 12
 
 
 def pull(cluster: Cluster, image: str, refresh: bool, stream: TextIO, app: str = "") -> control_pb2.PullImageReply:
-    """Returns when the leader has the image; CommandFailed where it cannot be had."""
+    """Pulls an image and waits until the leader has it. Raises CommandFailed if the pull fails."""
     operation = f"pull {image}"
     request = control_pb2.PullImageRequest(image=image, refresh=refresh, app=app)
-    live, last = Live(stream), control_pb2.PullImageReply()
+    live = Live(stream)
+    last = control_pb2.PullImageReply()
     for reply in cluster.stream(operation, lambda control: control.PullImage(request, timeout=PULL_SECONDS_MAX)):
         last = reply
         if reply.layers and not reply.present:
@@ -43,10 +44,12 @@ def pull_for(
     built: Collection[str] = (),
     app: str = "",
 ) -> None:
-    """What a deploy pulls before: each image once. One that is only missing and does not come is a warning: the
-    service's tasks wait, and the leader tries again. `policy` is in place of those of the services; `leave_missing`
-    leaves what is only missing to the leader from the start; `required`: nobody waits for an image that cannot be had,
-    and it is a failure. `built`: images that were built here, and come from no registry."""
+    """Pulls the services' images before a deploy, each once.
+
+    A failed refresh is an error. Failing to pull a missing image is only a warning unless `required` is set: the tasks
+    wait, and the leader retries. `policy` overwrites the services' pull policies. `leave_missing` leaves missing images
+    for the leader to pull later. `built` lists locally built images, which are never pulled.
+    """
     wanted: dict[str, bool] = {}
     for spec in services:
         if policy and spec.container.image not in built:

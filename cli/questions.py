@@ -1,4 +1,4 @@
-"""Asks the person at a terminal before something is lost. Scripts are never asked."""
+"""Asks for confirmation on a terminal before destructive actions. Scripts are never asked."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def confirm_deleting(operation: str, volumes: Sequence[Volume], to_trash: bool =
     """Raises CommandFailed unless the person agrees, or there are no volumes."""
     if not volumes:
         return
-    names = sorted(harmless("/".join(filter(None, (each.app, each.meta.name)))) for each in volumes)
+    names = sorted(harmless("/".join(filter(None, (volume.app, volume.meta.name)))) for volume in volumes)
     heading = f"This deletes {words.plural(len(names), 'volume')} with all data:"
     if to_trash:
         heading = f"This moves {words.plural(len(names), 'volume')} with all data to the trash:"

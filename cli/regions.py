@@ -1,4 +1,4 @@
-"""Connections to other regions."""
+"""Opens connections to other regions."""
 
 from __future__ import annotations
 
@@ -20,8 +20,12 @@ READ_SECONDS_MAX = 4.0  # for each call of a listing in another region
 
 
 def list_regions(cluster: Cluster) -> ListRegionsReply:
-    """A daemon without regions has no peers. The command's tenant is left out: it may exist only in another region."""
-    tenant, cluster.tenant = cluster.tenant, ""
+    """Lists the paired regions, or none if the daemon is too old for regions.
+
+    The call omits the command's tenant, which may exist only in another region.
+    """
+    tenant = cluster.tenant
+    cluster.tenant = ""
     try:
         return cluster.read("list regions").ListRegions(ListRegionsRequest())
     except CommandFailed as failure:
@@ -33,16 +37,16 @@ def list_regions(cluster: Cluster) -> ListRegionsReply:
 
 
 def region_names(listed: ListRegionsReply) -> list[str]:
-    """This one first."""
-    return list(filter(None, (listed.name, *(each.meta.name for each in listed.regions))))
+    """Returns the names of all regions, the local one first."""
+    return list(filter(None, (listed.name, *(region.meta.name for region in listed.regions))))
 
 
 def chosen_regions(text: str, listed: ListRegionsReply) -> list[str]:
-    """The names of `--regions`, in their order. Raises CommandFailed."""
+    """Parses `--regions` into names, in the order given. Raises CommandFailed."""
     known = region_names(listed)
     if not known:
         raise CommandFailed("--regions", "this cluster is not paired; see `fairway region invite --help`")
-    names = known if text == "all" and text not in known else [each.strip() for each in text.split(",")]
+    names = known if text == "all" and text not in known else [part.strip() for part in text.split(",")]
     for name in names:
         if name not in known:
             raise CommandFailed("--regions", f"there is no region {name!r}; there are {', '.join(known)}", EXIT_USAGE)
@@ -53,12 +57,12 @@ def chosen_regions(text: str, listed: ListRegionsReply) -> list[str]:
 
 @contextlib.contextmanager
 def named_failures(region: str) -> Iterator[None]:
-    """Puts the region before a failure. It loses its cause, since advice about rights would be for this region."""
+    """Prefixes errors with the region. Drops their cause, since permission advice would be for the local region."""
     try:
         yield
     except CommandFailed as failure:
-        asked = ": ".join(filter(None, (f"region {region}", failure.operation)))
-        raise CommandFailed(asked, failure.message, failure.exit_code) from None
+        operation = ": ".join(filter(None, (f"region {region}", failure.operation)))
+        raise CommandFailed(operation, failure.message, failure.exit_code) from None
 
 
 def is_not_found(failure: CommandFailed) -> bool:
@@ -68,31 +72,34 @@ def is_not_found(failure: CommandFailed) -> bool:
 
 @contextlib.contextmanager
 def in_region(cluster: Cluster, name: str, listed: ListRegionsReply | None = None) -> Iterator[Cluster]:
-    """A connection for a region, in the same tenant: `cluster` itself for its own name, else the operator's context of
-    that cluster, else one whose calls `cluster` passes on. It connects at the first call. Raises CommandFailed."""
+    """Yields a connection to a region, in the same tenant. Raises CommandFailed.
+
+    For the local region, this is `cluster` itself. For another, it uses the user's context for that cluster if there is
+    one, and otherwise forwards calls through `cluster`. It connects at the first call.
+    """
     listed = listed if listed is not None else list_regions(cluster)
     if name and name == listed.name:
         yield cluster
         return
-    region = next((each for each in listed.regions if each.meta.name == name), None)
+    region = next((peer for peer in listed.regions if peer.meta.name == name), None)
     if region is None:
         known = ", ".join(region_names(listed))
         raise CommandFailed(f"region {name}", f"there is no such region; there are {known or 'none'}")
-    own = _context_of(cluster, region.cluster_id)
-    with contextlib.closing(own or cluster.sibling(cluster.target, name)) as there:
-        yield there
+    direct = _context_of(cluster, region.cluster_id)
+    with contextlib.closing(direct or cluster.sibling(cluster.target, name)) as connection:
+        yield connection
 
 
 @contextlib.contextmanager
 def reading_region(cluster: Cluster, name: str, listed: ListRegionsReply) -> Iterator[Cluster]:
-    """As `in_region`, for listings: it does not ask a region that is known to be silent, and waits only briefly."""
-    if any(each.meta.name == name and each.state == Region.STATE_SILENT for each in listed.regions):
+    """Works like `in_region`, but for listings: it has a short timeout, and fails at once for a silent region."""
+    if any(region.meta.name == name and region.state == Region.STATE_SILENT for region in listed.regions):
         raise CommandFailed("", f"region {name} does not answer", EXIT_UNREACHABLE)
-    with in_region(cluster, name, listed) as there:
-        if there is not cluster:
-            there.call_seconds_max = READ_SECONDS_MAX
+    with in_region(cluster, name, listed) as connection:
+        if connection is not cluster:
+            connection.call_seconds_max = READ_SECONDS_MAX
         try:
-            yield there
+            yield connection
         except CommandFailed as failure:
             cause = failure.__cause__
             if isinstance(cause, grpc.RpcError) and cause.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
@@ -105,7 +112,7 @@ def about_region(name: str, failure: CommandFailed) -> str:
 
 
 def peers_if_known(cluster: Cluster) -> ListRegionsReply:
-    """For output that is complete without them."""
+    """Returns the paired regions, or an empty reply on failure, for output in which they are optional."""
     try:
         return list_regions(cluster)
     except CommandFailed:
@@ -113,7 +120,10 @@ def peers_if_known(cluster: Cluster) -> ListRegionsReply:
 
 
 def _context_of(cluster: Cluster, cluster_id: str) -> Cluster | None:
-    """A pipeline's token is not exchanged for whatever contexts its machine has."""
+    """Returns a connection through the stored context for a cluster, if there is one.
+
+    A command that uses a token gets None: a pipeline must not switch to credentials that happen to be on its machine.
+    """
     if cluster.target.refresh is not None and cluster.target.folder is None:
         return None
     known = contexts.read(contexts.folder_of(os.environ))

@@ -1,4 +1,4 @@
-"""What differs between Linux, macOS and Windows for the command line. Terminals are in terminal.py."""
+"""Hides the differences between Linux, macOS and Windows. For terminals, see terminal.py."""
 
 from __future__ import annotations
 
@@ -7,31 +7,34 @@ import signal
 import socket
 import sys
 
-HAS_MODES = sys.platform != "win32"  # of files; Windows reports that everybody may read each
+HAS_MODES = sys.platform != "win32"  # file permission bits; Windows reports every file as world-readable
 
 
 def user_id() -> int:
-    """The effective one. On Windows, all files have the owner 0."""
+    """Returns the effective user ID, or 0 on Windows, where every file has owner 0."""
     return 0 if sys.platform == "win32" else os.geteuid()
 
 
 def open_flags(*names: str) -> int:
-    """Those of the flags for `os.open` that this system has."""
+    """Combines the named `os.open` flags, skipping those that this system lacks."""
     return sum(getattr(os, name, 0) for name in names)
 
 
 def signals(*names: str) -> list[signal.Signals]:
-    """Those of the signals that this system has."""
+    """Returns the named signals, skipping those that this system lacks."""
     return [signal.Signals[name] for name in names if name in signal.Signals.__members__]
 
 
 def file_mode(mode: int) -> int:
-    """The permissions of a local file in a container. Windows has none, and scripts must run: as Docker, use 755."""
+    """Returns the permissions that a local file gets in a container.
+
+    Windows has no permission bits, so it uses 755, as Docker does, to keep scripts executable.
+    """
     return mode & 0o7777 if HAS_MODES else 0o755
 
 
 def try_lock(descriptor: int) -> bool:
-    """Locks a file until it is closed. False if another process has the lock."""
+    """Locks a file until it is closed. Returns False if another process holds the lock."""
     try:
         if sys.platform == "win32":
             import msvcrt
@@ -47,7 +50,7 @@ def try_lock(descriptor: int) -> bool:
 
 
 def unix_socket() -> socket.socket:
-    """Raises OSError."""
+    """Creates a Unix socket. Raises OSError on Windows."""
     if sys.platform == "win32":
         raise OSError("Windows cannot use a Unix socket; choose a context ('fairway context ls')")
     return socket.socket(socket.AF_UNIX)

@@ -1,4 +1,4 @@
-"""Which apps and services a command is about: by name, or by the Compose file of the folder that one is in."""
+"""Resolves the apps and services that a command acts on, by name or from the current folder's Compose file."""
 
 from __future__ import annotations
 
@@ -15,9 +15,11 @@ LOOKUP_S_MAX = 3.0  # some commands work without a leader, which the look-up wou
 
 
 def resolve(cluster: Cluster, operation: str, name: str, *, apps_first: bool = False) -> str:
-    """Returns APP/NAME for a bare service or task that the folder's app shares with other apps. Returns any other
-    name as it is; the cluster refuses to act on an ambiguous one. `apps_first`: an app of that name wins.
-    With a `chosen_app`, a bare name must be in it, or this raises CommandFailed."""
+    """Qualifies a service or task name as APP/NAME if both the current folder's app and another app have it.
+
+    Other names are returned unchanged; the cluster rejects an ambiguous one. With `apps_first`, an app of that name
+    takes precedence. If there is a `chosen_app`, an unqualified name must be in it, or this raises CommandFailed.
+    """
     if not name or "/" in name or ":" in name:
         return name
     stem, _, slot = name.rpartition(".")
@@ -60,15 +62,14 @@ def list_apps(cluster: Cluster) -> Sequence[control_pb2.AppView]:
 
 
 def list_services(cluster: Cluster, operation: str, app: str = "") -> Sequence[control_pb2.ServiceView]:
-    """Those of an app, or all; by app and name."""
+    """Returns the services of one app or of all apps, sorted by app and name."""
     request = control_pb2.ListServicesRequest(app=app)
     reply = cluster.read(operation).ListServices(request)
     return sorted(reply.services, key=lambda view: (view.service.app, view.service.meta.name))
 
 
 def or_app_here(cluster: Cluster, operation: str, targets: Sequence[str]) -> list[str]:
-    """The targets; where there are none, the app of this folder's Compose file. Raises CommandFailed, which names the
-    apps there are."""
+    """Returns the targets, or else the current folder's app. Raises CommandFailed if that app is not deployed."""
     return [*targets] or [deployed_app_here(cluster, operation).name]
 
 
@@ -76,14 +77,15 @@ def deployed_app_here(
     cluster: Cluster, operation: str, advice: str = "name an app, service or task"
 ) -> objects_pb2.Meta:
     """Returns the app of this folder's Compose file. Raises CommandFailed."""
-    here, apps = _app_here(), {view.app.meta.name: view.app.meta for view in list_apps(cluster)}
+    here = _app_here()
+    apps = {view.app.meta.name: view.app.meta for view in list_apps(cluster)}
     if here in apps:
         return apps[here]
     if CHOSEN_PROJECT.get():
         raise CommandFailed(operation, f"the app {here} is not deployed")
     why = f"the app {here} of this folder is not deployed" if here else "this folder has no Compose file"
-    there = f"the apps are {', '.join(apps)}" if apps else "there are no apps yet"
-    raise CommandFailed(operation, f"{advice}: {why}, and {there}", EXIT_USAGE)
+    available = f"the apps are {', '.join(apps)}" if apps else "there are no apps yet"
+    raise CommandFailed(operation, f"{advice}: {why}, and {available}", EXIT_USAGE)
 
 
 def full_name(view: control_pb2.ServiceView) -> str:
@@ -91,7 +93,7 @@ def full_name(view: control_pb2.ServiceView) -> str:
 
 
 def one_service(cluster: Cluster, operation: str, name: str) -> control_pb2.ServiceView:
-    """Raises CommandFailed where none has this name, or several."""
+    """Returns the named service. Raises CommandFailed if the name is unknown or ambiguous."""
     found = cluster.read(operation).ListServices(control_pb2.ListServicesRequest(service=name)).services
     if not found:
         raise CommandFailed(operation, "there is no such service; see 'fairway ls' and 'fairway ps'")
@@ -103,7 +105,7 @@ def one_service(cluster: Cluster, operation: str, name: str) -> control_pb2.Serv
 
 
 def release_number(option: str, text: str) -> int:
-    """Raises CommandFailed."""
+    """Parses a release number. Raises CommandFailed."""
     if not (text.isascii() and text.isdigit() and len(text) < 19 and int(text)):
         raise CommandFailed(option, f"{text!r} is not the number of a release", EXIT_USAGE)
     return int(text)

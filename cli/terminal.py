@@ -1,4 +1,4 @@
-"""This side's terminal: raw mode, window size, and signals turned into bytes that a select can wait for."""
+"""Handles the local terminal: raw mode, window size, and input and signals that `select` can wait for."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ READ_BYTES_MAX = 32 << 10
 
 @contextlib.contextmanager
 def raw_mode(descriptor: int) -> Iterator[None]:
-    """Every key goes through as it is, Ctrl-C included; the terminal is put back however it ends."""
+    """Puts the terminal in raw mode, which passes on every key including Ctrl-C, and always restores it."""
     if sys.platform == "win32":
         from cli import windows_console
 
@@ -34,7 +34,7 @@ def raw_mode(descriptor: int) -> Iterator[None]:
 
 
 def window_size(descriptor: int) -> tuple[int, int]:
-    """(columns, rows); 80 x 24 where the terminal does not say."""
+    """Returns (columns, rows), or (80, 24) if the size is unknown."""
     try:
         size = os.get_terminal_size(descriptor)
     except OSError:
@@ -43,7 +43,7 @@ def window_size(descriptor: int) -> tuple[int, int]:
 
 
 class Input:
-    """Standard input, for a select."""
+    """Wraps standard input so that `select` can wait for it on every platform."""
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
@@ -63,7 +63,7 @@ class Input:
 
 
 class SignalPipe:
-    """While open, each of `numbers` writes its number as one byte to a pipe instead of what it does."""
+    """Catches the given signals until closed, and writes each signal's number to a pipe as one byte."""
 
     def __init__(self, numbers: Sequence[signal.Signals]) -> None:
         self.reader, self._writer = socket.socketpair()
@@ -75,7 +75,7 @@ class SignalPipe:
         self.write(number)
 
     def write(self, number: int) -> None:
-        # A full pipe already holds hundreds of signals that nobody has taken.
+        # Drop the signal if the pipe is full: hundreds of unread ones are already waiting.
         with contextlib.suppress(BlockingIOError):
             self._writer.send(bytes([number]))
 
@@ -86,7 +86,7 @@ class SignalPipe:
             return b""
 
     def close(self) -> None:
-        """Gives the signals their meaning back; the pipe is left to `release`."""
+        """Restores the previous signal handlers. The pipe stays open until `release`."""
         for number, handler in self._before.items():
             signal.signal(number, handler)
 
@@ -96,23 +96,23 @@ class SignalPipe:
 
 
 class KeySequence:
-    """Watches what is typed for some keys one after the other, and holds them back until it is sure."""
+    """Detects a key sequence in the input, holding back partial matches. An empty sequence never matches."""
 
     def __init__(self, keys: bytes) -> None:
-        """Of no keys nothing is a sequence."""
         self._keys = keys
         self._held = b""
         self.complete = False
 
     def feed(self, data: bytes) -> bytes:
-        """What of it, and of what was held back, is to be passed on; nothing after the sequence is."""
+        """Consumes input and returns the bytes to forward. Drops the sequence and the rest of `data` after it."""
         passed = b""
-        for number in data:
+        for byte in data:
             if not self._keys:
                 return data
-            self._held += bytes([number])
+            self._held += bytes([byte])
             while not self._keys.startswith(self._held):
-                passed, self._held = passed + self._held[:1], self._held[1:]
+                passed = passed + self._held[:1]
+                self._held = self._held[1:]
             if self._held == self._keys:
                 self.complete = True
                 return passed
@@ -120,14 +120,14 @@ class KeySequence:
 
 
 def parse_keys(text: str) -> bytes:
-    """ "ctrl-p,ctrl-q" as bytes, as docker has it; "" is none. Raises ValueError."""
-    found = b""
+    """Parses a key sequence in Docker's format, such as "ctrl-p,ctrl-q". It may be empty. Raises ValueError."""
+    keys = b""
     for word in text.split(",") if text else []:
         key = word.removeprefix("ctrl-")
         if key != word and len(key) == 1 and ((key.isascii() and key.isalpha()) or key in "@[\\]^_"):
-            found += bytes([ord(key.upper()) & 0x1F])
+            keys += bytes([ord(key.upper()) & 0x1F])
         elif len(word) == 1 and word.isascii() and word.isprintable():
-            found += word.encode()
+            keys += word.encode()
         else:
             raise ValueError(f"{word!r} is not a key: use one character, or ctrl- and a letter or one of @[\\]^_")
-    return found
+    return keys

@@ -1,4 +1,4 @@
-"""The Windows console, made to behave like a terminal."""
+"""Makes the Windows console behave like a Unix terminal."""
 
 from __future__ import annotations
 
@@ -13,15 +13,19 @@ from collections.abc import Iterator
 from io import TextIOWrapper
 from typing import Any, cast
 
-_PROCESSED_INPUT, _LINE_INPUT, _ECHO_INPUT, _TERMINAL_INPUT = 0x1, 0x2, 0x4, 0x200
-_TERMINAL_OUTPUT, _NO_AUTOMATIC_RETURN = 0x4, 0x8
+_PROCESSED_INPUT = 0x1
+_LINE_INPUT = 0x2
+_ECHO_INPUT = 0x4
+_TERMINAL_INPUT = 0x200
+_TERMINAL_OUTPUT = 0x4
+_NO_AUTOMATIC_RETURN = 0x8
 _UTF_8 = 65001
 _READ_BYTES_MAX = 32 << 10
 
 
 @contextlib.contextmanager
 def prepared() -> Iterator[None]:
-    """Escape sequences work, and all text is UTF-8 with Unix line ends, also in pipes."""
+    """Enables escape sequences, and switches output to UTF-8 with Unix line endings, even in pipes."""
     kernel = _kernel()
     for stream in (sys.stdout, sys.stderr):
         cast("TextIOWrapper", stream).reconfigure(encoding="utf-8", newline="\n")
@@ -45,8 +49,9 @@ def raw_mode(descriptor: int) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _mode(descriptor: int, added: int, removed: int = 0) -> Iterator[None]:
-    """Does nothing to a file or pipe."""
-    kernel, before = _kernel(), ctypes.c_ulong()
+    """Changes the console's mode flags temporarily. Does nothing for a file or pipe."""
+    kernel = _kernel()
+    before = ctypes.c_ulong()
     handle = ctypes.c_void_p(importlib.import_module("msvcrt").get_osfhandle(descriptor))
     is_console = kernel.GetConsoleMode(handle, ctypes.byref(before))
     if is_console:
@@ -63,7 +68,7 @@ def _kernel() -> Any:
 
 
 def as_socket(descriptor: int) -> socket.socket:
-    """What is read from `descriptor`. On Windows, select waits only for sockets."""
+    """Returns a socket that relays the input from `descriptor`, because `select` on Windows accepts only sockets."""
     reader, writer = socket.socketpair()
 
     def copy() -> None:

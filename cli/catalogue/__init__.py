@@ -1,1 +1,1 @@
-"""Every command with its help, arguments and examples."""
+"""Declares every command with its help, arguments and examples."""

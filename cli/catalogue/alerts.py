@@ -1,4 +1,4 @@
-"""The commands for alerts."""
+"""Declares the commands for alerts."""
 
 from __future__ import annotations
 

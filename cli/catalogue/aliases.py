@@ -1,4 +1,4 @@
-"""Released names of commands that have another name now. They work for good, but help does not list them. Pure."""
+"""Maps former command names to current ones. The old names keep working, but help does not list them. Pure."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def resolve(words: Sequence[str]) -> list[str]:
 
 
 def _with_current_verb(words: Sequence[str]) -> list[str]:
-    for place, word in enumerate(words[1:3], 1):
-        if word in VERBS and " ".join([*words[:place], VERBS[word]]) in PATHS:
-            return [*words[:place], VERBS[word], *words[place + 1 :]]
+    for index, word in enumerate(words[1:3], 1):
+        if word in VERBS and " ".join([*words[:index], VERBS[word]]) in PATHS:
+            return [*words[:index], VERBS[word], *words[index + 1 :]]
     return [*words]

@@ -1,4 +1,4 @@
-"""The commands that run applications and look at them."""
+"""Declares the commands that deploy and inspect apps."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _FILES_OR_SERVICES = (
     ),
     *COMPOSE[1:],
 )
-# What `deploy` and `plan` ask for besides the files.
+# Options that `deploy` and `plan` share, besides the files.
 _RELEASE = (
     option(
         "--from-release",

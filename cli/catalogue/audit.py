@@ -1,4 +1,4 @@
-"""The commands for the audit log."""
+"""Declares the commands for the audit log."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""The commands for accounts and their rights."""
+"""Declares the commands for accounts and their rights."""
 
 from __future__ import annotations
 
 from cli.catalogue.command import OUTPUT, QUIET, Command, OneName, flag, option, repeated
 from cli.catalogue.rotation import ROTATION
 
-ROLES = ("viewer", "deployer", "developer", "admin")  # as in proto/rules/roles.py, which help does not load
+ROLES = ("viewer", "deployer", "developer", "admin")  # copied from proto/rules/roles.py, so help need not import it
 _ACCOUNTS, _GRANTS, _OWN = (f"cli.commands.auth.{module}:" for module in ("accounts", "grants", "own"))
 _NAME = option("name", metavar="NAME", help="name of the account")
 _APP = option("--app", action=OneName, metavar="APP", help="limit the grant to this app of the tenant")

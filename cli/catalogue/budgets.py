@@ -1,4 +1,4 @@
-"""The commands for quotas of tenants and for balancing tasks over hosts."""
+"""Declares the commands for quotas of tenants and for balancing tasks over hosts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands for chaos experiments."""
+"""Declares the commands for chaos experiments."""
 
 from __future__ import annotations
 

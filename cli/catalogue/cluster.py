@@ -1,4 +1,4 @@
-"""The commands for the cluster, its hosts, and this program itself."""
+"""Declares the commands for the cluster, its hosts, and this program itself."""
 
 from __future__ import annotations
 

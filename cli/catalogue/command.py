@@ -1,4 +1,4 @@
-"""How a command is described, and the options that many commands share."""
+"""Defines the types that describe commands, and the options that many commands share."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from typing import Any
 
 @dataclass(frozen=True)
 class Option:
-    """An argument as argparse takes it. `also` are further spellings, which help does not show; `offered` are words
-    that completion offers, though others are taken too."""
+    """Describes an argparse argument.
+
+    `also` lists aliases that help does not show. `offered` lists values for shell completion; others are accepted too.
+    """
 
     names: tuple[str, ...]
     settings: dict[str, Any]
@@ -24,8 +26,11 @@ class Option:
 
 @dataclass(frozen=True)
 class Command:
-    """`path` is what people type, "host ls"; `run` is "module:function", imported only when it is used. `form`: fields
-    that are options too; see cli/catalogue/form_options.py."""
+    """Describes a command.
+
+    `path` is what the user types, such as "host ls". `run` is "module:function", imported only when the command runs.
+    `form` names a table of fields that become further options; see cli/catalogue/form_options.py.
+    """
 
     path: str
     run: str
@@ -33,7 +38,7 @@ class Command:
     examples: tuple[str, ...]
     options: tuple[Option, ...] = ()
     form: str = field(default="", kw_only=True)
-    method: str = field(default="", kw_only=True)  # of the API, or a verb: it decides the answer of `auth can-i`
+    method: str = field(default="", kw_only=True)  # the API method or permission verb that `auth can-i` checks
     replaced_by: str = field(default="", kw_only=True)  # what to type instead; help does not list such a command
 
     @property
@@ -42,7 +47,7 @@ class Command:
 
 
 class OneName(argparse.Action):
-    """For an option that says where a command acts, so that an unset shell variable or a second value is an error."""
+    """Rejects an empty or conflicting value, so that an unset shell variable cannot change where a command acts."""
 
     def __call__(self, parser: Any, namespace: Any, value: Any, option_string: str | None = None) -> None:
         if not value:
@@ -53,7 +58,7 @@ class OneName(argparse.Action):
 
 
 class _InRegions(argparse.Action):
-    """Has the function in `const` run in place of the command's own."""
+    """Replaces the command's function with the multi-region one in `const`."""
 
     def __call__(self, parser: Any, namespace: Any, value: Any, option_string: str | None = None) -> None:
         if not value or getattr(namespace, self.dest, None) not in (None, value):
@@ -63,7 +68,7 @@ class _InRegions(argparse.Action):
 
 
 def regions(run: str, help: str) -> Option:
-    """`run`: "module:function" in cli/commands/regional."""
+    """Returns the --regions option. `run` is a "module:function" in cli/commands/regional."""
     return option(
         "--regions", metavar="NAME,...|all", action=_InRegions, const=f"cli.commands.regional.{run}", help=help
     )
@@ -86,7 +91,7 @@ def host_option(help: str) -> Option:
 
 
 def accepted(*names: str) -> Option:
-    """Flags of other tools for what happens here anyway. Help does not show them."""
+    """Returns a hidden flag for compatibility with other tools. It asks for what Fairway does anyway."""
     return Option(names, {"action": "store_true", "help": argparse.SUPPRESS})
 
 
@@ -119,7 +124,7 @@ NAME = option(
     help="name of the app (default: the name in the file)",
     also=("-p", "--project-name"),
 )
-# What says which app is meant, by its files: see cli/compose_files.py.
+# Options that select an app by its Compose files; see cli/compose_files.py.
 COMPOSE = (
     option(
         "file",

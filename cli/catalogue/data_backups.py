@@ -1,4 +1,4 @@
-"""The commands for backups to restic repositories."""
+"""Declares the commands for backups to restic repositories."""
 
 from __future__ import annotations
 

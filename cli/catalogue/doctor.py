@@ -1,4 +1,4 @@
-"""The commands that say what is wrong: doctor, traces of paths, metrics."""
+"""Declares the diagnostic commands: doctor, host check, network trace and metrics."""
 
 from __future__ import annotations
 

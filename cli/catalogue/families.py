@@ -1,4 +1,4 @@
-"""Every command of `fairway`, in the order in which help lists them. Imports nothing heavy."""
+"""Collects all commands in the order in which help lists them. It must stay fast to import."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The options of a command, with those of its form: one for each field of what it creates."""
+"""Generates options from a command's form, which lists the fields of the object that it creates."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from cli.catalogue.command import Command, Option, flag, option, repeated
 
 
 def options_of(command: Command) -> tuple[Option, ...]:
-    """Forms are read only here: most command lines need none. A field's label stands for its value in the help."""
+    """Returns the command's own options and one for each field of its form.
+
+    The form is loaded only here, since most command lines need none. A field's label becomes the option's metavar.
+    """
     return (*command.options, *_form_options(command.form)) if command.form else command.options
 
 
@@ -17,15 +20,17 @@ def _form_options(place: str) -> Iterator[Option]:
     from spec.kinds import Flag, TextList
 
     table = table_of(place)
-    needs = table.needs if isinstance(table, Form) else ()
+    required = table.needs if isinstance(table, Form) else ()
     for field in table.fields:
         if field.key == "name":
             continue
-        name, metavar, about = f"--{field.key}", field.label or field.key.upper(), field.about
+        name = f"--{field.key}"
+        metavar = field.label or field.key.upper()
+        description = field.about
         if isinstance(field.kind, Flag):
-            yield flag(name, help=about)
+            yield flag(name, help=description)
         elif isinstance(field.kind, TextList | SealedLines):
-            yield repeated(name, metavar=metavar, help=f"{about}; may be repeated")
+            yield repeated(name, metavar=metavar, help=f"{description}; may be repeated")
         else:
-            more = "; - for standard input" if isinstance(field.kind, Sealed) else ""
-            yield option(name, metavar=metavar, default="", required=field.key in needs, help=about + more)
+            suffix = "; - for standard input" if isinstance(field.kind, Sealed) else ""
+            yield option(name, metavar=metavar, default="", required=field.key in required, help=description + suffix)

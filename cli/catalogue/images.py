@@ -1,4 +1,4 @@
-"""The commands about images and the registries that they come from."""
+"""Declares the commands for images and registries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands for rolling maintenance of hosts."""
+"""Declares the commands for rolling maintenance of hosts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def _command(verb: str, about: str, examples: tuple[str, ...], *options: Option,
         f"maintenance {verb}",
         f"cli.commands.maintenance:{verb.replace(' ', '_')}",
         about,
-        tuple(f"fairway maintenance {verb} {each}".rstrip() for each in examples),
+        tuple(f"fairway maintenance {verb} {example}".rstrip() for example in examples),
         options,
         form=form,
     )

@@ -1,4 +1,4 @@
-"""The commands for moving to Fairway: apps that run under Docker, and their data."""
+"""Declares the commands that import apps and their data from Docker."""
 
 from __future__ import annotations
 

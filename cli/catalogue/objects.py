@@ -1,4 +1,4 @@
-"""`create`, `ls`, `show` and `rm` of stored kinds that are nothing but their fields (spec/forms.py)."""
+"""Generates `create`, `ls`, `show` and `rm` for the object kinds that a form fully describes (spec/forms.py)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from spec.stored import STORED, Stored, with_article
 
 
 def _commands(row: Stored) -> Iterator[Command]:
-    word, family, metavar = row.word, row.family, row.word.upper()
+    word = row.word
+    family = row.family
+    metavar = row.word.upper()
     name = row.example.partition(" ")[0]
     names = option("names", metavar=metavar, nargs="+")
     yield Command(

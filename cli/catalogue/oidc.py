@@ -1,11 +1,12 @@
-"""The commands for logging in with OpenID Connect."""
+"""Declares the commands for logging in with OpenID Connect."""
 
 from __future__ import annotations
 
 from cli.catalogue.auth import ADDRESS, GRANT
 from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeated
 
-_LOGIN, _PROVIDERS = "cli.commands.auth.login:", "cli.commands.auth.providers:"
+_LOGIN = "cli.commands.auth.login:"
+_PROVIDERS = "cli.commands.auth.providers:"
 _PROVIDER = option("name", metavar="PROVIDER", help="name of the provider")
 _RULE = option("name", metavar="RULE", help="name of the rule")
 _SHOWN = (ADDRESS, flag("-q", "--quiet", help="print only the link"), OUTPUT)

@@ -1,4 +1,4 @@
-"""The texts of `fairway --help` and `fairway help all`. Pure."""
+"""Formats the output of `fairway --help` and `fairway help all`. Pure."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ Without any of them, the command connects to the daemon of this host."""
 
 
 def short_help() -> str:
-    """Fits a terminal of 24 lines and 80 columns."""
+    """Returns the short help, which must fit a terminal of 24 lines and 80 columns."""
     lines = [
         _USAGE,
         "",
@@ -63,7 +63,7 @@ def full_help() -> str:
 
 
 def paths_below(word: str) -> list[str]:
-    """Returns the commands that begin with a word. Those of a family within the family come last."""
+    """Returns the commands that begin with `word`, with nested families last."""
     return sorted((path for path in LISTED if path.split()[0] == word), key=lambda path: path.split()[:-1])
 
 

@@ -1,4 +1,4 @@
-"""The commands that allow tasks to use host paths, devices and privileges."""
+"""Declares the commands that allow tasks to use host paths, devices and privileges."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands for network policies."""
+"""Declares the commands for network policies."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ _COUNTS = {None: "{}", "?": "[{}]", "+": "{}...", "*": "[{}...]", "...": "[{}...
 
 
 def files() -> dict[Path, str]:
-    aliases = {**ALIASES, **{each.path: each.replaced_by for each in COMMANDS if each.replaced_by}}
+    aliases = {**ALIASES, **{command.path: command.replaced_by for command in COMMANDS if command.replaced_by}}
     aliases |= {f"KIND {old}": f"KIND {new}" for old, new in VERBS.items()}
     parts = {
         "commands": [*_index()][:-1],
@@ -56,15 +56,15 @@ def _page(word: str) -> Iterator[str]:
 
 
 def _command(command: Command) -> Iterator[str]:
-    options = [each for each in options_of(command) if not each.hidden]
-    needed = [each for each in options if not each.names[0].startswith("-") or each.settings.get("required")]
+    options = [option for option in options_of(command) if not option.hidden]
+    needed = [option for option in options if not option.names[0].startswith("-") or option.settings.get("required")]
     usage = ["fairway", command.path, *["[OPTIONS]"] * (needed != options), *map(_spelling, needed)]
     yield from (_text(command.help), "", "```sh", *command.examples, "```", "", f"Usage: `{' '.join(usage)}`", "")
     rows = [
         # GitHub ends a cell at a bar within a code span, and MkDocs would show the backslash of an escaped one.
-        f"`{_spelling(each).replace('|', ' or ')}` | {_text(each.settings.get('help', '').replace('%%', '%'))}"
-        for each in options
-        if "help" in each.settings or each not in needed
+        f"`{_spelling(option).replace('|', ' or ')}` | {_text(option.settings.get('help', '').replace('%%', '%'))}"
+        for option in options
+        if "help" in option.settings or option not in needed
     ]
     if rows:
         yield from (*_table("Argument | Description", rows), "")

@@ -1,4 +1,4 @@
-"""The commands for pairing regions."""
+"""Declares the commands for pairing regions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands that replace the cluster's CA and key."""
+"""Declares the commands that replace the cluster's CA and key."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands for HTTP routes."""
+"""Declares the commands for HTTP routes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands about secrets and configs."""
+"""Declares the commands for secrets and configs."""
 
 from __future__ import annotations
 

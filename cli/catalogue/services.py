@@ -1,4 +1,4 @@
-"""The commands about services and how their tasks are replaced."""
+"""Declares the commands for services and their rollouts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands for consensus, backups and disaster recovery."""
+"""Declares the commands for consensus, backups and disaster recovery."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands about what apps keep: volumes and networks."""
+"""Declares the commands for volumes and networks."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""The commands that work on running tasks: restart, stop, attach, cp, port-forward, stats, inspect."""
+"""Declares the commands that work on running tasks: restart, stop, attach, cp, port-forward, stats, inspect."""
 
 from __future__ import annotations
 
 from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, TIMEOUT, WIDE, Command, OneName, flag, option, repeated
 from spec.stored import STORED
 
-INSPECTED = tuple(each.noun for each in STORED)
+INSPECTED = tuple(kind.noun for kind in STORED)
 _TIME = option(
     "-t",
     "--time",

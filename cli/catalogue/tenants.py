@@ -1,4 +1,4 @@
-"""The commands that manage tenants."""
+"""Declares the commands that manage tenants."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands of the trash, and `volume rename`."""
+"""Declares the commands for the trash, and `volume rename`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands of the web page."""
+"""Declares the commands for the web page."""
 
 from __future__ import annotations
 

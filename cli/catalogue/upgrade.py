@@ -1,4 +1,4 @@
-"""The command that upgrades Fairway itself: a maintenance run with fewer options."""
+"""Declares the command that upgrades Fairway itself: a maintenance run with fewer options."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""How the CLI gets its certificate and keeps it valid."""
+"""Obtains and renews the client's certificate."""

@@ -1,4 +1,4 @@
-"""Takes a stored context through a rotation of the cluster's CA. It keeps its key: the new CA signs only known ones."""
+"""Updates a stored context when the cluster's CA rotates. Its key stays, since the new CA signs only known keys."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from proto.process import durable
 from proto.rules.metadata import CA_REPLACED, EXPIRED, REVOKED
 
 JOIN_PORT_DEFAULT = 7445
-_JOIN_PORT = "join-port"  # a file of the context, where the cluster uses another port
+_JOIN_PORT = "join-port"  # a file in the context's folder, written if the cluster does not use the default port
 
 Pem = dict[str, bytes]
 
@@ -31,7 +31,7 @@ def remember_join_port(folder: Path, name: str, port: int) -> None:
 
 
 def renewed(folder: Path, name: str, pem: Pem, channel: grpc.Channel) -> Pem:
-    """Over a connection that the old CA still allows. Unchanged where that fails."""
+    """Renews the certificate over a connection that the old CA still allows. Returns `pem` unchanged on failure."""
     try:
         reply = ControlStub(channel).RenewContext(
             RenewContextRequest(request_pem=_request_pem(pem)), timeout=RENEW_SECONDS_MAX
@@ -42,9 +42,12 @@ def renewed(folder: Path, name: str, pem: Pem, channel: grpc.Channel) -> Pem:
 
 
 def traded(folder: Path, name: str, pem: Pem, hosts: Sequence[str]) -> Pem:
-    """At the join port of one of these voters, which have refused the context. Unchanged where a rotation is not the
-    reason. Raises CommandFailed where the cluster does not take the context back."""
-    # Slow to load, and most commands need none.
+    """Exchanges a certificate that these voters have rejected for a new one, at a join port.
+
+    Returns `pem` unchanged if a CA rotation is not the cause. Raises CommandFailed if the cluster no longer accepts the
+    context.
+    """
+    # Imported late: these are slow to load, and most commands do not need them.
     from cli.credentials import exchange
     from proto.accounts_api_pb2 import ExchangeRequest, Ticket, VoterAddress
     from proto.formats.authorities import fingerprints

@@ -1,4 +1,4 @@
-"""Trades a token, an invitation or another proof for a certificate, at the join port of any voter."""
+"""Exchanges a token, an invitation or another credential for a certificate, at any voter's join port."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ _LENGTH_BYTES = 4
 @dataclass(frozen=True)
 class Answer:
     reply: ExchangeReply
-    addresses: list[str]  # of the API, as host:port; first the voter that answered
+    addresses: list[str]  # API addresses as host:port, starting with the voter that answered
 
     @property
     def voters(self) -> list[str]:
-        return [api_place(each) for each in self.reply.credential.voters]
+        return [api_place(voter) for voter in self.reply.credential.voters]
 
     def pem(self, key: keys.PrivateKey) -> dict[str, bytes]:
-        """In the form that a context stores."""
+        """Returns the certificate, key and CA in the form that a context stores."""
         credential = self.reply.credential
         return {
             "certificate": credential.certificate_pem,
@@ -60,15 +60,16 @@ class ExchangeRefused(CommandFailed):
 
 
 class _Unusable(Exception):
-    """One address gave no usable answer."""
+    """Reports that one address gave no usable answer."""
 
     def __init__(self, reason: str, *, transient: bool = False, exit_code: int = EXIT_UNREACHABLE) -> None:
         super().__init__(reason)
-        self.transient, self.exit_code = transient, exit_code
+        self.transient = transient
+        self.exit_code = exit_code
 
 
 def redeem(operation: str, ticket: Ticket, key: keys.PrivateKey, *, patient: bool = True) -> Answer:
-    """A certificate for `key` and the ticket's account."""
+    """Obtains a certificate for `key` and the ticket's account."""
     request_pem = keys.certificate_request_pem(key)
     masked = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
     proof = AccountProof(account_id=ticket.account_id, masked_secret=masked)
@@ -78,9 +79,11 @@ def redeem(operation: str, ticket: Ticket, key: keys.PrivateKey, *, patient: boo
 
 
 def exchange(operation: str, ticket: Ticket, request: ExchangeRequest, *, patient: bool = True) -> Answer:
-    """Asks the ticket's addresses in turn, and if `patient` again while the cluster is busy or electing. The request
-    may arrive more than once. Raises CommandFailed."""
-    until_s = time.monotonic() + RETRY_SECONDS_MAX * patient
+    """Sends the request to the ticket's addresses in turn. Raises CommandFailed.
+
+    If `patient`, it retries while the cluster is busy or electing a leader. The request may arrive more than once.
+    """
+    deadline_s = time.monotonic() + RETRY_SECONDS_MAX * patient
     failures: dict[str, _Unusable] = {}
     while True:
         for address in ticket.addresses:
@@ -95,15 +98,15 @@ def exchange(operation: str, ticket: Ticket, request: ExchangeRequest, *, patien
             if reply.error:
                 raise ExchangeRefused(operation, reply)
             return Answer(reply, _api_addresses(address, ticket, reply.credential.voters))
-        if time.monotonic() >= until_s or not any(each.transient for each in failures.values()):
+        if time.monotonic() >= deadline_s or not any(error.transient for error in failures.values()):
             reasons = "; ".join(f"{place} {failure}" for place, failure in failures.items())
-            exit_code = max((each.exit_code for each in failures.values()), default=EXIT_FAILED)
+            exit_code = max((error.exit_code for error in failures.values()), default=EXIT_FAILED)
             raise CommandFailed(operation, reasons or "no address is known", exit_code)
         time.sleep(RETRY_PAUSE_SECONDS * random.SystemRandom().uniform(0.5, 1.5))
 
 
 def parse_address(name: str, text: str) -> VoterAddress:
-    """HOST[:API_PORT[:JOIN_PORT]], from the option or variable `name`. A port that is not given is 0."""
+    """Parses HOST[:API_PORT[:JOIN_PORT]] from the option or variable `name`. An omitted port is 0."""
     text = text.strip()
     match = re.fullmatch(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9][\w.-]{0,252})(?::(\d{1,5}))?(?::(\d{1,5}))?", text, re.ASCII)
     if match is None or not all(0 < int(port) < 1 << 16 for port in match.groups()[1:] if port):
@@ -113,7 +116,7 @@ def parse_address(name: str, text: str) -> VoterAddress:
 
 
 def with_addresses(ticket: Ticket, name: str, texts: Iterable[str]) -> Ticket:
-    """A copy of the ticket with these addresses instead of its own, if any are given."""
+    """Returns a copy of the ticket, with its addresses replaced if any are given."""
     changed = deepcopy(ticket)
     if given := [parse_address(name, text) for text in texts]:
         del changed.addresses[:]
@@ -124,10 +127,14 @@ def with_addresses(ticket: Ticket, name: str, texts: Iterable[str]) -> Ticket:
 
 
 def _api_addresses(answered: VoterAddress, ticket: Ticket, voters: Iterable[VoterAddress]) -> list[str]:
-    """Behind NAT or a DNS name, the voters' own addresses are the last resort; otherwise they replace stale ones."""
+    """Returns the API addresses to try, starting with the one that answered.
+
+    Behind NAT or a DNS name, the voters' own addresses come last. Otherwise they replace the ticket's, which may be
+    stale.
+    """
     current = list(voters)
     others = current if answered in current else [*ticket.addresses, *current]
-    return list(dict.fromkeys(api_place(each) for each in (answered, *others)))
+    return list(dict.fromkeys(api_place(address) for address in (answered, *others)))
 
 
 def api_place(address: VoterAddress) -> str:
@@ -141,7 +148,8 @@ def _ask(address: VoterAddress, ca_sha256: bytes, request: ExchangeRequest) -> E
         raise _Unusable(f"does not answer ({getattr(error, 'strerror', '') or error})") from None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # `_verify` does, before anything is sent
+    # `_verify` checks the server before the request is sent.
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     try:
         with closing(plain):
             plain.settimeout(GREETING_SECONDS_MAX)
@@ -175,7 +183,8 @@ def _secured(context: ssl.SSLContext, plain: socket.socket) -> ssl.SSLSocket:
 def _verify(greeting: JoinGreeting, leaf_der: bytes, ca_sha256: bytes) -> None:
     if not (cas := verified(greeting, [ca_sha256])):
         raise _Unusable("belongs to another cluster (its CA has another fingerprint)", exit_code=EXIT_FAILED)
-    leaf, uris = x509.load_der_x509_certificate(leaf_der), []
+    leaf = x509.load_der_x509_certificate(leaf_der)
+    uris = []
     if issuer_among(leaf, cas) is not None:
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         if API_NAME in names.get_values_for_type(x509.DNSName):

@@ -1,4 +1,4 @@
-"""What to tell a person about a context whose certificate is about to expire, or has."""
+"""Formats warnings about a context's expired or expiring certificate."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cli.failure import CommandFailed
 
 DAY_MS = 86_400_000
 WARN_BEFORE_MS = 30 * DAY_MS
-SHORT_LIVED_MS_MAX = 2 * DAY_MS  # those of logins and tokens, which are replaced when they are next used
+SHORT_LIVED_MS_MAX = 2 * DAY_MS  # covers certificates of logins and tokens, which are replaced on their next use
 WAY_BACK = (
     "to get a new one, run `fairway context add-admin` as root on a voter (with --export for another machine), "
     "or ask an admin for an invitation"
@@ -24,8 +24,8 @@ class Validity:
 
     @classmethod
     def of(cls, certificate_pem: bytes) -> Validity | None:
-        """None for what is not a certificate."""
-        from cryptography import x509  # slow to load, and most commands need none
+        """Returns the certificate's validity period, or None if it cannot be parsed."""
+        from cryptography import x509  # slow to load, and most commands do not need it
 
         try:
             certificate = x509.load_pem_x509_certificate(certificate_pem)
@@ -39,7 +39,7 @@ class Validity:
         return self.ends_unix_ms - self.begins_unix_ms <= SHORT_LIVED_MS_MAX
 
     def problem(self, name: str) -> str:
-        """Why the certificate of context `name` does not work now; empty if it should."""
+        """Returns why the certificate of context `name` is not valid now, or "" if it is."""
         if _now_unix_ms() >= self.ends_unix_ms:
             return f"the certificate of context {name} expired on {date(self.ends_unix_ms)}; {WAY_BACK}"
         if _now_unix_ms() < self.begins_unix_ms:
@@ -50,7 +50,7 @@ class Validity:
         return ""
 
     def warning(self, name: str) -> str:
-        """The same, or that it expires soon."""
+        """Returns a warning if a long-lived certificate is invalid or expires soon, or else ""."""
         if self.is_short_lived:
             return ""
         if (problem := self.problem(name)) or not ends_soon(self.ends_unix_ms):
@@ -63,7 +63,7 @@ class Validity:
 
 
 def of_context(known: contexts.Contexts, context: contexts.Context) -> Validity | None:
-    """None where it has no readable certificate."""
+    """Returns the validity period of the context's certificate, or None if it has no readable one."""
     try:
         return None if context.is_ssh else Validity.of(contexts.read_pem(known, context)["certificate"])
     except CommandFailed:

@@ -1,4 +1,4 @@
-"""Keeps a stored context current with what a voter says: addresses, CA bundle and certificate."""
+"""Keeps a stored context's addresses, CA bundle and certificate up to date."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ def question(pem: Mapping[str, bytes]) -> GetContextRequest:
 def refresh(
     folder: Path, name: str, used: Mapping[str, bytes], address: str, reply: GetContextReply, control: ControlStub
 ) -> None:
-    """`used`: the PEM texts with which `address` gave `reply`. Never fails: the next command tries again."""
+    """Updates the stored context from the reply of the voter at `address`.
+
+    `used` holds the PEM data of that connection. A failure is at most a warning, since the next command tries again.
+    """
     try:
         with contextlib.suppress(CommandFailed):
             contexts.learn_addresses(folder, name, used, address, reply.voter_addresses)
@@ -44,7 +47,7 @@ def refresh(
 
 
 def _renewed(name: str, control: ControlStub) -> dict[str, bytes]:
-    # Slow to load, and most commands need none.
+    # Imported late: this is slow to load, and most commands do not need it.
     from proto.formats.keys import certificate_request_pem, new_private_key, private_key_pem
 
     key = new_private_key()

@@ -1,4 +1,4 @@
-"""The cluster that FAIRWAY_TOKEN leads to. Key and certificate stay in memory."""
+"""Authenticates with FAIRWAY_TOKEN. The key and certificate stay in memory."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys, tickets
 
 ADDRESS_VARIABLE = "FAIRWAY_ADDRESS"
-REUSE_SECONDS_MAX = 30  # of a certificate, for new connections: voters and the CA may change during a long command
+# How long new connections reuse a certificate. The voters and the CA may change during a long command.
+REUSE_SECONDS_MAX = 30
 
 
 def with_addresses_of(environment: Mapping[str, str], ticket: Ticket) -> Ticket:
@@ -22,10 +23,14 @@ def with_addresses_of(environment: Mapping[str, str], ticket: Ticket) -> Ticket:
 
 
 class TokenSession:
-    variable, kind = "FAIRWAY_TOKEN", tickets.TOKEN
+    variable = "FAIRWAY_TOKEN"
+    kind = tickets.TOKEN
 
     def __init__(self, environment: Mapping[str, str]) -> None:
-        """Raises CommandFailed. An empty variable is an error: a missing secret must not select another identity."""
+        """Reads the token from the environment. Raises CommandFailed.
+
+        An empty variable is an error, because a missing secret must not select another identity.
+        """
         if not environment[self.variable].strip():
             raise CommandFailed(self.variable, f"the variable is empty; set it to a {self.kind}, or unset it")
         try:
@@ -40,11 +45,11 @@ class TokenSession:
 
     @property
     def addresses(self) -> list[str]:
-        """Of the API, as the token has them."""
-        return [exchange.api_place(each) for each in self._ticket.addresses]
+        """Returns the API addresses from the token, or from FAIRWAY_ADDRESS if that is set."""
+        return [exchange.api_place(address) for address in self._ticket.addresses]
 
     def current(self, *, outdated: bool = False) -> tuple[list[str], dict[str, bytes]]:
-        """The addresses and PEM texts for a new connection. Raises CommandFailed."""
+        """Returns the addresses and PEM data for a new connection. Raises CommandFailed."""
         with self._lock:
             now_s = time.time_ns() / 1e9  # unlike the monotonic clock, it runs while a laptop sleeps
             age_s = abs(now_s - self._answered_s)
@@ -65,7 +70,7 @@ class TokenSession:
         ticket = exchange.with_addresses(self._ticket, ADDRESS_VARIABLE, ())
         if self._answer is not None:
             ticket.addresses.extend(
-                each for each in self._answer.reply.credential.voters if each not in ticket.addresses
+                voter for voter in self._answer.reply.credential.voters if voter not in ticket.addresses
             )
         is_first, self._answer = self._answer is None, self._exchange(ticket, patient)
         if is_first and (notice := self._answer.reply.credential.expiry_notice):

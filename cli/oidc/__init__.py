@@ -1,1 +1,1 @@
-"""Logging in with OpenID Connect, for people and for pipelines."""
+"""Logs in users and CI pipelines with OpenID Connect."""

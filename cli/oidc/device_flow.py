@@ -1,4 +1,4 @@
-"""A person's login by the device authorization grant (RFC 8628)."""
+"""Logs in a user with the device authorization grant (RFC 8628)."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from proto.oidc_pb2 import OidcReply, OidcStep
 from proto.process.backoff import delay_after
 
 SLOW_DOWN_SECONDS = 5  # section 3.5
-INTERVAL_SECONDS_MAX = 60  # of the back-off while the provider or the cluster does not answer
+INTERVAL_SECONDS_MAX = 60  # limits the backoff while the provider or the cluster does not answer
 
 
 def begin(operation: str, link: Ticket, key: keys.PrivateKey) -> tuple[OidcReply.Device, OidcStep]:
-    """What to show to the person, and the step that asks whether they have confirmed it."""
+    """Starts a login. Returns the code and URL to show to the user, and the step that polls for confirmation."""
     verifier = secrets.token_urlsafe(32)
     challenge = base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest()).decode().rstrip("=")
     device = take_step(operation, link, OidcStep(code_challenge=challenge), key).require_done(operation).reply.device
@@ -33,9 +33,11 @@ def log_in(operation: str, link: Ticket, key: keys.PrivateKey) -> Result:
     print(
         f"and {'confirm' if device.verification_uri_complete else 'enter'} the code {device.user_code}", file=sys.stderr
     )
-    until_s, interval_s, pause_s = time.monotonic() + device.expires_in_s, device.interval_s, device.interval_s
+    deadline_s = time.monotonic() + device.expires_in_s
+    interval_s = device.interval_s
+    pause_s = device.interval_s
     expired = problem = CommandFailed(operation, "the code expired before the login was confirmed", EXIT_TIMED_OUT)
-    while time.monotonic() < until_s:
+    while time.monotonic() < deadline_s:
         time.sleep(pause_s)
         try:
             result = take_step(operation, link, poll, key)
@@ -44,8 +46,10 @@ def log_in(operation: str, link: Ticket, key: keys.PrivateKey) -> Result:
         except CommandFailed as failure:
             if failure.exit_code != EXIT_UNREACHABLE:
                 raise
-            pause_s, problem = max(interval_s, delay_after(2, pause_s, INTERVAL_SECONDS_MAX)), failure
+            pause_s = max(interval_s, delay_after(2, pause_s, INTERVAL_SECONDS_MAX))
+            problem = failure
             continue
         interval_s += SLOW_DOWN_SECONDS if result.reply.outcome == OidcReply.OUTCOME_SLOW_DOWN else 0
-        pause_s, problem = interval_s, expired
+        pause_s = interval_s
+        problem = expired
     raise problem

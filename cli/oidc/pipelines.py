@@ -1,4 +1,4 @@
-"""A pipeline's login with the ID token that its CI system issues."""
+"""Logs in a pipeline with the ID token that its CI system issues."""
 
 from __future__ import annotations
 
@@ -26,9 +26,10 @@ RETRY_WAITS_SECONDS = (1.0, 3.0, 8.0)  # in total, longer than the leader's paus
 
 
 class PipelineSession(TokenSession):
-    """For FAIRWAY_LOGIN. Nothing is cached on disk, where the next job on a shared runner would find it."""
+    """Authenticates with FAIRWAY_LOGIN. Caches nothing on disk, where a shared runner's next job would find it."""
 
-    variable, kind = "FAIRWAY_LOGIN", tickets.LOGIN
+    variable = "FAIRWAY_LOGIN"
+    kind = tickets.LOGIN
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         super().__init__(environment)
@@ -64,7 +65,7 @@ def _id_token(operation: str, link: Ticket, environment: Mapping[str, str], file
                 return _checked(operation, sys.stdin.buffer.read(TOKEN_BYTES_MAX + 1), "standard input")
             with Path(file).open("rb") as opened:
                 return _checked(operation, opened.read(TOKEN_BYTES_MAX + 1), "the ID token's file")
-        except OSError as error:  # without the name, which may be the token by mistake
+        except OSError as error:  # omit the file name, in case the token was given in its place
             raise CommandFailed(operation, f"cannot read the ID token's file: {error.strerror}", EXIT_USAGE) from None
     if link.oidc.kind != OidcProvider.KIND_GITHUB:
         hint = f'id_tokens: {{FAIRWAY_ID_TOKEN: {{aud: "{link.oidc.audience}"}}}}'

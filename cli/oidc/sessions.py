@@ -1,4 +1,4 @@
-"""The login behind a context: kept beside its PEM files, and used to refresh its certificate."""
+"""Stores a context's OIDC login beside its PEM files, and uses it to refresh the certificate."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----([^-]+)")
 
 
 def stored_login(known: contexts.Contexts, name: str) -> StoredLogin | None:
-    """None for a context of another kind, also one that has taken the place of a login."""
+    """Returns the context's login, or None if it has none or the file is left over from a replaced context."""
     try:
         login = StoredLogin.FromString((known.folder / name / FILE).read_bytes())
     except (OSError, DecodeError):
@@ -46,8 +46,11 @@ def store(folder: Path, name: str, link: Ticket, result: Result, key_pem: bytes)
 
 
 def refresh(folder: Path, name: str, *, early: bool = False) -> None:
-    """From half of the certificate's lifetime on, or `early` where the cluster refuses it, as after a change of the
-    rules or the CA. Raises CommandFailed if the context has become unusable."""
+    """Refreshes the certificate once half of its lifetime has passed.
+
+    `early` forces a refresh when the cluster rejects the certificate, as after a change of the rules or the CA. Raises
+    CommandFailed if the context has become unusable.
+    """
     seen = stored_login(contexts.read(folder), name)
     if seen is None or (_now_ms() < seen.refresh_unix_ms and not early):
         return
@@ -93,10 +96,12 @@ def _note_session(login: StoredLogin, reply: OidcReply) -> None:
 
 
 def _note_certificate(login: StoredLogin, result: Result) -> None:
-    """Also follows the voters and the CA, so that the link does not go stale."""
-    credential, now_ms = result.answer.reply.credential, _now_ms()
-    login.refresh_unix_ms, login.expires_unix_ms = now_ms + credential.valid_ms // 2, now_ms + credential.valid_ms
-    known = {host_port_text(each.host, each.api_port): each for each in (*credential.voters, *login.link.addresses)}
+    """Records when to refresh the certificate, and updates the login link's voters and CA so that it stays usable."""
+    credential = result.answer.reply.credential
+    now_ms = _now_ms()
+    login.refresh_unix_ms = now_ms + credential.valid_ms // 2
+    login.expires_unix_ms = now_ms + credential.valid_ms
+    known = {host_port_text(voter.host, voter.api_port): voter for voter in (*credential.voters, *login.link.addresses)}
     addresses = [known[place] for place in result.answer.addresses]
     login.link.CopyFrom(Ticket(addresses=addresses, ca_sha256=login.link.ca_sha256, oidc=login.link.oidc))
     if len(cas := _CERTIFICATE.findall(credential.ca_certificate_pem)) == 1:  # no rotation is under way

@@ -1,4 +1,4 @@
-"""One step of a login, at the join port of any voter."""
+"""Performs one step of an OIDC login at any voter's join port."""
 
 from __future__ import annotations
 
@@ -34,8 +34,9 @@ def parse_link(source: str, text: str) -> Ticket:
 
 
 def take_step(operation: str, link: Ticket, step: OidcStep, key: keys.PrivateKey, *, patient: bool = True) -> Result:
-    """A certificate that it gives is for `key`. Raises CommandFailed where the leader does not answer the step."""
-    secret, request_pem = secrets.token_bytes(32), keys.certificate_request_pem(key)
+    """Sends a login step, which may yield a certificate for `key`. Raises CommandFailed without the leader's reply."""
+    secret = secrets.token_bytes(32)
+    request_pem = keys.certificate_request_pem(key)
     try:
         envelopes = Envelopes(secret, link.oidc.public_key, request_pem)
         request = OidcRequest(

@@ -1,1 +1,1 @@
-"""What commands print: tables, words and JSON."""
+"""Formats the output of commands as tables, text and JSON."""

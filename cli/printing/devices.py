@@ -1,4 +1,4 @@
-"""Devices of a host and of a service, as `host show` and `show` print them."""
+"""Formats the devices of hosts and services for `host show` and `show`."""
 
 from __future__ import annotations
 
@@ -12,18 +12,20 @@ HEADINGS = ("DEVICE", "SHARED", "PROPERTIES", "HELD BY")
 
 
 def rows(node: objects_pb2.Node, tasks: Iterable[objects_pb2.Task]) -> list[tuple[str, str, str, str]]:
-    """One a device of the host; those that are one thing under several names are held together. Then what tasks hold
-    and the host does not have any more."""
+    """Returns a row for each of the host's devices, then for each missing device that a task still holds.
+
+    Names that refer to the same hardware show the same holders.
+    """
     holders: dict[str, list[str]] = {}
     gone: dict[str, list[str]] = {}
-    there = {(device.kind, device.name) for device in node.description.devices}
+    present = {(device.kind, device.name) for device in node.description.devices}
     for task in tasks:
-        if task.node_id == node.meta.id and task.address:  # else nothing of it is left
+        if task.node_id == node.meta.id and task.address:  # a task without an address has released everything
             name = in_tenant(f"{task.app}/{task.meta.name}", task.meta.tenant)
             for held in task.devices:
                 for unit in held.units:
                     holders.setdefault(unit, []).append(name)
-                if (held.kind, held.name) not in there:
+                if (held.kind, held.name) not in present:
                     gone.setdefault(f"{held.kind}={held.name}", []).append(name)
     listed = [
         (
@@ -34,12 +36,12 @@ def rows(node: objects_pb2.Node, tasks: Iterable[objects_pb2.Task]) -> list[tupl
         )
         for device in node.description.devices
     ]
-    return listed + [(name, "gone", "", ", ".join(by)) for name, by in sorted(gone.items())]
+    return listed + [(name, "gone", "", ", ".join(task_names)) for name, task_names in sorted(gone.items())]
 
 
 def asked_words(resources: objects_pb2.Resources) -> str:
-    """ "2 nvidia.com/gpu, example.com/fuse=fuse" """
-    return ", ".join(request_words(each) for each in resources.devices)
+    """Formats the requested devices, such as "2 nvidia.com/gpu, example.com/fuse=fuse"."""
+    return ", ".join(request_words(request) for request in resources.devices)
 
 
 def _shared(device: objects_pb2.HostDevice) -> str:

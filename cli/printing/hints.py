@@ -1,4 +1,4 @@
-"""Commands that a message suggests must work when they are pasted, so they keep the --tenant of this one."""
+"""Adds the current --tenant to the commands that messages suggest, so that they work when pasted."""
 
 from __future__ import annotations
 
@@ -10,5 +10,5 @@ TENANT: ContextVar[str] = ContextVar("tenant", default="")  # as given with --te
 
 
 def with_tenant(text: str) -> str:
-    """For Fairway's own messages, never for what a task prints."""
+    """Adds --tenant to the commands in one of Fairway's messages. Never use it on a task's output."""
     return for_tenant(text, TENANT.get())

@@ -1,4 +1,4 @@
-"""What to say of a job's runs. Pure."""
+"""Formats the runs and schedules of jobs. Pure."""
 
 from __future__ import annotations
 
@@ -22,20 +22,19 @@ def is_job(service: objects_pb2.Service) -> bool:
 
 
 def find_run(service: objects_pb2.Service, number: int = 0) -> objects_pb2.JobRun | None:
-    """The run of this number, or the last one of the service as it is now; None: it has not begun."""
-    fitting = [
+    """Returns run `number`, or by default the current generation's latest run. Returns None if there is none."""
+    matching = [
         run for run in service.runs if (run.number == number if number else run.generation == service.generation)
     ]
-    return fitting[-1] if fitting else None
+    return matching[-1] if matching else None
 
 
 def outcome_words(run: objects_pb2.JobRun) -> str:
-    """ "running", "succeeded", "failed", "stopped" """
     return _OUTCOMES[run.outcome]
 
 
 def run_words(run: objects_pb2.JobRun, now_unix_ms: int) -> str:
-    """ "run 3 failed after 12s, 2 of 5 completed: work.2: exit code 1" """
+    """Formats a run, such as "run 3 failed after 12s, 2 of 5 completed: work.2: exit code 1"."""
     text = f"run {run.number} {outcome_words(run)}"
     if run.finished_unix_ms:
         text += f" after {words.duration(run.finished_unix_ms - run.started_unix_ms)}"
@@ -46,23 +45,21 @@ def run_words(run: objects_pb2.JobRun, now_unix_ms: int) -> str:
 
 
 def schedule_words(service: objects_pb2.Service, held: bool = False) -> str:
-    """ "0 3 * * * (Europe/Berlin), next at 2026-03-02T03:00:00.000+0100" """
+    """Formats a schedule, such as "0 3 * * * (Europe/Berlin), next at 2026-03-02T03:00:00.000+0100"."""
     schedule = service.spec.schedule
-    following = (
-        f"next at {words.timestamp(service.next_run_unix_ms)}" if service.next_run_unix_ms else "no next run yet"
-    )
+    next_run = f"next at {words.timestamp(service.next_run_unix_ms)}" if service.next_run_unix_ms else "no next run yet"
     if service.schedule_paused:
-        following = f"paused until `fairway service resume {service.app}/{service.meta.name}`"
+        next_run = f"paused until `fairway service resume {service.app}/{service.meta.name}`"
     elif service.transition.HasField("kept_generation"):
-        following = "on its previous version" if service.transition.kept_generation else "held"
-        following += " until the release has started"
-    return f"{schedule.cron} ({schedule.time_zone or 'UTC'}), {HELD_BACK if held else following}"
+        next_run = "on its previous version" if service.transition.kept_generation else "held"
+        next_run += " until the release has started"
+    return f"{schedule.cron} ({schedule.time_zone or 'UTC'}), {HELD_BACK if held else next_run}"
 
 
 def course(
     service: objects_pb2.Service, tasks: Sequence[objects_pb2.Task], number: int = 0
 ) -> tuple[str, str, tuple[str, ...]]:
-    """How far a run is: "done", "going" or "failed", in words, and why. `number`: as for `find_run`."""
+    """Returns the state ("done", "going" or "failed"), summary and failure reasons of the run from `find_run`."""
     run = find_run(service, number)
     if run is None:
         if service.spec.HasField("schedule") and not number:
@@ -72,7 +69,7 @@ def course(
     if run.outcome == objects_pb2.JobRun.OUTCOME_SUCCEEDED:
         return "done", text, ()
     if run.finished_unix_ms:
-        if service.spec.HasField("schedule") and not number:  # no deploy's failure: the next moment comes
+        if service.spec.HasField("schedule") and not number:  # the job will run again, so the deploy has not failed
             return "done", f"{schedule_words(service)}; run {run.number} {outcome_words(run)}", ()
         return "failed", f"{text}, {outcome_words(run)}", (run.message,)
     running = sum(task.run == run.number and task.status.state == objects_pb2.TASK_STATE_RUNNING for task in tasks)

@@ -1,4 +1,4 @@
-"""What commands print: neat tables for people, JSON for programs."""
+"""Prints tables for people and JSON for programs."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _COLOURS = {
 
 
 def table(headings: Sequence[str], rows: Iterable[Sequence[str]], width_columns: int = 0) -> list[str]:
-    """Aligned lines. With a width (a terminal's), the last column is cut to fit; 0 never cuts."""
+    """Returns the lines of an aligned table, truncated to `width_columns` unless that is 0."""
     cells = [list(headings), *[[_one_line(cell) for cell in row] for row in rows]]
     widths = [max(len(row[index]) for row in cells) for index in range(len(headings))]
     lines = []
@@ -59,7 +59,7 @@ def print_json(value: Any) -> None:
 
 
 def print_items(items: Iterable[Message]) -> None:
-    """A JSON list of objects."""
+    """Prints the messages as a JSON list."""
     print_json([plain(item) for item in items])
 
 
@@ -82,20 +82,23 @@ def print_list(
     tenant: Callable[[M], str] | None = None,
     more: Callable[[M], dict[str, Any]] = lambda _: {},
 ) -> int:
-    """What `ls` prints: a name per line with --quiet, else JSON or a table. `tenant`: of an item, for the column that
-    --all-tenants adds. `more`: further JSON fields of an item. Returns the exit status."""
+    """Prints a listing as a table, as JSON, or with --quiet as one name per line. Returns the exit status.
+
+    `tenant` returns an item's tenant, for the column that --all-tenants adds. `more` returns its extra JSON fields.
+    """
     if tenant is not None and (getattr(options, "all_tenants", False) or getattr(options, "tenant", "") == ALL_TENANTS):
         if options.quiet:  # a script would pass the names to a command in another tenant
             raise CommandFailed(
                 "--all-tenants", "names are unique only within a tenant; use -o json, not -q", EXIT_USAGE
             )
-        items, plain_row = sorted(items, key=lambda each: tenant(each) or "default"), row
+        items = sorted(items, key=lambda item: tenant(item) or "default")
+        plain_row = row
         if "TENANT" not in headings:
-            headings, row = ["TENANT", *headings], lambda each: [tenant(each) or "default", *plain_row(each)]
+            headings, row = ["TENANT", *headings], lambda item: [tenant(item) or "default", *plain_row(item)]
     if options.quiet:
-        print("".join(f"{name(each)}\n" for each in items), end="")
+        print("".join(f"{name(item)}\n" for item in items), end="")
     elif options.output == "json":
-        print_json([plain(each) | more(each) for each in items])
+        print_json([plain(item) | more(item) for item in items])
     else:
         print_table(headings, map(row, items))
     return EXIT_OK
@@ -106,7 +109,7 @@ def tenant_of(stored: Any) -> str:
 
 
 def print_result(options: argparse.Namespace, result: Message | dict[str, Any], text: str) -> int:
-    """What a command has done: `result` as JSON, or `text` for people. Returns the exit status."""
+    """Prints a command's outcome: `result` as JSON, or else `text`. Returns the exit status."""
     if options.output == "json":
         print_json(plain(result) if isinstance(result, Message) else result)
     else:
@@ -115,7 +118,7 @@ def print_result(options: argparse.Namespace, result: Message | dict[str, Any], 
 
 
 def print_one_or_more(items: Sequence[Message]) -> None:
-    """Of commands that once took a single name: for one object that object, for several a list."""
+    """Prints one item as a JSON object and several as a list, for commands that used to take a single name."""
     if len(items) == 1:
         print_json(plain(items[0]))
     else:
@@ -123,21 +126,24 @@ def print_one_or_more(items: Sequence[Message]) -> None:
 
 
 def plain(message: Message) -> dict[str, Any]:
-    """A message as JSON values: every field is there, enums are lower-case words, 64-bit numbers are
-    numbers, PEM is text and other bytes are hexadecimal; what may be absent and is, is null."""
-    found: dict[str, Any] = {}
+    """Converts a message to JSON values, including every field.
+
+    Enums become lower-case words, 64-bit integers stay numbers, PEM becomes text, and other bytes become hexadecimal.
+    Unset optional fields become null.
+    """
+    result: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)
         if field.message_type is not None and is_map(field):
-            below = field.message_type.fields_by_name["value"]
-            found[field.name] = {str(key): _plain_value(below, each) for key, each in sorted(value.items())}
+            value_field = field.message_type.fields_by_name["value"]
+            result[field.name] = {str(key): _plain_value(value_field, item) for key, item in sorted(value.items())}
         elif field.is_repeated:
-            found[field.name] = [_plain_value(field, each) for each in value]
+            result[field.name] = [_plain_value(field, item) for item in value]
         elif field.has_presence and not message.HasField(field.name):
-            found[field.name] = None
+            result[field.name] = None
         else:
-            found[field.name] = _plain_value(field, value)
-    return found
+            result[field.name] = _plain_value(field, value)
+    return result
 
 
 def _plain_value(field: Any, value: Any) -> Any:
@@ -151,17 +157,17 @@ def _plain_value(field: Any, value: Any) -> Any:
 
 
 def terminal_columns(stream: TextIO) -> int:
-    """0 where `stream` is no terminal."""
+    """Returns the terminal's width, or 0 if `stream` is not a terminal."""
     return shutil.get_terminal_size().columns if stream.isatty() else 0
 
 
 def terminal_lines(stream: TextIO) -> int:
-    """0 where `stream` is no terminal."""
+    """Returns the terminal's height, or 0 if `stream` is not a terminal."""
     return shutil.get_terminal_size().lines if stream.isatty() else 0
 
 
 def colours(stream: TextIO, environment: Mapping[str, str] = os.environ) -> bool:
-    """Terminals get colours, unless NO_COLOR (https://no-color.org) or a dumb terminal says otherwise."""
+    """Returns whether to use colour: on a terminal, unless it is dumb or NO_COLOR (https://no-color.org) is set."""
     return stream.isatty() and not environment.get("NO_COLOR") and environment.get("TERM") != "dumb"
 
 
@@ -170,7 +176,7 @@ def paint(text: str, colour: str, enabled: bool) -> str:
 
 
 def write_all(descriptor: int, data: bytes) -> None:
-    """What is no text, past Python's own buffers."""
+    """Writes all of `data` to a descriptor, bypassing Python's buffers."""
     view = memoryview(data)
     while view:
         view = view[os.write(descriptor, view) :]

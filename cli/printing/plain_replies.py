@@ -1,4 +1,4 @@
-"""Replies whose texts are printed for people: see plain_text.py, which every command loads and this one need not."""
+"""Escapes terminal sequences in API replies. Unlike plain_text.py, it is not loaded by every command."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ M = TypeVar("M")
 
 
 def without_colours(message: M) -> M:
-    """`message`, whose texts cannot pass for this program's own colours. Bytes stay as they are."""
+    """Returns the message with strings escaped, so that they cannot imitate our colours. Bytes fields are unchanged."""
     if isinstance(message, Message) and b"\x1b[" in message.SerializeToString():
         changed = deepcopy(message)
         _clean(changed)
@@ -31,10 +31,10 @@ def _clean(message: Message) -> None:
                 elif isinstance(value[key], Message):
                     _clean(value[key])
         elif field.message_type is not None:
-            for each in value if field.is_repeated else [value]:
-                _clean(each)
+            for item in value if field.is_repeated else [value]:
+                _clean(item)
         elif field.type == field.TYPE_STRING:
             if field.is_repeated:
-                value[:] = [harmless(each) for each in value]
+                value[:] = [harmless(item) for item in value]
             else:
                 setattr(message, field.name, harmless(value))

@@ -1,4 +1,4 @@
-"""Text that tasks and users wrote, on its way to a terminal: without what would steer it."""
+"""Escapes control characters in untrusted text before it reaches a terminal."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ import sys
 from collections.abc import Iterator
 from typing import Any, TextIO, cast
 
-# C0 and C1 controls but for tabs and line ends, and what turns the direction of text around (Unicode TR 36, 2.2).
+# C0 and C1 controls except tabs and line endings, and bidirectional text controls (Unicode TR 36, 2.2).
 _STEERING = r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]"
 _ANY = re.compile(_STEERING)
-# What this program writes itself: colours (output.py), and the way back to where a table began (cli/progress/live.py,
-# cli/commands/tasks/stats.py).
+# Group 1 matches the sequences that Fairway itself writes: colours (output.py), and the cursor movement that redraws a
+# table (cli/progress/live.py, cli/commands/tasks/stats.py).
 _OWN_OR_ANY = re.compile(rf"(\x1b\[[0-9]{{1,2}}m|\x1b\[[0-9]+A\r\x1b\[J)|{_STEERING}")
 
 
 def harmless(text: str) -> str:
-    """`text` with each such character as a person would write it, "\\x1b"."""
+    """Replaces each control character with a visible escape, such as "\\x1b"."""
     return _ANY.sub(_written, text)
 
 
@@ -26,7 +26,7 @@ def _written(match: re.Match[str]) -> str:
 
 
 class _Harmless:
-    """A text stream that takes only this program's own sequences. Bytes that are written past it stay as they are."""
+    """Wraps a text stream and escapes all control sequences except Fairway's own. Binary writes are not filtered."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
@@ -41,7 +41,7 @@ class _Harmless:
 
 @contextlib.contextmanager
 def harmless_streams() -> Iterator[None]:
-    """Standard output and error, while it lasts."""
+    """Escapes control characters on standard output and standard error within the block."""
     before = sys.stdout, sys.stderr
     sys.stdout, sys.stderr = (cast(TextIO, _Harmless(stream)) for stream in before)
     try:

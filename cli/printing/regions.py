@@ -1,4 +1,4 @@
-"""What the other regions have reported, for `status`."""
+"""Prints the state of other regions for `status`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ def print_peers(listed: ListRegionsReply) -> None:
 
 
 def _row(region: Region, now_unix_ms: int) -> tuple[str, ...]:
-    health, known = region.report.health, region.state == Region.STATE_ANSWERING and region.report.HasField("health")
+    health = region.report.health
+    known = region.state == Region.STATE_ANSWERING and region.report.HasField("health")
     return (
         region.meta.name,
         words.enum(Region.State.DESCRIPTOR, region.state),

@@ -1,4 +1,4 @@
-"""Formats releases for people. Pure."""
+"""Formats releases for display. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _STATES = {
 
 
 def state_words(release: Release, current: int) -> str:
-    """Returns such as "current", "replaced", "current, failed" or "failed, rolled back"."""
+    """Formats a release's state, such as "current", "replaced", "current, failed" or "failed, rolled back"."""
     parts = ["current" * (release.number == current), _STATES.get(release.state), "rolled back" * release.rolled_back]
     return ", ".join(filter(None, parts)) or "replaced"
 
@@ -36,9 +36,9 @@ def change_words(release: Release) -> str:
 def running_words(listing: ListReleasesReply) -> list[str]:
     """Returns a sentence for each release that tasks run, newest first."""
     services: dict[int, list[str]] = {}
-    for each in listing.services:
-        for number in each.numbers:
-            services.setdefault(number, []).append(each.service)
+    for entry in listing.services:
+        for number in entry.numbers:
+            services.setdefault(number, []).append(entry.service)
     return [
         f"on {f'release {number}' if number else 'a version that no release has'}: {names_text(names, 'services')}"
         for number, names in sorted(services.items(), reverse=True)

@@ -1,4 +1,4 @@
-"""How the number of a service's tasks follows their load, in words."""
+"""Formats a service's autoscaling state."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from proto import objects_pb2
 
 
 def scaling_row(service: objects_pb2.Service, now_unix_ms: int) -> str:
-    """Empty where the number is what the operator says."""
+    """Returns the autoscaling summary, or "" if the service has a fixed replica count."""
     if not service.spec.HasField("autoscale"):
         return ""
     return scaling_words(service.spec.replicas, service.spec.autoscale, service.autoscaling, now_unix_ms)
 
 
 def scaling_words(replicas: int, scale: objects_pb2.Autoscale, found: objects_pb2.Autoscaling, now_unix_ms: int) -> str:
-    """ "3 tasks of 2 to 10 by load; steady, as of 5s ago: cpu of a task is ...; changed from 2 to 3 2m ago: ..." """
+    """Formats the replica range, the latest evaluation and the latest change: "3 tasks of 2 to 10 by load; ..."."""
     text = f"{words.plural(replicas, 'task')} of {scale.replicas_min} to {scale.replicas_max} by load"
     if not found.state:
         return f"{text}; nothing is known of it yet"

@@ -1,4 +1,4 @@
-"""What people read of a service: its tasks, ports and rollout. Pure."""
+"""Formats a service's task count, ports and rollout. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _Rollout = objects_pb2.Rollout
 
 
 def wanted_words(spec: objects_pb2.ServiceSpec) -> str:
-    """ "3 wanted", "one on each host", "to complete 5 times" """
+    """Formats the desired task count, such as "3 wanted", "one on each host" or "to complete 5 times"."""
     if spec.kind == objects_pb2.SERVICE_KIND_JOB:
         return f"to complete {words.plural(spec.replicas, 'time')}"
     if spec.kind == objects_pb2.SERVICE_KIND_GLOBAL_JOB:
@@ -18,14 +18,14 @@ def wanted_words(spec: objects_pb2.ServiceSpec) -> str:
 
 
 def port_words(port: objects_pb2.PortSpec) -> str:
-    """ "8080 -> 80/tcp", "192.0.2.1:8080 -> 80/tcp (host)", or "80/tcp" where it is not published."""
+    """Formats a port, such as "8080 -> 80/tcp", "192.0.2.1:8080 -> 80/tcp (host)", or "80/tcp" if unpublished."""
     address = f"[{port.host_ip}]:" if ":" in port.host_ip else f"{port.host_ip}:" if port.host_ip else ""
     mode = " (host)" if port.mode == objects_pb2.PortSpec.MODE_HOST else ""
     return (f"{address}{port.published} -> " if port.published else "") + f"{port.target}/{port.protocol}{mode}"
 
 
 def rollout_words(service: objects_pb2.Service) -> str:
-    """What the service's last rollout is at: "current" when it is over."""
+    """Returns the state of the service's latest rollout, or "current" if it has finished."""
     rollout = service.rollout
     if rollout.generation != service.generation or rollout.state in (_Rollout.STATE_UNSPECIFIED, _Rollout.STATE_DONE):
         return "current"

@@ -1,4 +1,4 @@
-"""A series as one line of characters. Pure."""
+"""Draws a series of numbers as a one-line chart. Pure."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ import math
 from collections.abc import Sequence
 from itertools import pairwise
 
-BLOCKS, ASCII = "▁▂▃▄▅▆▇█", "_.-=+*#@"
+BLOCKS = "▁▂▃▄▅▆▇█"
+ASCII = "_.-=+*#@"
 
 
 def levels_for(*encodings: str | None) -> str:
-    """Blocks, if all these encodings have them."""
+    """Returns block characters if all these encodings support them, and ASCII otherwise."""
     try:
         for encoding in encodings:
             BLOCKS.encode(encoding or "ascii")
@@ -20,15 +21,15 @@ def levels_for(*encodings: str | None) -> str:
 
 
 def sparkline(values: Sequence[float], columns: int, levels: str = BLOCKS) -> str:
-    """From zero to the highest column, each the mean of its values. A gap (NaN) is a space."""
+    """Draws each column as the mean of its values, scaled from zero to the highest. A gap (NaN) becomes a space."""
     count = len(values)
     starts = [column * count // columns for column in range(columns + 1)]
     means = [mean(values[start : max(end, start + 1)]) for start, end in pairwise(starts)]
-    top = max((each for each in means if each is not None), default=0.0) or 1.0
-    return "".join(" " if each is None else levels[round(each / top * (len(levels) - 1))] for each in means)
+    top = max((value for value in means if value is not None), default=0.0) or 1.0
+    return "".join(" " if value is None else levels[round(value / top * (len(levels) - 1))] for value in means)
 
 
 def mean(values: Sequence[float]) -> float | None:
-    """Of those that were measured."""
-    measured = [each for each in values if not math.isnan(each)]
+    """Returns the mean of the values that are not NaN, or None if there are none."""
+    measured = [value for value in values if not math.isnan(value)]
     return sum(measured) / len(measured) if measured else None

@@ -1,4 +1,4 @@
-"""Numbers and times as people read them. Pure."""
+"""Formats numbers and times for display. Pure."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ _UNITS_S = (("y", 31_536_000), ("d", 86_400), ("h", 3600), ("m", 60), ("s", 1))
 
 
 def duration(milliseconds: int) -> str:
-    """The two largest units at most, and one where it is long enough: "12s", "3m", "2h10m", "5d"."""
+    """Formats an approximate duration with at most two units, such as "12s", "3m", "2h10m" or "5d"."""
     seconds = max(0, milliseconds) // 1000
     for index, (unit, length) in enumerate(_UNITS_S):
         if seconds >= length:
             count, rest = divmod(seconds, length)
             if index + 1 < len(_UNITS_S) and count < 10 and unit != "m":
-                below, below_length = _UNITS_S[index + 1]
-                if rest // below_length:
-                    return f"{count}{unit}{rest // below_length}{below}"
+                next_unit, next_length = _UNITS_S[index + 1]
+                if rest // next_length:
+                    return f"{count}{unit}{rest // next_length}{next_unit}"
             return f"{count}{unit}"
     return "0s"
 
@@ -40,7 +40,7 @@ def age(unix_ms: int, now_unix_ms: int) -> str:
 
 
 def size(count_bytes: int) -> str:
-    """Powers of 1024, three digits: "512M", "1.5G"."""
+    """Formats a size in powers of 1024 with about three digits, such as "512M" or "1.5G"."""
     value = float(count_bytes)
     for unit in ("B", "K", "M", "G", "T", "P"):
         if value < 1000 or unit == "P":
@@ -54,7 +54,7 @@ def cores(millis: int) -> str:
 
 
 def enum(descriptor: EnumDescriptor, number: int) -> str:
-    """TASK_STATE_RUNNING of TaskState -> "running"; "" for the unspecified one."""
+    """Returns an enum value's short name, such as "running" for TASK_STATE_RUNNING, or "" if it is unspecified."""
     value = descriptor.values_by_number.get(number)
     if value is None:
         return str(number)
@@ -64,6 +64,6 @@ def enum(descriptor: EnumDescriptor, number: int) -> str:
 
 
 def timestamp(unix_ms: int) -> str:
-    """Local time with its offset, to the millisecond."""
+    """Formats a local time with milliseconds and its UTC offset."""
     local = time.localtime(unix_ms / 1000)
     return f"{time.strftime('%Y-%m-%dT%H:%M:%S', local)}.{unix_ms % 1000:03d}{time.strftime('%z', local)}"

@@ -1,1 +1,1 @@
-"""Follows what the cluster does until it has ended, and shows how far it is."""
+"""Waits for cluster operations and shows their progress."""

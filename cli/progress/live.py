@@ -11,17 +11,18 @@ from cli.printing import output
 from cli.progress.news import News
 from cli.progress.stages import Progress, render
 
-LOOK_AGAIN_S = 5.0  # while nothing changes, so that a long wait is reported
+LOOK_AGAIN_S = 5.0  # refresh this often even without changes, so that a long wait is reported
 
 
 class Live:
-    """Writes to `stream`; on a terminal the lines shown last are replaced. `gone` is as for `News`."""
+    """Writes progress to `stream`, redrawing it in place on a terminal. See `News` for `gone`."""
 
     def __init__(self, stream: TextIO, gone: str = "gone") -> None:
         self.stream = stream
         self._redraws = stream.isatty()
         self._colour = output.colours(stream)
-        self._news, self._began_s = News(gone), time.monotonic()
+        self._news = News(gone)
+        self._began_s = time.monotonic()
         self._drawn: list[str] = []
 
     def show(self, progress: Progress) -> None:
@@ -33,30 +34,30 @@ class Live:
         self.stream.flush()
 
     def give_up(self) -> None:
-        """Says what the command was waiting for; a terminal shows that already."""
+        """Prints what the command was still waiting for, except on a terminal, which already shows it."""
         for line in self._news.unsaid():
             self.note(line)
 
     def note(self, line: str, details: Iterable[str] = ()) -> None:
-        """A line that stays, with the time since the start, and lines below it."""
+        """Prints a permanent line with the elapsed time, followed by indented details."""
         stamp = f"{time.monotonic() - self._began_s:6.1f}s"
-        self.print_above([f"{stamp}  {line}", *(f"{'':{len(stamp)}}    {each}" for each in details)])
+        self.print_above([f"{stamp}  {line}", *(f"{'':{len(stamp)}}    {detail}" for detail in details)])
 
     def _redraw(self, progress: Progress) -> None:
         size = shutil.get_terminal_size()
         lines = render(progress, size.columns, self._colour)
-        if len(lines) > size.lines - 1:  # what has scrolled away cannot be redrawn: show what is not done
+        if len(lines) > size.lines - 1:  # lines that scroll away cannot be redrawn, so show only the last ones
             lines = lines[-(size.lines - 1) :]
         self.draw(lines)
 
     def print_above(self, lines: Iterable[str]) -> None:
-        """Lines that stay. What was drawn is erased first."""
+        """Erases the progress display and prints permanent lines."""
         for line in lines:
             self.draw([])
             print(line, file=self.stream, flush=True)
 
     def draw(self, lines: list[str]) -> None:
-        """In place of those drawn last; they must fit the terminal."""
+        """Replaces the previously drawn lines. The new ones must fit the terminal."""
         if lines == self._drawn:
             return
         if self._drawn:

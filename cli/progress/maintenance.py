@@ -24,7 +24,7 @@ HEADINGS = ("HOST", "STATE", "STEP", "TIME", "MESSAGE")
 
 
 def watch(wait: Wait, run: Maintenance) -> Iterator[Maintenance]:
-    """Yields the run again and again, until it has ended or stands paused. Raises CommandFailed."""
+    """Yields the run's latest state until it has ended or paused. Raises CommandFailed."""
     operation = f"follow {run.meta.name}"
     request = control_pb2.InspectRequest(kind="maintenance", name=run.meta.id)
     wait.outage_s_max = max(wait.outage_s_max, (run.spec.deadline_ms or DEADLINE_MS) / 1000)
@@ -36,20 +36,20 @@ def watch(wait: Wait, run: Maintenance) -> Iterator[Maintenance]:
 
 
 class Outputs:
-    """What the programs of a run have printed on its hosts; each line once."""
+    """Reads the output of a run's commands from its hosts, returning each line once."""
 
     def __init__(self, cluster: Cluster, run: Maintenance) -> None:
         self._cluster = cluster
         self._run_id = run.meta.id
         self._offsets: dict[str, int] = {}
-        self._complete: dict[str, MaintenanceHost] = {}  # as each was when all of its output had been read
+        self._complete: dict[str, MaintenanceHost] = {}  # each host's state when its output was last read to the end
 
     def pass_over(self, host: MaintenanceHost) -> None:
-        """Its output is not wanted unless it changes."""
+        """Skips a host's output until its state changes."""
         self._complete[host.node_id] = host
 
     def new_lines(self, host: MaintenanceHost, *, to_the_end: bool = False) -> Iterator[str]:
-        """`to_the_end`: also a line that is still being written. Raises CommandFailed."""
+        """Yields a host's unread lines, with `to_the_end` even an incomplete one. Raises CommandFailed."""
         began = host.programs_ended or step_of(host) >= maintenance.MAINTENANCE_STEP_ACTION
         if not began or self._complete.get(host.node_id) == host:
             return
@@ -66,7 +66,7 @@ class Outputs:
             self._complete[host.node_id] = host
 
     def available_lines(self, hosts: Sequence[MaintenanceHost]) -> Iterator[str]:
-        """Those of a host that does not answer come when it is back."""
+        """Yields the unread lines of all reachable hosts. The others are read when they return."""
         for host in hosts:
             if (host.state, step_of(host)) != (MaintenanceHost.STATE_RUNNING, maintenance.MAINTENANCE_STEP_REBOOT):
                 with contextlib.suppress(CommandFailed):
@@ -81,27 +81,29 @@ class Outputs:
 
 
 def follow(wait: Wait, run: Maintenance, stream: TextIO) -> Maintenance:
-    """Shows it until it has ended or stands paused: a table on a terminal, a line for each change in a pipe."""
-    live, outputs, before = Live(stream), Outputs(wait.cluster, run), run
+    """Shows a run until it ends or pauses: as a table on a terminal, and as one line per change in a pipe."""
+    live = Live(stream)
+    outputs = Outputs(wait.cluster, run)
+    before = run
     for host in hosts_in(run, MaintenanceHost.STATE_DONE, MaintenanceHost.STATE_SKIPPED):
         outputs.pass_over(host)
-    for now in watch(wait, run):
+    for latest in watch(wait, run):
         if not stream.isatty():
-            live.print_above(news(before, now))
-        live.print_above(outputs.available_lines(now.hosts))
+            live.print_above(news(before, latest))
+        live.print_above(outputs.available_lines(latest.hosts))
         if stream.isatty():
-            live.draw(screen(now, _now_unix_ms(), output.terminal_columns(stream), output.terminal_lines(stream)))
-        before = now
+            live.draw(screen(latest, _now_unix_ms(), output.terminal_columns(stream), output.terminal_lines(stream)))
+        before = latest
     return before
 
 
 def news(before: Maintenance, run: Maintenance) -> Iterator[str]:
     pairs = zip(before.hosts, run.hosts, strict=True)
     for old, host in sorted(pairs, key=lambda pair: pair[1].state == MaintenanceHost.STATE_RUNNING):
-        known = {(each.step, each.started_unix_ms) for each in old.steps}
-        for each in host.steps:
-            if (each.step, each.started_unix_ms) not in known:
-                yield f"{host.name}: {_step(each.step)}"
+        known = {(record.step, record.started_unix_ms) for record in old.steps}
+        for record in host.steps:
+            if (record.step, record.started_unix_ms) not in known:
+                yield f"{host.name}: {_step(record.step)}"
         if host.state == MaintenanceHost.STATE_RUNNING:
             if host.message and host.message != old.message:
                 yield f"{host.name}: {_step(step_of(host))}: {host.message}"
@@ -114,8 +116,9 @@ def news(before: Maintenance, run: Maintenance) -> Iterator[str]:
 
 
 def screen(run: Maintenance, now_unix_ms: int, columns: int, lines: int) -> list[str]:
-    """Of more hosts than fit, those that are in progress or have failed come first."""
-    hosts, room = list(run.hosts), max(lines - 3, 1)
+    """Returns the table for a terminal. If not all hosts fit, running and failed ones come first."""
+    hosts = list(run.hosts)
+    room = max(lines - 3, 1)
     if len(hosts) > room:
         order = (MaintenanceHost.STATE_RUNNING, MaintenanceHost.STATE_FAILED, MaintenanceHost.STATE_WAITING)
         hosts = [host for state in order for host in hosts_in(run, state)][:room]
@@ -132,15 +135,16 @@ def host_row(host: MaintenanceHost, now_unix_ms: int) -> list[str]:
 
 
 def progress_text(run: Maintenance, now_unix_ms: int) -> str:
-    """ "1 of 3 hosts done, about 4m left": each host is expected to take as long as those before it."""
+    """Formats progress, such as "1 of 3 hosts done, about 4m left", estimated from the finished hosts' mean time."""
     done = hosts_in(run, MaintenanceHost.STATE_DONE)
     text = f"{len(done)} of {words.plural(len(run.hosts), 'host')} done"
-    running, waiting = hosts_in(run, MaintenanceHost.STATE_RUNNING), hosts_in(run, MaintenanceHost.STATE_WAITING)
+    running = hosts_in(run, MaintenanceHost.STATE_RUNNING)
+    waiting = hosts_in(run, MaintenanceHost.STATE_WAITING)
     if not done or has_ended(run) or not (running or waiting):
         return text
-    each_ms = sum(_took_ms(host, now_unix_ms) for host in done) // len(done)
-    left_ms = len(waiting) * (each_ms + run.spec.pause_between_ms)
-    left_ms += sum(max(each_ms - _took_ms(host, now_unix_ms), 0) for host in running)
+    mean_ms = sum(_took_ms(host, now_unix_ms) for host in done) // len(done)
+    left_ms = len(waiting) * (mean_ms + run.spec.pause_between_ms)
+    left_ms += sum(max(mean_ms - _took_ms(host, now_unix_ms), 0) for host in running)
     return f"{text}, about {words.duration(max(left_ms // max(len(running), 1), 1000))} left"
 
 

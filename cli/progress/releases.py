@@ -1,4 +1,4 @@
-"""Follows a release to its end, and says what runs if it has failed."""
+"""Waits for a release to finish, and reports which versions are running if it fails."""
 
 from __future__ import annotations
 
@@ -43,9 +43,13 @@ def follow_deploy(
     done: str,
     rolls_back: bool,
 ) -> int:
-    """Does what `Following.follow` does, and ends with the app's URLs. `rolls_back`: the app has `on_failure:
-    rollback`, so the deploy is done only when the cluster has judged its release."""
-    app, number = reply.app.meta.name, reply.app.release
+    """Waits for a deploy with `Following.follow`, and then prints the app's URLs.
+
+    `rolls_back` means that the app has `on_failure: rollback`, so the deploy is done only when the cluster has declared
+    the release successful or failed.
+    """
+    app = reply.app.meta.name
+    number = reply.app.release
     rolls_back = rolls_back and bool(
         following.changed or following.unproven or reply.verdict.state == Release.STATE_GOING
     )
@@ -63,7 +67,7 @@ def follow_deploy(
             listing = list_releases(cluster, app)
         except CommandFailed:
             raise failure from None
-        ours = next((each for each in listing.releases if each.number == number), Release())
+        ours = next((release for release in listing.releases if release.number == number), Release())
         if (
             rolls_back
             and ours.rolled_back
@@ -73,8 +77,8 @@ def follow_deploy(
             failure = CommandFailed(failure.operation, ours.message, EXIT_TASKS_FAILED)  # the cluster saw it first
         if failure.exit_code not in _FAILURES or _failed_before(failure, ours):
             raise
-        was_taken_back = ours.rolled_back and ours.state == Release.STATE_FAILED and listing.app.release == number + 1
-        if was_taken_back or (rolls_back and (listing.previous or ours.rolled_back)):
+        was_rolled_back = ours.rolled_back and ours.state == Release.STATE_FAILED and listing.app.release == number + 1
+        if was_rolled_back or (rolls_back and (listing.previous or ours.rolled_back)):
             return _take_back(cluster, app, number, failure, timeout_ms, stream)
         raise _with_versions(failure, listing, number) from None
     if code == EXIT_OK:
@@ -84,10 +88,10 @@ def follow_deploy(
 
 
 def follow_rollback(cluster: Cluster, reply: control_pb2.DeployAppReply, timeout_ms: int, stream: TextIO) -> int:
-    """Does what `Following.follow` does."""
+    """Waits for a rollback with `Following.follow`."""
     app = reply.app.meta.name
     tasks = control_pb2.ListTasksRequest(app=app, all=True)
-    changed = {each.service for each in reply.plan.changes if each.action != control_pb2.ServiceChange.UNCHANGED}
+    changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
     following = Following(
         f"rollback {app}", tasks, reply.revision, changed, generation=reply.app.generation, verdict=reply.verdict
     )
@@ -95,16 +99,16 @@ def follow_rollback(cluster: Cluster, reply: control_pb2.DeployAppReply, timeout
 
 
 def _failed_before(failure: CommandFailed, release: Release) -> bool:
-    """Returns whether only services fail that the release has left alone, so that a rollback would not help."""
+    """Returns whether the release changed none of the failing services, so that a rollback would not help."""
     is_elsewhere = isinstance(failure, ServicesFailed) and not set(release.changed).intersection(failure.services)
     return is_elsewhere and release.state != Release.STATE_FAILED
 
 
 def _wait_judged(wait: Wait, following: Following, number: int) -> None:
-    """Raises CommandFailed unless the release works."""
+    """Waits for the leader's verdict on the release. Raises CommandFailed unless it succeeded."""
     app = following.request.app
     for listing in wait.poll(lambda: list_releases(wait.cluster, app)):
-        ours = next((each for each in listing.releases if each.number == number), Release())
+        ours = next((release for release in listing.releases if release.number == number), Release())
         if ours.state == Release.STATE_DONE:
             return
         if ours.state == Release.STATE_FAILED:
@@ -114,7 +118,10 @@ def _wait_judged(wait: Wait, following: Following, number: int) -> None:
 
 
 def _take_back(cluster: Cluster, app: str, number: int, failure: CommandFailed, timeout_ms: int, stream: TextIO) -> int:
-    """Raises CommandFailed, unless it is interrupted. The cluster may have begun the rollback already."""
+    """Rolls back a failed release and waits for that. The cluster may have begun the rollback already.
+
+    Always raises CommandFailed, unless the user interrupts the wait.
+    """
     request = RollBackAppRequest(app=app, failed_release=number, failure=failure.message)
     request.request_id = secrets.token_hex(13)
     try:
@@ -135,7 +142,7 @@ def _take_back(cluster: Cluster, app: str, number: int, failure: CommandFailed, 
 def _with_versions(failure: CommandFailed, listing: ListReleasesReply, number: int) -> CommandFailed:
     if len(listing.releases) < 2:
         return failure
-    lines = [failure.message, *(f"{each[0].upper()}{each[1:]}." for each in running_words(listing))]
+    lines = [failure.message, *(f"{line[0].upper()}{line[1:]}." for line in running_words(listing))]
     if listing.previous and listing.app.release == number:
         lines.append(
             f"To take all services back to release {listing.previous}: fairway rollback {listing.app.meta.name}"

@@ -1,4 +1,4 @@
-"""Waits until what was deployed, rolled back or promoted has come to an end, and says which."""
+"""Waits for a deploy, rollback or promotion to finish, and reports the outcome."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from proto.releases_pb2 import Release
 from spec.formatting import names_text
 
 LINES_MAX = 10
-LINE_BYTES_MAX = 1_000  # shown of one
+LINE_BYTES_MAX = 1_000  # longer log lines are truncated
 READ_SECONDS_MAX = 5.0
 CHECK_AGAIN_S = 0.5
 _FAILING = ("failed", "back")
@@ -50,27 +50,32 @@ class ServicesFailed(CommandFailed):
 
 @dataclass(frozen=True)
 class Following:
-    """What to wait for: `request` lists it, as it stands from `revision` of the store on; a rollback of one of the
-    services in `changed` is not what was asked for."""
+    """Describes a rollout to wait for.
+
+    `request` lists its tasks. Listings older than the store's `revision` are ignored. If a service in `changed` is
+    rolled back, the operation has failed.
+    """
 
     operation: str  # "deploy shop"
     request: control_pb2.ListTasksRequest
     revision: int
     changed: Collection[str] = frozenset()
-    services: Collection[str] = frozenset()  # names of those that are to be there
-    generation: int = 0  # of the app, by this deploy; 0: it is none
-    settle_s: float | None = None  # how long new tasks must have been ready; None: as usual
+    services: Collection[str] = frozenset()  # names of the services that must exist
+    generation: int = 0  # the app's generation after this deploy, or 0 for other operations
+    settle_s: float | None = None  # how long new tasks must stay ready; None for the default
     unproven: Collection[str] = ()  # services that must settle too, since an earlier deploy has just changed them
     only_changed: bool = False  # of the other services, wait only for those that the changed ones depend on
-    only_services: bool = False  # wait for none but `services`
+    only_services: bool = False  # wait only for `services` and the dependencies of their transitions
     stops: bool = False  # `services` are to be stopped
-    verdict: Release = field(default_factory=Release)  # the leader's, so far; without a state, the client judges
-    confirm: Callable[[Wait], None] = lambda _wait: None  # a last step before it is called done
+    verdict: Release = field(default_factory=Release)  # the leader's initial verdict; if empty, the client decides
+    confirm: Callable[[Wait], None] = lambda _wait: None  # a final check before success is reported
 
     def follow(self, cluster: Cluster, timeout_ms: int, live: Live, done: str) -> int:
-        """Shows the progress and returns EXIT_OK, or EXIT_INTERRUPTED after Ctrl-C. CommandFailed with an exit code
-        of its own where tasks failed, were rolled back, wait for a person, were removed or changed by somebody else, or
-        took longer than the timeout."""
+        """Shows the progress and returns EXIT_OK, or EXIT_INTERRUPTED after Ctrl-C.
+
+        Raises CommandFailed with a specific exit code if the rollout fails, is rolled back, pauses or times out, or if
+        somebody else changes or removes its services.
+        """
         started = time.monotonic()
         app = self.request.app
         verdict = Verdict(cluster, app, self.verdict)
@@ -90,21 +95,23 @@ class Following:
         return EXIT_OK
 
     def _wait(self, cluster: Cluster, deadline_s: float, live: Live, verdict: Verdict) -> str:
-        """Returns when all is done and has settled, or with a remark if only the release is. Raises
-        WaitedTooLong, CommandFailed."""
-        unsettled = {*self.changed, *self.unproven}  # and those that are recovering from earlier failures
+        """Waits until all services are done and stable. Raises WaitedTooLong or CommandFailed.
+
+        Returns "", or a remark if the release has succeeded but the wait ended early.
+        """
+        unsettled = {*self.changed, *self.unproven}  # services recovering from earlier failures are added below
         settling = Settling(unsettled, self.settle_s)
         failures = _Failures(cluster, live, self.changed)
-        settles_s: float | None = None  # all is ready, and nobody needs to look again before then
+        settles_s: float | None = None  # when to check again, once all tasks are ready
         earlier: set[str] | None = None
-        serving: tuple[Line, ...] = ()  # the app's own line, once the wait has come to its routes and ports
-        again_s = 0.0  # when the leader, which was not done, is asked again
+        serving: tuple[Line, ...] = ()  # the app's progress line, once only its routes and ports are pending
+        again_s = 0.0  # the earliest time to ask the leader again
         only_old_left = only_verdict_left = False
         while True:
             until_s = deadline_s if settles_s is None else min(settles_s, deadline_s)
             try:
                 for reply in watch_tasks(cluster, f"watch {self.request.app}", self.request, until_s, LOOK_AGAIN_S):
-                    if reply.revision < self.revision:  # a follower that has not heard of it yet
+                    if reply.revision < self.revision:  # this follower has not applied the change yet
                         continue
                     if self._ends_early(reply, verdict):
                         return "another deploy has followed it"
@@ -116,10 +123,12 @@ class Following:
                             if task.attempt and not (task.status.ready or ended(task))
                         )
                     progress = self._progress(reply, earlier)
-                    now_s, before_s = time.monotonic(), settles_s
+                    now_s = time.monotonic()
+                    before_s = settles_s
                     settled_s = settling.settled_at_s(reply, now_s)
                     settles_s = max(settled_s, again_s) if progress.done else None
-                    is_settled, shown = settles_s is not None and settles_s <= now_s, progress
+                    is_settled = settles_s is not None and settles_s <= now_s
+                    shown = progress
                     verdict.poll(now=is_settled or any(line.mark in _FAILING for line in progress.lines))
                     only_old_left = verdict.has_worked and self._progress(_without_old(reply), earlier).done
                     only_verdict_left = verdict.may_await_worker and progress.done and settled_s <= now_s
@@ -149,7 +158,7 @@ class Following:
                             return ""
                         settles_s = again_s = time.monotonic() + CHECK_AGAIN_S
                     if settles_s != before_s:
-                        break  # to look until another time
+                        break  # restart the watch with the new deadline
             except WaitedTooLong:
                 if settles_s is None and only_old_left and self._serving_line(cluster).mark == "done":
                     return "old tasks are still stopping"
@@ -160,20 +169,23 @@ class Following:
                 settles_s = None  # one more listing: this process may have stalled, or lost its watch
 
     def _ends_early(self, reply: control_pb2.ListTasksReply, verdict: Verdict) -> bool:
-        """Returns whether the release had worked before somebody changed the app. Raises CommandFailed if not."""
+        """Returns whether another deploy followed this release after it had succeeded.
+
+        Raises CommandFailed for any other concurrent change or removal.
+        """
         try:
             self._check_ours(reply)
         except CommandFailed as failure:
             verdict.poll(now=True)
             if verdict.has_failed and failure.exit_code == EXIT_OVERTAKEN:
                 raise CommandFailed(self.operation, harmless(verdict.release.message), EXIT_TASKS_FAILED) from None
-            if not (verdict.has_worked and any(each.deployed > self.generation for each in reply.services)):
+            if not (verdict.has_worked and any(service.deployed > self.generation for service in reply.services)):
                 raise
             return True
         return False
 
     def _earlier_tasks(self, first: control_pb2.ListTasksReply) -> set[str]:
-        """Returns the ids of the tasks whose count of failures is not this command's doing."""
+        """Returns the ids of the tasks whose failure counts predate this command."""
         return {
             task.meta.id
             for task in first.tasks
@@ -183,23 +195,23 @@ class Following:
     def _progress(
         self, reply: control_pb2.ListTasksReply, earlier: Collection[str], unstable: Collection[str] = ()
     ) -> Progress:
-        """Returns the lines of the services that are waited for."""
+        """Returns the progress of the services that the command waits for."""
         progress = deploy_progress(reply, self.changed, earlier, unstable, awaits_removals=bool(self.generation))
         if self.only_services:
-            named = (each for each in reply.services if each.meta.name in self.services)
+            named = (service for service in reply.services if service.meta.name in self.services)
             names = {
                 *self.services,
-                *(dependency.service for each in named for dependency in each.transition.depends_on),
+                *(dependency.service for service in named for dependency in service.transition.depends_on),
             }
             return Progress(tuple(line for line in progress.lines if line.name in names))
         if not self.only_changed:
             return progress
-        changed = (each for each in reply.services if each.meta.name in self.changed)
-        names = {*self.changed, *(dependency.service for each in changed for dependency in each.spec.depends_on)}
+        changed = (service for service in reply.services if service.meta.name in self.changed)
+        names = {*self.changed, *(dependency.service for service in changed for dependency in service.spec.depends_on)}
         return Progress(tuple(line for line in progress.lines if line.name in names))
 
     def _is_held_by_fault(self, progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
-        """Whether a service that is not done has a fault. Other faults are reported when all services are done."""
+        """Returns whether a fault blocks an unfinished service. Other faults are reported when all are done."""
         waited_for = {f"{self.request.app}/{line.name}" for line in progress.lines if line.mark != "done"}
         return any(
             fault.blocking and (fault.subject in waited_for or fault.subject_kind != "service")
@@ -207,15 +219,16 @@ class Following:
         )
 
     def _check_serving(self, cluster: Cluster) -> CheckServingReply:
-        """Raises CommandFailed if the app cannot be served. The faults in a listing may be of the version before."""
+        """Raises CommandFailed if the app cannot be served. Asks the leader, since a listing's faults may be stale."""
         reply = check_serving(cluster, self.request.app)
         if reply.state == CheckServingReply.STATE_FAILED:
             raise CommandFailed(self.operation, harmless("; ".join(reply.errors)), EXIT_TASKS_FAILED)
         return reply
 
     def _serving_line(self, cluster: Cluster) -> Line:
-        """Says whether the hosts serve the app's routes and ports, and prints the warnings once they do."""
-        reply, name = self._check_serving(cluster), f"app {self.request.app}"
+        """Returns the progress of the app's routes and ports, and prints any warnings once they are served."""
+        reply = self._check_serving(cluster)
+        name = f"app {self.request.app}"
         if reply.state == CheckServingReply.STATE_WAITING:
             return Line(name, "going", "not served yet", tuple(reply.errors))
         for warning in reply.warnings:
@@ -223,13 +236,15 @@ class Following:
         return Line(name, "done", "served")
 
     def _is_hopeless(self, progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
-        """A service has failed that was changed now, or that one depends on which is under way. What failed before, and
-        is none of this, is said when the others are done."""
-        going = {line.name for line in progress.lines if line.mark == "going"}
+        """Returns whether a changed service, or a dependency of an unfinished one, has failed.
+
+        Unrelated earlier failures are reported when the other services are done.
+        """
+        unfinished = {line.name for line in progress.lines if line.mark == "going"}
         needed = {
             dependency.service
             for service in reply.services
-            if service.meta.name in going
+            if service.meta.name in unfinished
             for dependency in _dependencies(service)
         }
         return any(
@@ -237,31 +252,31 @@ class Following:
         )
 
     def _check_ours(self, reply: control_pb2.ListTasksReply) -> None:
-        """Raises CommandFailed where somebody has removed or changed what is waited for."""
-        there = {service.meta.name: service for service in reply.services}
+        """Raises CommandFailed if somebody else has removed or changed the awaited services."""
+        by_name = {service.meta.name: service for service in reply.services}
         if self.generation:
-            later = [service for service in there.values() if service.deployed > self.generation]
+            later = [service for service in by_name.values() if service.deployed > self.generation]
             if later:
                 names = ", ".join(sorted(service.meta.name for service in later))
                 message = (
                     f"another deploy of {self.request.app} has changed {names} in the meantime; that one continues"
                 )
                 raise CommandFailed(self.operation, message, EXIT_OVERTAKEN)
-        removed = sorted(name for name in self.services if name not in there or there[name].removing)
+        removed = sorted(name for name in self.services if name not in by_name or by_name[name].removing)
         if removed:
             what = f"app {self.request.app}" if len(removed) == len(self.services) else ", ".join(removed)
             raise CommandFailed(self.operation, f"{what} was removed meanwhile", EXIT_REMOVED)
-        if turned := sorted(name for name in self.services if there[name].stopped != self.stops):
-            message = f"somebody has {'started' if self.stops else 'stopped'} {', '.join(turned)} meanwhile"
+        if toggled := sorted(name for name in self.services if by_name[name].stopped != self.stops):
+            message = f"somebody has {'started' if self.stops else 'stopped'} {', '.join(toggled)} meanwhile"
             raise CommandFailed(self.operation, message, EXIT_OVERTAKEN)
 
     def _failure(
         self, cluster: Cluster, failures: _Failures, progress: Progress, reply: control_pb2.ListTasksReply
     ) -> CommandFailed:
-        """Of several services, the worst."""
+        """Returns the error for the worst service, after printing the log and causes of its failed task."""
         app = self.request.app
-        found = {line.mark: line for line in reversed(progress.lines)}
-        line = found.get("failed") or found.get("back") or found["paused"]
+        by_mark = {line.mark: line for line in reversed(progress.lines)}
+        line = by_mark.get("failed") or by_mark.get("back") or by_mark["paused"]
         if line.mark != "paused" and (task := failed_task(reply.tasks, line.name)) is not None:
             failures.close_with(task)
             if (known := problems_if_known(cluster)) is not None:
@@ -269,7 +284,7 @@ class Following:
         if line.mark == "failed":
             why = "; ".join(line.reasons) or "tasks ended and are not to be restarted"
             message = f"{line.name}: {why}{_waiting(line, reply)}; see: fairway logs {app}/{line.name}"
-            failed = {each.name for each in progress.lines if each.mark in _FAILING}
+            failed = {entry.name for entry in progress.lines if entry.mark in _FAILING}
             return ServicesFailed(self.operation, message, failed)
         if line.mark == "back":
             message = f"{line.name} was rolled back: {'; '.join(line.reasons) or 'by an operator'}"
@@ -278,19 +293,19 @@ class Following:
 
 
 def _as_judged(progress: Progress, verdict: Verdict) -> Progress:
-    """Takes back the failures that only the client sees."""
-    is_open = {line.name for line in progress.lines if line.mark == "failed" and verdict.decides(line.name)}
-    return Progress(tuple(replace(line, mark="going") if line.name in is_open else line for line in progress.lines))
+    """Marks failed services as still in progress while the leader has yet to decide on them."""
+    undecided = {line.name for line in progress.lines if line.mark == "failed" and verdict.decides(line.name)}
+    return Progress(tuple(replace(line, mark="going") if line.name in undecided else line for line in progress.lines))
 
 
 def _goes_back(progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
-    """Returns whether a service goes back by itself, or has done so while others still start their new version."""
+    """Returns whether a service is rolling back on its own, or has done so while others are still rolling out."""
     names = {line.name for line in progress.lines if line.mark == "going"}
-    going = [each for each in reply.services if each.meta.name in names]
-    if any(each.rollout.back_to and not each.rollout.of_app for each in going):
+    unfinished = [service for service in reply.services if service.meta.name in names]
+    if any(service.rollout.back_to and not service.rollout.of_app for service in unfinished):
         return True
     is_back = any(line.mark == "back" for line in progress.lines)
-    return is_back and any(each.rollout.released or not _dependencies(each) for each in going)
+    return is_back and any(service.rollout.released or not _dependencies(service) for service in unfinished)
 
 
 def _dependencies(service: objects_pb2.Service) -> list[objects_pb2.Dependency]:
@@ -299,16 +314,18 @@ def _dependencies(service: objects_pb2.Service) -> list[objects_pb2.Dependency]:
 
 def _without_old(reply: control_pb2.ListTasksReply) -> control_pb2.ListTasksReply:
     return control_pb2.ListTasksReply(
-        services=[each for each in reply.services if not (each.removing or each.transition.retiring)],
+        services=[service for service in reply.services if not (service.removing or service.transition.retiring)],
         tasks=[task for task in reply.tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING],
     )
 
 
 class _Failures:
-    """Reports the first failure of each kind of a service's new tasks, with the end of the task's log."""
+    """Reports the first failure of a new task for each service and exit code, with the end of the task's log."""
 
     def __init__(self, cluster: Cluster, live: Live, services: Collection[str]) -> None:
-        self._cluster, self._live, self._services = cluster, live, services
+        self._cluster = cluster
+        self._live = live
+        self._services = services
         self._seen: set[str] | None = None  # ids of tasks that have ended
         self._kinds: set[tuple[str, int]] = set()  # services and exit codes
 
@@ -326,14 +343,14 @@ class _Failures:
                 self._live.note(f"{task.meta.name} {reason(task)}", _last_lines(self._cluster, task))
 
     def close_with(self, task: objects_pb2.Task) -> None:
-        """Prints the end of its log to standard error, unless a terminal still shows the same failure."""
+        """Prints the end of the task's log to standard error, unless a terminal still shows the same failure."""
         is_shown = (task.service, task.status.exit_code) in self._kinds and self._live.stream.isatty()
         if not is_shown and (lines := _last_lines(self._cluster, task)):
             print("\n  ".join([f"{task.meta.name} wrote last:", *lines]), file=sys.stderr)
 
 
 def _waiting(failed: Line, reply: control_pb2.ListTasksReply) -> str:
-    """What becomes of the services that wait for the one that has failed."""
+    """Describes what happens to the services that depend on the failed one."""
     waiting = [
         service
         for service in reply.services
@@ -344,12 +361,12 @@ def _waiting(failed: Line, reply: control_pb2.ListTasksReply) -> str:
         return ""
     old = {task.service_id for task in reply.tasks if task.status.ready}
     kept = [service.meta.name for service in waiting if service.meta.id in old]
-    never = [service.meta.name for service in waiting if service.meta.id not in old]
+    not_started = [service.meta.name for service in waiting if service.meta.id not in old]
     return "".join(
         f"; {names_text(names, 'services')} {verb}"
         for names, verb in (
             (kept, "keeps the previous version" if len(kept) == 1 else "keep the previous version"),
-            (never, "is not started" if len(never) == 1 else "are not started"),
+            (not_started, "is not started" if len(not_started) == 1 else "are not started"),
         )
         if names
     )
@@ -360,7 +377,7 @@ def _runs_as_new(task: objects_pb2.Task, service: objects_pb2.Service) -> bool:
 
 
 def failed_task(tasks: Iterable[objects_pb2.Task], service: str) -> objects_pb2.Task | None:
-    """The last task of the service that ran and did not succeed."""
+    """Returns the service's latest task that ran and did not succeed."""
     failed = [
         task
         for task in tasks
@@ -370,7 +387,7 @@ def failed_task(tasks: Iterable[objects_pb2.Task], service: str) -> objects_pb2.
 
 
 def _last_lines(cluster: Cluster, task: objects_pb2.Task) -> list[str]:
-    """Of its log; none where it cannot be read."""
+    """Returns the last lines of the task's log, or none if it cannot be read."""
     request = control_pb2.LogsRequest(target=task.meta.id, tail_lines=LINES_MAX)
     try:
         chunks = cluster.stream("read its log", lambda control: control.Logs(request, timeout=READ_SECONDS_MAX))
@@ -380,7 +397,7 @@ def _last_lines(cluster: Cluster, task: objects_pb2.Task) -> list[str]:
 
 
 def _shown(line: host_pb2.LogLine) -> str:
-    """Without what would steer a terminal."""
+    """Returns a log line, truncated and with control characters escaped."""
     text = line.text[:LINE_BYTES_MAX].decode(errors="replace").expandtabs()
     return harmless(text.rstrip("\r"))
 

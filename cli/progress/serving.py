@@ -9,12 +9,12 @@ from proto.faults_pb2 import CheckServingReply, CheckServingRequest
 
 
 def check_serving(cluster: Cluster, app: str) -> CheckServingReply:
-    """A daemon before 0.8.0 cannot tell, so the app counts as served."""
+    """Returns whether the hosts serve the app. A daemon before 0.8.0 cannot tell, so the app then counts as served."""
     try:
         return cluster.read(f"check {app}").CheckServing(CheckServingRequest(app=app))
     except CommandFailed as failure:
         if is_unimplemented(failure.__cause__):
             return CheckServingReply(state=CheckServingReply.STATE_SERVED)
-        if failure.exit_code in (EXIT_UNREACHABLE, EXIT_TIMED_OUT):  # the watch of the tasks limits an outage
+        if failure.exit_code in (EXIT_UNREACHABLE, EXIT_TIMED_OUT):  # the task watch gives up on a long outage
             return CheckServingReply(state=CheckServingReply.STATE_WAITING, errors=[failure.message])
         raise

@@ -1,4 +1,4 @@
-"""How long new tasks must have been ready before a deploy counts as done, by the clock of who waits. Pure."""
+"""Tracks, by the client's clock, whether new tasks have stayed ready long enough to end a deploy. Pure."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from collections.abc import Container
 from proto import control_pb2, objects_pb2
 from proto.rules.deploy_outcome import settle_s
 
-STABLE_S = 60.0  # until a task that was restarted during the wait is called ready, unless all is done sooner
+STABLE_S = 60.0  # a task that restarted during the wait is shown as unstable this long, unless the deploy ends first
 
 
 class Settling:
-    """Of the tasks of `services`; `settle_s`: how long for all of them, instead of the usual."""
+    """Tracks how long the tasks of `services` have been ready. `settle_s` overrides the time that they need."""
 
     def __init__(self, services: Container[str], settle_s: float | None = None) -> None:
         self._services = services
@@ -21,7 +21,7 @@ class Settling:
         self._stable_at_s: dict[str, float] = {}  # by service
 
     def settled_at_s(self, reply: control_pb2.ListTasksReply, now_s: float) -> float:
-        """When all that is ready has settled, if nothing changes until then. To be asked at every listing."""
+        """Returns when all ready tasks will have been ready long enough. Call it for every listing."""
         ready = [
             task
             for task in reply.tasks
@@ -39,7 +39,7 @@ class Settling:
         return max((self._ready_since_s[task.meta.id] + self._needed_s(task) for task in ready), default=now_s)
 
     def unstable(self, now_s: float) -> set[str]:
-        """Returns the services of the last listing whose tasks have not been ready long enough to be called so."""
+        """Returns the services in the latest listing whose tasks have not been ready long enough."""
         return {name for name, at_s in self._stable_at_s.items() if at_s > now_s}
 
     def _needed_s(self, task: objects_pb2.Task) -> float:

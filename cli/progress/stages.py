@@ -1,4 +1,4 @@
-"""How far a deploy or a drain is, from one listing of tasks. Pure."""
+"""Computes the progress of a deploy or drain from a task listing. Pure."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from proto import control_pb2, objects_pb2
 from proto.rules.deploy_outcome import TRIES_WITH_OTHERS_MAX, tries_max
 from spec.formatting import in_tenant
 
-REASONS_SHOWN_MAX = 3  # of one service
+REASONS_SHOWN_MAX = 3  # per service
 _ENDED_FROM = objects_pb2.TASK_STATE_EXITED
 _STATES = objects_pb2.TaskState.DESCRIPTOR
 
 
 @dataclass(frozen=True)
 class Line:
-    """One service's progress. `mark` is "done", "going", "failed", "back" (the version before it is) or "paused"."""
+    """Holds one service's progress. `mark` is "done", "going", "failed", "back" (rolled back) or "paused"."""
 
     name: str
     mark: str
@@ -38,12 +38,12 @@ class Progress:
 
     @property
     def failed(self) -> bool:
-        """Nothing is under way any more, and something is not as it was asked for."""
+        """Returns whether everything has finished, but not all of it successfully."""
         return not self.done and all(line.mark != "going" for line in self.lines)
 
 
 def ended(task: objects_pb2.Task) -> bool:
-    """Exited, failed, or lost with its host."""
+    """Returns whether the task has exited, failed, or been lost with its host."""
     return task.status.state >= _ENDED_FROM
 
 
@@ -54,36 +54,45 @@ def deploy_progress(
     unstable: Container[str] = (),
     awaits_removals: bool = False,
 ) -> Progress:
-    """Done when every service has its wanted tasks of its own generation ready, or completed where they are
-    not restarted, and no other task of it runs, and its rollout says so too. The listing must hold ended tasks too.
-    `changed`: names of services of which a rollback is not what was asked for. `earlier`: ids of tasks whose
-    predecessors had failed before the wait began; each gets its try. `unstable`: names of services that are not done
-    yet, even if their tasks are ready."""
+    """Returns a progress line for each service. The listing must include ended tasks.
+
+    A service is done when its rollout has finished, no older task runs, and all desired tasks of its current generation
+    are ready, or have completed and will not restart.
+
+    `changed` names the services for which a rollback is a failure. `earlier` holds the ids of tasks whose predecessors
+    failed before the wait began; each gets one more attempt. `unstable` names services that are not done yet even if
+    their tasks are ready.
+    """
     by_service: dict[str, list[objects_pb2.Task]] = {}
     for task in reply.tasks:
         by_service.setdefault(task.service_id, []).append(task)
     services = sorted(reply.services, key=lambda service: service.meta.name)
     lines = []
-    for each in services:
-        if each.spec.job.once and not each.removing and len(services) > 1:
+    for service in services:
+        if service.spec.job.once and not service.removing and len(services) > 1:
             continue  # a task of `fairway run` belongs to no release
-        tasks = by_service.get(each.meta.id, [])
-        if each.transition.retiring and awaits_removals:
-            lines.append(_retirement_line(each, tasks))
+        tasks = by_service.get(service.meta.id, [])
+        if service.transition.retiring and awaits_removals:
+            lines.append(_retirement_line(service, tasks))
             continue
-        if 0 < each.cancelled_generation == each.generation and not (each.removing or each.stopped):
-            lines.append(Line(each.meta.name, "failed", "cancelled", ("an operator has cancelled it",)))
+        if 0 < service.cancelled_generation == service.generation and not (service.removing or service.stopped):
+            lines.append(Line(service.meta.name, "failed", "cancelled", ("an operator has cancelled it",)))
             continue
-        if each.stopped and not each.removing:
-            lines.append(_stop_line(each, tasks))
+        if service.stopped and not service.removing:
+            lines.append(_stop_line(service, tasks))
             continue
-        stable = each.meta.name not in unstable or job_lines.is_job(each)
-        line, kept = _service_line(each, tasks, earlier, stable), _kept_slots(each, tasks)
-        if each.HasField("rollout") and not each.removing and not (kept and len(kept) == len(_slots(each, tasks))):
-            line = with_rollout(line, each, each.meta.name in changed)
+        stable = service.meta.name not in unstable or job_lines.is_job(service)
+        line = _service_line(service, tasks, earlier, stable)
+        kept = _kept_slots(service, tasks)
+        if (
+            service.HasField("rollout")
+            and not service.removing
+            and not (kept and len(kept) == len(_slots(service, tasks)))
+        ):
+            line = with_rollout(line, service, service.meta.name in changed)
         lines.append(line if stable or line.mark != "done" else replace(line, mark="going"))
-    if any(line.mark not in ("going", "done") for line in lines):  # then no removal follows
-        retiring = {each.meta.name for each in services if each.transition.retiring}
+    if any(line.mark not in ("going", "done") for line in lines):  # retiring services stay if the release stops
+        retiring = {service.meta.name for service in services if service.transition.retiring}
         lines = [replace(line, mark="done") if line.name in retiring else line for line in lines]
     return Progress(tuple(lines))
 
@@ -104,29 +113,30 @@ def _stop_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> L
 
 
 def with_rollout(line: Line, service: objects_pb2.Service, changed: bool) -> Line:
-    """The line of a service's tasks together with what its rollout is at."""
-    rollout, state = service.rollout, objects_pb2.Rollout
-    said = (rollout.message,) if rollout.message else ()
+    """Adjusts a service's progress line for the state of its rollout."""
+    rollout = service.rollout
+    state = objects_pb2.Rollout
+    messages = (rollout.message,) if rollout.message else ()
     if rollout.generation != service.generation:
         return line
     match rollout.state:
         case state.STATE_PAUSED | state.STATE_WAITING:
-            return Line(line.name, "paused", line.text, said)
+            return Line(line.name, "paused", line.text, messages)
         case state.STATE_FAILED:
-            return Line(line.name, "failed", line.text, said)
+            return Line(line.name, "failed", line.text, messages)
         case state.STATE_GOING if rollout.back_to:
             mark = "failed" if line.mark == "failed" and rollout.of_app else "going"
-            reasons = (*line.reasons, *said) if rollout.of_app else said
+            reasons = (*line.reasons, *messages) if rollout.of_app else messages
             return Line(line.name, mark, f"going back to revision {rollout.back_to}: {line.text}", reasons)
         case state.STATE_GOING:
-            decides = service.spec.update.failure_action != objects_pb2.FAILURE_ACTION_UNSPECIFIED
-            mark = "failed" if line.mark == "failed" and not decides else "going"
-            return Line(line.name, mark, line.text, (*line.reasons, *said))
+            has_failure_action = service.spec.update.failure_action != objects_pb2.FAILURE_ACTION_UNSPECIFIED
+            mark = "failed" if line.mark == "failed" and not has_failure_action else "going"
+            return Line(line.name, mark, line.text, (*line.reasons, *messages))
         case state.STATE_DONE if rollout.back_to and changed and not rollout.of_app:
             mark = "going" if line.mark == "going" and not service.HasField("traffic") else "back"
-            return Line(line.name, mark, f"back at revision {rollout.back_to}: {line.text}", said)
+            return Line(line.name, mark, f"back at revision {rollout.back_to}: {line.text}", messages)
         case state.STATE_DONE if rollout.failed_slots or (service.HasField("traffic") and line.mark == "done"):
-            return Line(line.name, "done", line.text, said)  # failures are let pass, or older tasks are kept
+            return Line(line.name, "done", line.text, messages)  # failures are tolerated, or older tasks are kept
     return line
 
 
@@ -151,7 +161,7 @@ def _service_line(
         if task.generation != service.generation or task.slot not in slots:
             continue
         if service.stopped_generation and task.desired != objects_pb2.DESIRED_STATE_RUNNING:
-            continue  # it is from before the stop
+            continue  # the task predates the service's last stop
         known = newest.get(task.slot)
         if known is None or _rank(task) > _rank(known):
             newest[task.slot] = task
@@ -183,39 +193,41 @@ def _service_line(
 
 
 def job_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task], number: int = 0) -> Line:
-    """How far a job's run is: that of its number, or the last one of the service as it is now."""
-    mark, text, why = job_lines.course(service, tasks, number)
+    """Returns the progress of a job's run `number`, or by default of the current generation's latest run."""
+    mark, text, reasons = job_lines.course(service, tasks, number)
     run = job_lines.find_run(service, number)
     if mark == "going" and run is not None:
-        its = [task for task in tasks if task.run == run.number and task.desired == objects_pb2.DESIRED_STATE_RUNNING]
-        why = _reasons(task for task in its if task.status.state != objects_pb2.TASK_STATE_RUNNING)
+        run_tasks = [
+            task for task in tasks if task.run == run.number and task.desired == objects_pb2.DESIRED_STATE_RUNNING
+        ]
+        reasons = _reasons(task for task in run_tasks if task.status.state != objects_pb2.TASK_STATE_RUNNING)
     older = (task for task in tasks if task.generation != service.generation and task.node_id and not ended(task))
-    if mark == "going" and not (why or number) and (at_work := next(older, None)) is not None:
-        why = (f"waits for the run at work; `fairway cancel {service.app}/{at_work.service}` ends it",)
-    return Line(service.meta.name, mark, text, why)
+    if mark == "going" and not (reasons or number) and (active := next(older, None)) is not None:
+        reasons = (f"waits for the run at work; `fairway cancel {service.app}/{active.service}` ends it",)
+    return Line(service.meta.name, mark, text, reasons)
 
 
 def _slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> Collection[int]:
-    """The slots that are to have a task; those of a global service are its hosts."""
+    """Returns the slots that should have a task. A global service has one per host."""
     if service.spec.kind == objects_pb2.SERVICE_KIND_GLOBAL:
         return {task.slot for task in tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING}
     return range(1, service.spec.replicas + 1)
 
 
 def _kept_slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> set[int]:
-    """Those that wait for a host that is down, and for which nobody else waits."""
+    """Returns the slots whose tasks will resume when their host returns. A deploy does not wait for them."""
     wanted = [task for task in tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING]
     kept = {task.slot for task in wanted if task.absence.kept and task.absence.resumable}
     return kept and kept.intersection(_slots(service, tasks)) - {task.slot for task in wanted if not ended(task)}
 
 
 def _rank(task: objects_pb2.Task) -> tuple[bool, int, int, str]:
-    # A task that goes on is newer than one that ended, whatever the clocks of two leaders said.
+    # A live task is newer than an ended one, even if the clocks of two leaders disagreed.
     return not ended(task), task.attempt, task.meta.created_unix_ms, task.meta.id
 
 
 def restarts_always(task: objects_pb2.Task) -> bool:
-    """Another task follows even where this one ends with success; a job's does not."""
+    """Returns whether the task is restarted even after a successful exit. A job's task never is."""
     in_job = task.spec.kind in job_lines.JOB_KINDS
     return task.spec.restart.condition == objects_pb2.RestartPolicy.CONDITION_ANY and not in_job
 
@@ -225,7 +237,8 @@ def _was_unhealthy(task: objects_pb2.Task) -> bool:
 
 
 def _slot_mark(task: objects_pb2.Task, tries: int = TRIES_WITH_OTHERS_MAX) -> str:
-    state, restart = task.status.state, task.spec.restart
+    state = task.status.state
+    restart = task.spec.restart
     if state == objects_pb2.TASK_STATE_RUNNING and task.status.ready:
         return "ready"
     if state == objects_pb2.TASK_STATE_RUNNING and task.status.spared:
@@ -234,22 +247,22 @@ def _slot_mark(task: objects_pb2.Task, tries: int = TRIES_WITH_OTHERS_MAX) -> st
     if state == objects_pb2.TASK_STATE_EXITED and task.status.exit_code == 0:
         return "going" if restart.condition == policy.CONDITION_ANY else "completed"
     if state == objects_pb2.TASK_STATE_LOST and restart.condition == policy.CONDITION_NONE:
-        return "failed"  # nobody knows whether it did what it was to do, and it is not run again
+        return "failed"  # its outcome is unknown, and it will not run again
     if state in (objects_pb2.TASK_STATE_EXITED, objects_pb2.TASK_STATE_FAILED):
-        spent = 0 < restart.max_attempts <= task.attempt
-        if restart.condition == policy.CONDITION_NONE or spent:
+        exhausted = 0 < restart.max_attempts <= task.attempt
+        if restart.condition == policy.CONDITION_NONE or exhausted:
             return "failed"
     return "failed" if task.attempt >= tries else "going"
 
 
 def _reasons(tasks: Iterable[objects_pb2.Task]) -> tuple[str, ...]:
-    """What the tasks that are not ready say, the same words once."""
+    """Returns why tasks are not ready, grouping those with the same reason."""
     names: dict[str, list[str]] = {}
     for task in sorted(tasks, key=lambda task: task.slot):
         if _slot_mark(task) in ("ready", "completed"):
             continue
         names.setdefault(reason(task), []).append(task.meta.name)
-    shown = [f"{_list_names(who)} {why}" for why, who in names.items() if why]
+    shown = [f"{_list_names(task_names)} {text}" for text, task_names in names.items() if text]
     if len(shown) > REASONS_SHOWN_MAX:
         shown[REASONS_SHOWN_MAX:] = [f"and {len(shown) - REASONS_SHOWN_MAX} more"]
     return tuple(shown)
@@ -262,7 +275,7 @@ def _list_names(names: list[str]) -> str:
 
 
 def reason(task: objects_pb2.Task) -> str:
-    """ "pending: no host has 64G of memory"; what it failed of before, where it is tried again."""
+    """Describes a task's state, such as "pending: no host has 64G of memory", and mentions earlier failures."""
     status = task.status
     text = words.enum(_STATES, status.state) or "new"
     if ended(task) and not status.message and status.exit_code:
@@ -282,7 +295,10 @@ def reason(task: objects_pb2.Task) -> str:
 
 
 def drain_progress(reply: control_pb2.ListTasksReply, node: objects_pb2.Node, why: dict[str, list[str]]) -> Progress:
-    """Done when no task that goes on is left on the node. `why`: pending reasons by service id."""
+    """Returns a drain's progress. It is done when the node has no live tasks.
+
+    `why` maps service ids to the reasons why their tasks are pending.
+    """
     left: Counter[tuple[str, str]] = Counter()
     for task in reply.tasks:
         if task.node_id == node.meta.id and not ended(task):
@@ -297,7 +313,7 @@ def drain_progress(reply: control_pb2.ListTasksReply, node: objects_pb2.Node, wh
 
 
 def successor_line(drained: control_pb2.DrainedService, reply: control_pb2.ListTasksReply) -> Line:
-    """Says where the tasks of a service have gone that served on a drained host."""
+    """Returns the progress of replacing a service's tasks from a drained host."""
     name = in_tenant(f"{drained.app}/{drained.service}", drained.tenant)
     tasks = [
         task
@@ -306,7 +322,7 @@ def successor_line(drained: control_pb2.DrainedService, reply: control_pb2.ListT
         and task.slot in drained.slots
         and task.desired == objects_pb2.DESIRED_STATE_RUNNING
     ]
-    service = next((each for each in reply.services if each.meta.id == drained.service_id), None)
+    service = next((candidate for candidate in reply.services if candidate.meta.id == drained.service_id), None)
     if service is None or service.removing or not (slots := {*drained.slots}.intersection(_slots(service, tasks))):
         return Line(name, "done", "no longer wanted")
     ready = [task for task in tasks if _slot_mark(task) in ("ready", "completed")]
@@ -329,15 +345,15 @@ _MARKS = {
 
 
 def render(progress: Progress, width_columns: int, colour: bool) -> list[str]:
-    """Lines for a terminal, none wider than it."""
-    found = []
+    """Formats the progress as lines that fit the terminal's width."""
+    rendered = []
     longest = max((len(line.name) for line in progress.lines), default=0)
     for line in progress.lines:
-        mark, paint_with = _MARKS[line.mark]
+        mark, mark_colour = _MARKS[line.mark]
         body = _cut(f"{line.name.ljust(longest)}   {line.text}", width_columns - 4)
-        found.append(f"  {paint(mark, paint_with, colour)} {body}")
-        found.extend("      " + paint(_cut(each, width_columns - 6), "yellow", colour) for each in line.reasons)
-    return found
+        rendered.append(f"  {paint(mark, mark_colour, colour)} {body}")
+        rendered.extend("      " + paint(_cut(text, width_columns - 6), "yellow", colour) for text in line.reasons)
+    return rendered
 
 
 def _cut(text: str, width_columns: int) -> str:

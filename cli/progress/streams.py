@@ -1,4 +1,4 @@
-"""Streams that go on for as long as the person looks: reconnected, with a bound, when a host goes away."""
+"""Follows long-running streams, and reconnects for a limited time when a host fails."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from proto.process.backoff import Backoff
 T = TypeVar("T")
 
 OUTAGE_SECONDS_MAX = 60.0
-QUIET_SECONDS_MIN = 15.0  # a stream that stays open this long was good, also if it had nothing to say
+QUIET_SECONDS_MIN = 15.0  # a stream that stayed open this long was healthy, even without replies
 _BACKOFF_SECONDS_MIN = 0.2
 _BACKOFF_SECONDS_MAX = 2.0
 
@@ -27,29 +27,33 @@ def follow(
     *,
     again: bool,
 ) -> Iterator[T]:
-    """The replies of `invoke`. With `again`, a connection that is lost after it was good is made anew and
-    `invoke` called again: it starts where the caller got to. Raises CommandFailed."""
-    heard: float | None = None
-    backoff, first = Backoff(_BACKOFF_SECONDS_MIN, _BACKOFF_SECONDS_MAX), True
+    """Yields the replies of `invoke`. Raises CommandFailed.
+
+    With `again`, it reconnects when a working connection is lost and calls `invoke` again, which must resume where the
+    caller left off.
+    """
+    last_contact_s: float | None = None
+    backoff = Backoff(_BACKOFF_SECONDS_MIN, _BACKOFF_SECONDS_MAX)
+    first = True
     while True:
-        opened = math.inf
+        opened_s = math.inf
         try:
             cluster.open(operation)
-            opened = time.monotonic()
+            opened_s = time.monotonic()
             for reply in cluster.stream(operation, invoke):
-                heard = time.monotonic()
+                last_contact_s = time.monotonic()
                 backoff.reset()
                 yield reply
             return
         except CommandFailed as failure:
-            if time.monotonic() - opened > QUIET_SECONDS_MIN:
-                heard = time.monotonic()
+            if time.monotonic() - opened_s > QUIET_SECONDS_MIN:
+                last_contact_s = time.monotonic()
                 backoff.reset()
             if not again or failure.exit_code != EXIT_UNREACHABLE:
                 raise
-            # A young, quiet stream that a rotation or a restart ends looks like one that was refused.
-            may_have_run = first and opened < math.inf
-            if not may_have_run and (heard is None or time.monotonic() - heard > OUTAGE_SECONDS_MAX):
+            # Retry once: a new stream that a rotation or restart ends before its first reply looks like a refused one.
+            may_have_run = first and opened_s < math.inf
+            if not may_have_run and (last_contact_s is None or time.monotonic() - last_contact_s > OUTAGE_SECONDS_MAX):
                 raise
         first = False
         cluster.reconnect()

@@ -1,4 +1,4 @@
-"""Watches tasks for as long as it takes, across changes of the leader and lost connections."""
+"""Watches tasks across leader changes and lost connections."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _BACKOFF_SECONDS_MAX = 2.0
 
 
 class WaitedTooLong(Exception):
-    """The deadline has passed."""
+    """Reports that the deadline has passed."""
 
 
 def watch_tasks(
@@ -29,12 +29,15 @@ def watch_tasks(
     deadline: float,
     tick_seconds_max: float | None = None,
 ) -> Iterator[control_pb2.ListTasksReply]:
-    """Listings of the tasks, the first at once and one whenever they change; at least one in each
-    `tick_seconds_max`, where given. Raises WaitedTooLong when time.monotonic() passes `deadline`, and
-    CommandFailed when the cluster cannot be reached for OUTAGE_SECONDS_MAX."""
+    """Yields a task listing at once, after each change, and at least every `tick_seconds_max` if that is set.
+
+    Raises WaitedTooLong when time.monotonic() passes `deadline`, and CommandFailed when the cluster has been
+    unreachable for OUTAGE_SECONDS_MAX.
+    """
     request = deepcopy(request)
     request.changes_only = True
-    heard, backoff = time.monotonic(), Backoff(_BACKOFF_SECONDS_MIN, _BACKOFF_SECONDS_MAX)
+    last_contact_s = time.monotonic()
+    backoff = Backoff(_BACKOFF_SECONDS_MIN, _BACKOFF_SECONDS_MAX)
     while True:
         now = time.monotonic()
         if now >= deadline:
@@ -43,15 +46,15 @@ def watch_tasks(
         try:
             replies = cluster.stream(operation, methodcaller("WatchTasks", request, timeout=seconds))
             for reply in whole_listings(replies):
-                heard = time.monotonic()
+                last_contact_s = time.monotonic()
                 backoff.reset()
                 yield reply
         except CommandFailed as failure:
             if failure.exit_code == EXIT_TIMED_OUT:
-                heard = time.monotonic()
+                last_contact_s = time.monotonic()
                 continue
-            if failure.exit_code != EXIT_UNREACHABLE or time.monotonic() - heard > OUTAGE_SECONDS_MAX:
+            if failure.exit_code != EXIT_UNREACHABLE or time.monotonic() - last_contact_s > OUTAGE_SECONDS_MAX:
                 raise
             cluster.reconnect()
-        # Also where the server ended the stream by itself: its host shuts down, or no longer leads.
+        # Also back off if the server ended the stream, because it is shutting down or has lost leadership.
         time.sleep(min(backoff.next(), max(0.0, deadline - time.monotonic())))

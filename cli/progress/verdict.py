@@ -1,4 +1,4 @@
-"""Asks the leader for its verdict on a release."""
+"""Asks the leader whether a release has succeeded or failed."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from cli.regions import is_not_found
 from proto.faults_pb2 import CheckServingRequest
 from proto.releases_pb2 import Release
 
-POLL_S = 2.0  # while the tasks do not suggest an end
+POLL_S = 2.0  # the interval while the tasks look neither done nor failed
 
 
 class Verdict:
-    """Holds the newest verdict. It has no state if the leader gives none, so that the client must judge."""
+    """Holds the leader's latest verdict on a release. If it has no state, the client must decide for itself."""
 
     def __init__(self, cluster: Cluster, app: str, first: Release) -> None:
         self.release = first
-        self.revision = 0  # of the store, when the state last changed
+        self.revision = 0  # the store's revision in the latest reply
         self._cluster = cluster
         self._request = CheckServingRequest(app=app, release=first.number)
         self._was_going = first.state == Release.STATE_GOING  # else the deploy has changed nothing
@@ -39,8 +39,11 @@ class Verdict:
 
     @property
     def may_await_worker(self) -> bool:
-        """Returns whether ready tasks are enough at a timeout. The leader waits a while for a task that may run to its
-        end, which must not fail a script that deploys a worker."""
+        """Returns whether ready tasks count as success at a timeout.
+
+        The leader waits a while for a task that might run to completion. That delay must not fail a script that deploys
+        a long-running background worker.
+        """
         return self.release.state == Release.STATE_GOING and not self.release.roll_back_on_failure
 
     def decides(self, service: str) -> bool:
@@ -55,7 +58,7 @@ class Verdict:
             reply = self._cluster.read(f"check {self._request.app}").CheckServing(self._request)
         except CommandFailed as failure:
             if failure.exit_code in (EXIT_UNREACHABLE, EXIT_TIMED_OUT) or is_not_found(failure):
-                return  # the watch of the tasks limits an outage, and notices a removal
+                return  # the task watch gives up on a long outage, and notices a removal
             raise
         self.release = reply.verdict
         self.revision = reply.revision

@@ -1,4 +1,4 @@
-"""Waits for an operation that the cluster carries out: with a timeout, through outages, and until Ctrl-C."""
+"""Waits for a cluster operation, handling timeouts, outages and Ctrl-C."""
 
 from __future__ import annotations
 
@@ -26,8 +26,10 @@ RECONNECT_PAUSE_S = 0.25
 
 @dataclass
 class Wait:
-    """Repeats calls until `deadline_s` on the monotonic clock. `unfinished` ends the message of a timeout, and may be
-    replaced as the operation advances."""
+    """Repeats calls until `deadline_s` on the monotonic clock.
+
+    `unfinished` is appended to the timeout message, and may be updated as the operation advances.
+    """
 
     cluster: Cluster
     deadline_s: float = math.inf

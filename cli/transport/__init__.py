@@ -1,1 +1,1 @@
-"""How the command line finds and reaches a daemon; cli/connection.py makes the calls."""
+"""Finds and reaches a daemon. The calls themselves are made in cli/connection.py."""

@@ -1,4 +1,4 @@
-"""Where a daemon may listen: finds the addresses that accept connections, and explains those that do not."""
+"""Finds the daemon addresses that accept connections, and explains why others do not."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from proto.rules.addresses import address_in, host_port_text
 
 API_PORT_DEFAULT = 7443
 SOCKET_DEFAULT = "/run/fairway/fairwayd.sock"
-HEAD_START_S = 0.25  # of each address before the next one is tried too, as in RFC 8305
-RECORDS_MAX = 64  # of one name
+HEAD_START_S = 0.25  # the delay before the next address is tried in parallel, as in RFC 8305
+RECORDS_MAX = 64  # DNS records per name
 
 Probed = tuple[str, OSError | None]
 
 
 def host_port(address: str) -> tuple[str, int]:
-    """ "host", "host:port" or "[v6]:port"."""
+    """Parses "host", "host:port" or "[v6]:port"."""
     host, colon, port = address.rpartition(":")
     if not colon or (":" in host and not host.startswith("[")):
         return address.strip("[]"), API_PORT_DEFAULT
@@ -41,8 +41,10 @@ def probed(place: str, probe: Callable[[str], None]) -> Probed:
 
 
 def race(places: Sequence[str], probe: Callable[[str], None]) -> Iterator[Probed]:
-    """Each place with the error of its probe, in the order in which they answer. A silent one delays the next by
-    HEAD_START_S only."""
+    """Probes addresses concurrently, and yields each with its error or None as its probe finishes.
+
+    An unresponsive address delays the next by only HEAD_START_S.
+    """
     results: queue.SimpleQueue[Probed | Exception] = queue.SimpleQueue()
 
     def run(place: str) -> None:
@@ -51,7 +53,8 @@ def race(places: Sequence[str], probe: Callable[[str], None]) -> Iterator[Probed
         except Exception as error:
             results.put(error)
 
-    waiting, left = list(places), len(places)
+    waiting = list(places)
+    left = len(places)
     while left:
         if waiting:
             threading.Thread(target=run, args=(waiting.pop(0),), daemon=True).start()
@@ -68,15 +71,19 @@ def race(places: Sequence[str], probe: Callable[[str], None]) -> Iterator[Probed
 def race_records(
     places: Sequence[str], probe: Callable[[str], None], resolve: Callable[[str], Sequence[str]]
 ) -> Iterator[tuple[str, str, OSError | None]]:
-    """As `race`, with the address to connect to. A name comes once for each of its records that answers: some may be
-    of hosts that are down, or that are no voters."""
+    """Works like `race`, but resolves names and yields (name, resolved address, error).
+
+    A name is yielded once for each DNS record that answers, since some may point to hosts that are down or are not
+    voters.
+    """
     answering: dict[str, Iterator[str]] = {}
 
     def probe_records(place: str) -> None:
-        results, failure = race(resolve(place), probe), OSError("it has no address")
+        results = race(resolve(place), probe)
+        failure = OSError("it has no address")
         for address, error in results:
             if error is None:
-                answering[place] = chain([address], (each for each, failed in results if failed is None))
+                answering[place] = chain([address], (other for other, failed in results if failed is None))
                 return
             failure = error
         raise failure
@@ -87,14 +94,14 @@ def race_records(
 
 
 def records_of(place: str) -> list[str]:
-    """Blocking. Raises OSError."""
+    """Resolves a name to its addresses, blocking on DNS. Raises OSError."""
     if place.startswith("/"):
         return [place]
     host, port = host_port(place)
     if address_in(host) is not None:
         return [place]
-    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(host_port_text(str(each[4][0]), port) for each in found))[:RECORDS_MAX]
+    records = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys(host_port_text(str(record[4][0]), port) for record in records))[:RECORDS_MAX]
 
 
 def why_unreachable(place: str, error: OSError, *, for_one_host: bool = False) -> str:

@@ -1,4 +1,4 @@
-"""What a failed call means, for programs and for people."""
+"""Classifies failed gRPC calls and turns them into error messages."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from spec.problems import Path
 
 
 def is_final(error: grpc.RpcError) -> bool:
-    """Whether another voter would do no better: this one is an older build, or refuses the caller."""
+    """Returns whether trying another voter is pointless: this one is too old, is busy, or rejects the caller."""
     older_or_busy = error.code() in (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.RESOURCE_EXHAUSTED)
     return older_or_busy or refusal_code(error) in (REVOKED, EXPIRED)
 
 
 def is_unimplemented(error: Any) -> bool:
-    """Whether the daemon is of a release that does not know the method."""
+    """Returns whether the daemon is too old to know the method."""
     return hasattr(error, "code") and error.code() == grpc.StatusCode.UNIMPLEMENTED
 
 
@@ -28,17 +28,17 @@ def is_denied(error: Any) -> bool:
 
 
 def refusal_code(error: Any) -> str:
-    """Empty unless a daemon refused the call."""
+    """Returns the code with which a daemon refused the call, or ""."""
     return _trailing(error, REFUSAL_CODE)
 
 
 def refused_key(error: Any) -> Path:
-    """The key of a Compose file that a daemon has refused; empty where it names none."""
+    """Returns the path of the Compose key that a daemon refused, or () if it named none."""
     try:
         path = json.loads(_trailing(error, REFUSED_KEY))
     except ValueError:
         return ()
-    return tuple(path) if isinstance(path, list) and all(isinstance(each, (str, int)) for each in path) else ()
+    return tuple(path) if isinstance(path, list) and all(isinstance(part, (str, int)) for part in path) else ()
 
 
 def _trailing(error: Any, name: str) -> str:
@@ -47,24 +47,28 @@ def _trailing(error: Any, name: str) -> str:
 
 
 def is_refused_by_tls(status: Any) -> bool:
-    """Whether no fairwayd answered, since TLS failed: gRPC tells that in words only. Those of release 0.1 send no code
-    with their refusals, so their words are taken for gRPC's.
+    """Returns whether the call failed in TLS, before it reached fairwayd.
 
-    By TLS 1.3 (RFC 8446, 2 and 4.4.2) a client has finished before its certificate is looked at: a server that
-    does not want it just hangs up. That something listens there was seen before (`_probe`)."""
+    gRPC reports this only in the error text. Daemons of release 0.1 send no refusal code, so their messages are treated
+    as gRPC's.
+
+    In TLS 1.3 (RFC 8446, 2 and 4.4.2), the client finishes its handshake before the server checks its certificate, so a
+    rejection looks like a closed connection. `cli.connection._probe` has already shown that the port is open.
+    """
     if refusal_code(status):
         return False
-    words = (status.details() or "").lower()
-    hung_up = "failed to connect" in words and ("socket closed" in words or "connection reset" in words)
-    return "handshak" in words or "certificate" in words or (hung_up and "unix:" not in words)
+    details = (status.details() or "").lower()
+    hung_up = "failed to connect" in details and ("socket closed" in details or "connection reset" in details)
+    return "handshak" in details or "certificate" in details or (hung_up and "unix:" not in details)
 
 
 def explain(operation: str, error: grpc.RpcError) -> CommandFailed:
-    """The sentence and the exit code of a failed call."""
-    status: Any = error  # grpcio's errors are calls as well, which its types do not say
+    """Converts a failed call to a CommandFailed with a message and an exit code."""
+    status: Any = error  # grpcio's errors also implement grpc.Call, which its type stubs omit
     if not hasattr(error, "code"):
         return CommandFailed(operation, str(error) or "the call failed")
-    code, details = status.code(), status.details() or ""
+    code = status.code()
+    details = status.details() or ""
     if code == grpc.StatusCode.UNAVAILABLE or refusal_code(error) == REGION_SILENT:
         if is_refused_by_tls(status):
             details = (

@@ -16,7 +16,7 @@ _INTERRUPTED: set[grpc.Channel] = set()
 
 @contextlib.contextmanager
 def interruptible(channel: grpc.Channel) -> Iterator[grpc.Channel]:
-    """Use it around calls on the channel."""
+    """Records a Ctrl-C during calls on the channel, so that `close_channel` leaves it open."""
     try:
         yield channel
     except KeyboardInterrupt:

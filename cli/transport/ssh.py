@@ -26,10 +26,11 @@ GREETING_S_MAX = 120.0  # a person may have to type a passphrase
 EXIT_S_MAX = 2.0
 ERROR_BYTES_MAX = 2_000
 ON_WINDOWS = sys.platform == "win32"
-SOCKET_FOLDER_BYTES_MAX = 70  # the path of a Unix socket has about 100
-EXIT_SSH_FAILED, EXIT_NOT_FOUND = 255, 127
+SOCKET_FOLDER_BYTES_MAX = 70  # a Unix socket's whole path is limited to about 100 bytes
+EXIT_SSH_FAILED = 255
+EXIT_NOT_FOUND = 127
 
-# As scp, override what an entry in ~/.ssh/config sets up for interactive logins.
+# Like scp, override the settings in ~/.ssh/config that are meant for interactive logins.
 _OPTIONS = (
     "RequestTTY=no",
     "RemoteCommand=none",
@@ -42,7 +43,7 @@ _OPTIONS = (
 )
 # Ctrl-C reaches the whole process group, and commands still use the connection after it.
 _IGNORING_INTERRUPTS = ("/bin/sh", "-c", 'trap "" INT QUIT; exec "$@"', "sh")
-# Nothing in it can become an option of ssh, or syntax for a shell.
+# No part of a matching URL can be read as an ssh option or as shell syntax.
 _URL = re.compile(
     r"ssh://(?:(?P<user>\w[\w.@-]*)@)?(?:(?P<host>\w[\w.-]*)|\[(?P<ipv6>[0-9A-Fa-f:.]+(?:%\w+)?)\])"
     r"(?::(?P<port>\d{1,5}))?(?:/|(?P<socket>/[\w./-]+))?",
@@ -51,7 +52,7 @@ _URL = re.compile(
 
 
 class SshFailed(Exception):
-    """Its text says why, and what to do."""
+    """Reports why an SSH connection failed, and what to do."""
 
 
 @dataclass(frozen=True)
@@ -77,7 +78,7 @@ class Destination:
         return [*self.login(prompts=prompts), *REMOTE_COMMAND, *(("--socket", self.socket) if self.socket else ())]
 
     def login(self, *, prompts: bool) -> list[str]:
-        """The arguments of ssh before the remote command."""
+        """Returns the ssh arguments that precede the remote command."""
         words = [f"-o{option}" for option in (*_OPTIONS, *(() if prompts else ("BatchMode=yes",)))]
         words += ["-l", self.user] if self.user else []
         words += ["-p", str(self.port)] if self.port else []
@@ -87,10 +88,10 @@ class Destination:
         """Returns the name or address that ssh connects to, which differs from `host` for an alias."""
         with contextlib.suppress(OSError, subprocess.TimeoutExpired):
             command = [shutil.which("ssh") or "ssh", "-G", *self.login(prompts=False)]
-            done = subprocess.run(
+            result = subprocess.run(
                 command, stdin=subprocess.DEVNULL, capture_output=True, timeout=EXIT_S_MAX, check=False
             )
-            if found := re.search(rb"^hostname ([\w.:-]+)\r?$", done.stdout, re.MULTILINE):
+            if found := re.search(rb"^hostname ([\w.:-]+)\r?$", result.stdout, re.MULTILINE):
                 return found[1].decode()
         return self.host
 
@@ -100,11 +101,12 @@ def is_url(text: str) -> bool:
 
 
 class Tunnel:
-    """One ssh process. gRPC connects once: to `socket_path`, or on Windows through `proxy`."""
+    """Carries one gRPC connection over an ssh process. gRPC connects to `socket_path`, or on Windows via `proxy`."""
 
     def __init__(self, url: str, *, prompts: bool = True) -> None:
-        """Returns when the daemon is reached. Raises SshFailed."""
-        self._url, arguments = url, Destination.parse(url).arguments(prompts=prompts)
+        """Starts ssh and waits until it has reached the daemon. Raises SshFailed."""
+        self._url = url
+        arguments = Destination.parse(url).arguments(prompts=prompts)
         if (program := shutil.which("ssh")) is None:
             raise SshFailed(f"{url} needs the program ssh; install OpenSSH's client")
         resources = contextlib.ExitStack()
@@ -130,7 +132,8 @@ class Tunnel:
             if ON_WINDOWS:
                 self._process = windows_tunnel.start(command, for_ssh, self._errors)
             else:
-                end, command = for_ssh.fileno(), [*_IGNORING_INTERRUPTS, *command]
+                end = for_ssh.fileno()
+                command = [*_IGNORING_INTERRUPTS, *command]
                 self._process = subprocess.Popen(command, stdin=end, stdout=end, stderr=self._errors)
         resources.callback(_stop, self._process, remote)
         first = self._await_greeting(remote)
@@ -138,7 +141,8 @@ class Tunnel:
         if ON_WINDOWS:
             gate = windows_tunnel.Gate()
             resources.enter_context(gate.listener)
-            self.proxy, accept = gate.proxy, gate.accept
+            self.proxy = gate.proxy
+            accept = gate.accept
         else:
             long = len(os.fsencode(tempfile.gettempdir())) > SOCKET_FOLDER_BYTES_MAX
             accept = self._listen(resources, tempfile.mkdtemp(prefix="fairway-", dir="/tmp" if long else None))  # noqa: S108
@@ -161,7 +165,7 @@ class Tunnel:
         return accept
 
     def _await_greeting(self, remote: socket.socket) -> bytes:
-        """Returns what followed it."""
+        """Waits for the greeting, and returns the bytes received after it."""
         seen = b""
         remote.settimeout(GREETING_S_MAX)
         while GREETING not in seen:
@@ -190,14 +194,14 @@ class Tunnel:
 
     def _why_not_started(self, output: bytes) -> str:
         status = self._status()
-        said = tail(self._errors) or _lines(output[-ERROR_BYTES_MAX:]) or f"exit status {status}"
+        message = tail(self._errors) or _lines(output[-ERROR_BYTES_MAX:]) or f"exit status {status}"
         if status == EXIT_SSH_FAILED:
-            return f"{self._url}: ssh failed: {said}"
+            return f"{self._url}: ssh failed: {message}"
         if status == EXIT_NOT_FOUND:
-            return f"{self._url}: fairway is not installed there, or not in the PATH of ssh commands ({said})"
+            return f"{self._url}: fairway is not installed there, or not in the PATH of ssh commands ({message})"
         if status == EXIT_USAGE:
             return f"{self._url}: the fairway there is too old for ssh contexts; upgrade it"
-        return f"{self._url}: {said.removeprefix('fairway: ')}"
+        return f"{self._url}: {message.removeprefix('fairway: ')}"
 
     def _status(self) -> int | None:
         with contextlib.suppress(subprocess.TimeoutExpired):
@@ -216,7 +220,7 @@ def _carry(accept: Callable[[], socket.socket], remote: socket.socket, first: by
         sender = threading.Thread(target=send, daemon=True)
         sender.start()
         _copy(remote, local, first)
-        ended.set()  # before gRPC sees the end, so that its error is explained by ssh's
+        ended.set()  # before gRPC sees the connection close, so that ssh's error is the one reported
         _shut(local)
         _shut(remote)
         sender.join()
@@ -231,7 +235,7 @@ def _copy(source: socket.socket, sink: socket.socket, first: bytes = b"") -> Non
 
 
 def _shut(end: socket.socket) -> None:
-    """Wakes the threads that wait for it."""
+    """Shuts down a socket, which wakes the threads that are blocked on it."""
     with contextlib.suppress(OSError):
         end.shutdown(socket.SHUT_RDWR)
 

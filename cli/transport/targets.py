@@ -1,4 +1,4 @@
-"""Which daemon or cluster the options, the environment and the current context choose."""
+"""Selects the daemon or cluster to connect to."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from cli.transport.addresses import SOCKET_DEFAULT, host_port
 
 
 class Session(Protocol):
-    """Short-lived certificates that stay in memory."""
+    """Provides short-lived certificates that stay in memory."""
 
     @property
     def addresses(self) -> list[str]: ...
@@ -27,7 +27,7 @@ class Session(Protocol):
 
 @dataclass(frozen=True)
 class Target:
-    """Where to connect: a Unix socket, ssh:// URLs, or addresses with the PEM files of a context."""
+    """Describes where to connect: a Unix socket, ssh:// URLs, or addresses with a context's PEM data."""
 
     socket: str = ""
     addresses: list[str] = field(default_factory=list)
@@ -36,7 +36,7 @@ class Target:
     for_one_host: bool = False  # the command ignores the current context
     folder: Path | None = None  # where the context is stored, and kept current
     refresh: Callable[[Target], Target] | None = None  # called before each new connection
-    recover: Callable[[Target], Target] | None = None  # called where the cluster no longer takes its certificate
+    recover: Callable[[Target], Target] | None = None  # called when the cluster rejects the certificate
 
     @property
     def is_ssh(self) -> bool:
@@ -48,7 +48,7 @@ class Target:
 
 
 def choose_target(context: str | None, socket_path: str | None, environment: Mapping[str, str]) -> Target:
-    """Flags, then the environment, then the current context, then the host's own socket."""
+    """Selects a target from, in order: the flags, the environment, the current context, and the local socket."""
     if socket_path:
         return Target(socket=socket_path)
     if not context:
@@ -99,8 +99,8 @@ def stored_target(known: contexts.Contexts, name: str) -> Target:
 
     def refresh(current: Target, early: bool = False) -> Target:
         sessions.refresh(known.folder, name, early=early)
-        now = contexts.read(known.folder)
-        return replace(current, pem=contexts.read_pem(now, now.find(name)))
+        latest = contexts.read(known.folder)
+        return replace(current, pem=contexts.read_pem(latest, latest.find(name)))
 
     return replace(target, refresh=refresh, recover=partial(refresh, early=True))
 

@@ -1,4 +1,4 @@
-"""The two ends of an ssh tunnel on Windows, where a program cannot be given a socket and gRPC has no Unix sockets."""
+"""Connects an SSH tunnel on Windows, where a socket cannot be a program's stdio and gRPC has no Unix sockets."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def start(command: list[str], end: socket.socket, errors: IO[bytes]) -> subproce
 
 
 class Gate:
-    """A port on loopback. Other users can connect to it too, so gRPC uses it as an HTTP proxy with a password."""
+    """Listens on loopback as an HTTP proxy for gRPC. It requires a password, since other users can connect too."""
 
     def __init__(self) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -52,7 +52,7 @@ class Gate:
         self.proxy = f"http://{credentials}@127.0.0.1:{self.listener.getsockname()[1]}"
 
     def accept(self) -> socket.socket:
-        """The first connection that has the password. Raises OSError when the listener is closed."""
+        """Returns the first connection that sends the password. Raises OSError when the listener is closed."""
         while True:
             connection = self.listener.accept()[0]
             with contextlib.suppress(OSError):
