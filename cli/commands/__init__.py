@@ -1,1 +1,1 @@
-"""The commands, a file each family; imported when used."""
+"""Implements the commands, with one module per family. A module is imported only when its command runs."""

@@ -1,4 +1,4 @@
-"""`version`, and the way to the lab and its demonstration."""
+"""Implements `version`, and starts the lab and its demo."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def demo(options: argparse.Namespace) -> int:
 
 
 def lab(options: argparse.Namespace) -> int:
-    """`fairway --context X lab`: the lab has clusters of its own."""
+    """Rejects `fairway --context X lab`, because the lab manages its own clusters."""
     raise CommandFailed("lab", "the lab takes no --context or --socket; write: fairway lab ...")
 
 

@@ -1,4 +1,4 @@
-"""`fairway network grow`."""
+"""Implements `fairway network grow`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`network address ls`: the addresses of the cluster, and where they lead."""
+"""Implements `network address ls`, which lists the cluster's addresses and the hosts that serve them."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from spec.rehearsal import HELD_BACK
 
 
 def ls(options: argparse.Namespace) -> int:
-    found = sorted(fetch(connect(options), "address", "").addresses, key=lambda each: each.meta.name)
+    addresses = sorted(fetch(connect(options), "address", "").addresses, key=lambda address: address.meta.name)
     headings = ("NAME", "ADDRESS", "HOOK", "HOSTS", "RECORDS", "MESSAGE")
-    return output.print_list(options, found, lambda each: each.meta.name, headings, _row)
+    return output.print_list(options, addresses, lambda address: address.meta.name, headings, _row)
 
 
 def _row(address: ClusterAddress) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""`alert ls`, `show`, `silence`, `silences` and `unsilence`."""
+"""Implements `alert ls`, `show`, `silence`, `silences` and `unsilence`."""
 
 from __future__ import annotations
 
@@ -30,18 +30,19 @@ _HEADINGS = ("ID", "ALERT", "SUBJECT", "STATE", "SEVERITY", "SINCE", "REASON")
 
 def ls(options: argparse.Namespace) -> int:
     alerts = _list(options, "list alerts", ListAlertsRequest(app=options.app, resolved=options.all)).alerts
-    return output.print_list(options, alerts, lambda each: each.meta.id, _HEADINGS, _row, _owner)
+    return output.print_list(options, alerts, lambda alert: alert.meta.id, _HEADINGS, _row, _owner)
 
 
 def show(options: argparse.Namespace) -> int:
-    """Those that are not over; else the last one that is."""
-    target, operation = options.target, f"show alert {options.target}"
+    """Shows the unresolved alerts that match the target, or else the latest resolved one."""
+    target = options.target
+    operation = f"show alert {options.target}"
     known = _list(options, operation, ListAlertsRequest(resolved=True)).alerts
-    found = [each for each in known if target in (each.meta.name, each.subject, each.app or None)]
-    found = found or [each for each in known if target and each.meta.id.startswith(target)]
+    found = [alert for alert in known if target in (alert.meta.name, alert.subject, alert.app or None)]
+    found = found or [alert for alert in known if target and alert.meta.id.startswith(target)]
     if not found:
         raise CommandFailed(operation, "there is no such alert; `fairway alert ls --all` lists them")
-    found = [each for each in found if each.state != Alert.STATE_RESOLVED] or found[:1]
+    found = [alert for alert in found if alert.state != Alert.STATE_RESOLVED] or found[:1]
     if options.output == "json":
         output.print_items(found)
     else:
@@ -51,7 +52,7 @@ def show(options: argparse.Namespace) -> int:
 
 def silence(options: argparse.Namespace) -> int:
     operation = "silence alerts"
-    if "" in (options.target, options.alert):  # an unset shell variable must not silence more
+    if "" in (options.target, options.alert):  # an unset shell variable must not widen the silence
         raise CommandFailed(operation, "the name is empty", EXIT_USAGE)
     if options.all == bool(options.target or options.alert):
         raise CommandFailed(operation, "name a target or --alert, or else use --all", EXIT_USAGE)
@@ -73,14 +74,14 @@ def silences(options: argparse.Namespace) -> int:
     return output.print_list(
         options,
         _list(options, "list silences", ListAlertsRequest()).silences,
-        lambda each: each.meta.id,
+        lambda entry: entry.meta.id,
         ("ID", "MATCHES", "ENDS IN", "BY", "COMMENT"),
-        lambda each: (
-            each.meta.id[:ID_CHARACTERS],
-            _matched(each),
-            words.duration(each.ends_unix_ms - clock.unix_ms()),
-            each.created_by,
-            each.comment,
+        lambda entry: (
+            entry.meta.id[:ID_CHARACTERS],
+            _matched(entry),
+            words.duration(entry.ends_unix_ms - clock.unix_ms()),
+            entry.created_by,
+            entry.comment,
         ),
         _owner,
     )
@@ -94,12 +95,12 @@ def unsilence(options: argparse.Namespace) -> int:
 
 def firing(cluster: Cluster, operation: str) -> list[Alert]:
     reply = cluster.read(operation).ListAlerts(ListAlertsRequest())
-    return [each for each in reply.alerts if each.state == Alert.STATE_FIRING]
+    return [alert for alert in reply.alerts if alert.state == Alert.STATE_FIRING]
 
 
 def print_firing(alerts: Sequence[Alert]) -> None:
-    """For `status`."""
-    output.print_table(_HEADINGS, (_row(each, with_tenant=True) for each in alerts[:STATUS_ALERTS_MAX]))
+    """Prints the table of firing alerts for `status`."""
+    output.print_table(_HEADINGS, (_row(alert, with_tenant=True) for alert in alerts[:STATUS_ALERTS_MAX]))
     if len(alerts) > STATUS_ALERTS_MAX:
         print(f"and {len(alerts) - STATUS_ALERTS_MAX} more: fairway alert ls")
 
@@ -148,7 +149,7 @@ def _details(alert: Alert) -> str:
 
 
 def _matched(silence: Silence) -> str:
-    whose = silence.subject or (silence.app and f"app {silence.app}")
-    if whose:
-        return f"{silence.alert or 'all alerts'} of {in_tenant(whose, silence.meta.tenant)}"
+    subject = silence.subject or (silence.app and f"app {silence.app}")
+    if subject:
+        return f"{silence.alert or 'all alerts'} of {in_tenant(subject, silence.meta.tenant)}"
     return (silence.alert or "all alerts") + (f" of tenant {silence.meta.tenant}" if silence.meta.tenant else "")

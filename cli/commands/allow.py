@@ -1,4 +1,4 @@
-"""`allow` and its kinds, `allow ls` and `allow rm`: what tasks may ask of hosts."""
+"""Implements the `allow` commands, which control the host resources and privileges that tasks may use."""
 
 from __future__ import annotations
 
@@ -113,11 +113,11 @@ def _target(permission: Permission) -> str:
 
 
 def _row(view: PermissionView) -> list[str]:
-    each = view.permission
-    word = _WORDS.get(each.kind, "?")
-    value = f"{each.value} (read-only)" if each.read_only else each.value
-    if each.limit:
+    permission = view.permission
+    word = _WORDS.get(permission.kind, "?")
+    value = f"{permission.value} (read-only)" if permission.read_only else permission.value
+    if permission.limit:
         value = "only those that are named"
-    by = "its fairwayd.toml" if view.configured else each.actor
-    since = f", {words.timestamp(each.since_unix_ms)}" if each.since_unix_ms else ""
-    return [word, value or "-", _target(each), view.node or "every host", f"{by}{since}"]
+    by = "its fairwayd.toml" if view.configured else permission.actor
+    since = f", {words.timestamp(permission.since_unix_ms)}" if permission.since_unix_ms else ""
+    return [word, value or "-", _target(permission), view.node or "every host", f"{by}{since}"]

@@ -1,4 +1,4 @@
-"""`ls`, `ps` and `scale`."""
+"""Implements `ls`, `ps` and `scale`."""
 
 from __future__ import annotations
 
@@ -71,7 +71,8 @@ def _release_note(view: control_pb2.AppView) -> str:
 
 def _mention_other_tenants(options: argparse.Namespace, cluster: Cluster, apps: Sequence[control_pb2.AppView]) -> None:
     if not cluster.tenant and not options.quiet and options.output != "json":
-        cluster.tenant, shown = ALL_TENANTS, {view.app.meta.id for view in apps}
+        cluster.tenant = ALL_TENANTS
+        shown = {view.app.meta.id for view in apps}
         if hidden := sum(view.app.meta.id not in shown for view in list_apps(cluster)):
             sys.stdout.flush()
             command = f"fairway {options.command_words[0]} --all-tenants"
@@ -93,22 +94,24 @@ def ps(options: argparse.Namespace) -> int:
 
 
 def _mention_problems(cluster: Cluster, listing: Listing) -> None:
-    """Warns of the listed services' problems, except those that the table and its faults show, and of their causes."""
+    """Warns about the listed services' problems and their causes, omitting problems that the listing already shows."""
     listed = {task.service_id for task in listing.tasks}
     if listed and (known := problems_if_known(cluster)) is not None:
         sys.stdout.flush()
-        for line in summaries(each for each in known.problems if each.subject_id in listed and each.name not in _SHOWN):
+        for line in summaries(
+            problem for problem in known.problems if problem.subject_id in listed and problem.name not in _SHOWN
+        ):
             output.warn(line)
         warn_of_causes(known.problems, listed)
 
 
 def _show_other_regions(options: argparse.Namespace, cluster: Cluster) -> None:
-    """They do not affect the exit status. One without such tasks is left out."""
-    listed = peers_if_known(cluster)
-    for name in region_names(listed)[1:]:
+    """Prints the matching tasks of each other region that has any. Failures do not affect the exit status."""
+    peers = peers_if_known(cluster)
+    for name in region_names(peers)[1:]:
         try:
-            with reading_region(cluster, name, listed) as there:
-                listing = find_tasks(options, there)
+            with reading_region(cluster, name, peers) as region_cluster:
+                listing = find_tasks(options, region_cluster)
         except CommandFailed as failure:
             if not is_not_found(failure):
                 output.warn(about_region(name, failure))
@@ -141,23 +144,23 @@ def find_tasks(options: argparse.Namespace, cluster: Cluster) -> Listing:
 
 
 def show_tasks(options: argparse.Namespace, listing: Listing) -> None:
-    found, nodes, faults = listing
+    tasks, nodes, faults = listing
     on_host = _is_about_host(options)
-    several = options.all_tenants or any(task.meta.tenant not in ("", "default") for task in found if on_host)
-    if wants_summary(options, len(found)):
-        _summarise_tasks(found, tenants=several)
+    show_tenants = options.all_tenants or any(task.meta.tenant not in ("", "default") for task in tasks if on_host)
+    if wants_summary(options, len(tasks)):
+        _summarise_tasks(tasks, tenants=show_tenants)
     elif options.quiet:
-        print("".join(f"{task.meta.id}\n" for task in found), end="")
+        print("".join(f"{task.meta.id}\n" for task in tasks), end="")
     elif options.output == "json":
-        output.print_items(found)
+        output.print_items(tasks)
     else:
-        print_tasks(found, nodes, wide=options.output == "wide", tenants=several)
+        print_tasks(tasks, nodes, wide=options.output == "wide", tenants=show_tenants)
     for fault in faults:
         output.warn(fault_message(fault))
 
 
 def _requests(options: argparse.Namespace, cluster: Cluster) -> Iterator[control_pb2.ListTasksRequest]:
-    """One for each name; an app wins over a service of the same name."""
+    """Yields one request per target. An app takes precedence over a service of the same name."""
     apps: set[str] = set()
     if any("/" not in target for target in options.targets):
         apps = {view.app.meta.name for view in list_apps(cluster)}
@@ -175,7 +178,7 @@ def _order(task: objects_pb2.Task) -> tuple[str, str, str, int, bool, int]:
 def print_tasks(
     tasks: Sequence[objects_pb2.Task], nodes: Sequence[objects_pb2.Node], *, wide: bool, tenants: bool = False
 ) -> None:
-    """A table of tasks; `nodes` gives the names of the hosts."""
+    """Prints a table of tasks, taking the host names from `nodes`."""
     now = time.time_ns() // 1_000_000
     names = {node.meta.id: node.meta.name for node in nodes}
     headings = ["TASK", "HOST", "STATE", "READY", "AGE", "MESSAGE"]
@@ -201,17 +204,17 @@ def print_tasks(
 
 
 def _summarise_tasks(tasks: Sequence[objects_pb2.Task], *, tenants: bool) -> None:
-    services = [list(its) for _, its in groupby(tasks, key=lambda task: _order(task)[:3])]
+    services = [list(service_tasks) for _, service_tasks in groupby(tasks, key=lambda task: _order(task)[:3])]
     states = counted(map(state_words, tasks)) or "none"
     print(f"{words.plural(len(tasks), 'task')} of {words.plural(len(services), 'service')}: {states}")
     rows = []
-    for its in services:
-        wanted = (task for task in its if task.desired == objects_pb2.DESIRED_STATE_RUNNING)
+    for service_tasks in services:
+        wanted = (task for task in service_tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING)
         if unready := [task for task in wanted if _ready_word(task) == "no"]:
             first = unready[0]
             row = [
                 f"{first.app}/{first.service}",
-                str(len(its)),
+                str(len(service_tasks)),
                 counted(map(state_words, unready)),
                 first.status.message,
             ]
@@ -230,7 +233,7 @@ def _run_text(task: objects_pb2.Task) -> str:
 
 
 def _ready_word(task: objects_pb2.Task) -> str:
-    """What has ended as it was to is done, not broken."""
+    """Returns the READY column: "yes", "no", or "done" for a task that was meant to finish and succeeded."""
     if task.status.ready:
         return "yes"
     succeeded = task.status.state == objects_pb2.TASK_STATE_EXITED and task.status.exit_code == 0
@@ -239,7 +242,7 @@ def _ready_word(task: objects_pb2.Task) -> str:
 
 
 def state_words(task: objects_pb2.Task) -> str:
-    """ "running", "running (unhealthy)", "exited (3)", "failed (out of memory)"."""
+    """Formats a task's state, such as "running (unhealthy)", "exited (3)" or "failed (out of memory)"."""
     status = task.status
     state = words.enum(objects_pb2.TaskState.DESCRIPTOR, status.state) or "new"
     if status.out_of_memory:
@@ -274,7 +277,7 @@ def scale(options: argparse.Namespace) -> int:
 
 
 def _wanted(text: str, number: int, options: argparse.Namespace) -> control_pb2.ScaleServiceRequest:
-    """Of "web=3", or of "web" with --replicas 3."""
+    """Parses "web=3", or "web" with `--replicas 3`, into a request."""
     service, equals, count = text.rpartition("=")
     if not equals and options.replicas:
         service, count = text, options.replicas
@@ -283,7 +286,7 @@ def _wanted(text: str, number: int, options: argparse.Namespace) -> control_pb2.
         asked = following[0] if following and following[0].isdecimal() else options.replicas or "3"
         message = f"{text!r} is not SERVICE=N; type: fairway scale {service or text}={asked}"
         raise CommandFailed("scale", message, EXIT_USAGE)
-    from spec.placement import REPLICAS_MAX  # `ps` does without it
+    from spec.placement import REPLICAS_MAX  # imported late, since `ps` does not need it
 
     if int(count) > REPLICAS_MAX:
         raise CommandFailed("scale", f"{count} is more than {REPLICAS_MAX} tasks", EXIT_USAGE)

@@ -1,4 +1,4 @@
-"""`audit` and `audit retention`."""
+"""Implements `audit` and `audit retention`."""
 
 from __future__ import annotations
 
@@ -67,7 +67,10 @@ def retention(options: argparse.Namespace) -> int:
 
 
 def _size_bytes(text: str) -> int:
-    """0 for no text. A size out of range stays so, and fits its field."""
+    """Parses --size, or returns 0 if it is empty.
+
+    An out-of-range size is clamped so that it fits the protobuf field but still fails validation.
+    """
     try:
         return min(max(size_bytes(text), 1), BYTES_MAX + 1) if text else 0
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""`cluster export`, `backup verify`, `cluster restore` and `raft recover`."""
+"""Implements `cluster export`, `backup verify`, `cluster restore` and `raft recover`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ CONTEXT_STEM_CHARACTERS_MAX = 48  # leaves room for "-rehearsal" and a number
 
 def create(options: argparse.Namespace) -> int:
     operation = f"back up to {options.file}"
-    seal, phrase = passphrase.new_seal(), _passphrase(operation, options.passphrase_file)
+    seal = passphrase.new_seal()
+    phrase = _passphrase(operation, options.passphrase_file)
     if phrase != passphrase.visible(phrase):
         output.warn(f"the passphrase includes a byte order mark or spaces around it from {options.passphrase_file}")
     request = control_pb2.CreateBackupRequest(seal=seal, sealing_key=_key(operation, phrase, seal))
@@ -114,7 +115,10 @@ def restore(options: argparse.Namespace) -> int:
 
 
 def _context_name(reply: control_pb2.RestoreReply) -> str:
-    """A rehearsal has the id of the original, whose context it would replace under the same name."""
+    """Returns the context name for a restored cluster.
+
+    A rehearsal has the original cluster's ID, so under the same name it would overwrite the original's context.
+    """
     name = reply.cluster_name
     return f"{name[:CONTEXT_STEM_CHARACTERS_MAX]}-rehearsal" if reply.plan.rehearsal else name
 
@@ -161,7 +165,9 @@ def _recover(options: argparse.Namespace, request: control_pb2.RecoverRequest) -
 def _send(
     options: argparse.Namespace, operation: str, first: control_pb2.RestoreRequest, plan_only: bool
 ) -> control_pb2.RestoreReply:
-    first.node_name, first.address, first.plan_only = options.name, options.address, plan_only
+    first.node_name = options.name
+    first.address = options.address
+    first.plan_only = plan_only
     first.labels.update(labels_of(options.label))
     first.public_address = options.public_address
     require_public_addresses(connect_local(options), options.public_address)
@@ -181,7 +187,7 @@ def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_
 
 
 def _contents_and_key(operation: str, path: Path, passphrase_file: str) -> tuple[backup_file.BackupContents, bytes]:
-    """Of a file that is whole. The key is empty without a passphrase."""
+    """Verifies a backup file and returns its contents and sealing key. The key is empty without a passphrase."""
     with _reading(operation, path), path.open("rb") as file:
         seal = backup_envelope.read_seal(file)
     if seal is None:
@@ -209,7 +215,7 @@ def _contents_and_key(operation: str, path: Path, passphrase_file: str) -> tuple
 
 
 def _fitting_key(operation: str, path: str, seal: BackupSeal, attempt: Callable[[bytes], bytes]) -> bytes:
-    """Of the first spelling of the passphrase that `attempt` takes; if it takes none, of the passphrase as it is."""
+    """Returns the key of the first passphrase variant that `attempt` accepts, or else of the unmodified passphrase."""
     keys = []
     for spelling in passphrase.spellings(_passphrase(operation, path)):
         keys.append(_key(operation, spelling, seal))
@@ -241,7 +247,7 @@ def _reading(operation: str, path: Path) -> Iterator[None]:
 
 
 def _key(operation: str, phrase: bytes, seal: BackupSeal) -> bytes:
-    """The key that the passphrase makes; the passphrase itself goes nowhere."""
+    """Derives the sealing key from the passphrase. The passphrase itself never leaves this process."""
     try:
         return passphrase.sealing_key(phrase, seal)
     except passphrase.WrongPassphrase as error:
@@ -283,12 +289,12 @@ def _print_contents(options: argparse.Namespace, path: Path, contents: backup_fi
         )
         return
     print(f"{begin} {path} ({words.size(size_bytes)}).")
-    held = ", ".join(f"{table.replace('_', ' ')}: {count}" for table, count in sorted(contents.counts.items()))
+    counts = ", ".join(f"{table.replace('_', ' ')}: {count}" for table, count in sorted(contents.counts.items()))
     rows = (
         ("Cluster", f"{header.cluster_name} ({header.cluster_id})"),
         ("Made", f"{words.timestamp(header.created_unix_ms)} by Fairway {header.fairway_version}"),
         ("Revision", str(header.revision)),
-        ("Holds", held),
+        ("Holds", counts),
     )
     print(details_text(rows, 10))
 

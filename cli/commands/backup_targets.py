@@ -1,4 +1,4 @@
-"""`backup target`, `cluster backup`, and what `backup verify` and `cluster restore` do with a repository."""
+"""Implements `backup target`, `cluster backup`, and the repository forms of `backup verify` and `cluster restore`."""
 
 from __future__ import annotations
 
@@ -45,9 +45,12 @@ def _text(operation: str, name: str) -> str:
 
 
 def _variables(operation: str, name: str) -> dict[str, str]:
-    """Values are taken as they stand, apart from quotes around them and a comment after a space: keys may contain $
-    and #."""
-    found = {}
+    """Parses an env file.
+
+    Credentials may contain $ and #, so values are taken literally. Only surrounding quotes and a comment that follows
+    whitespace are removed.
+    """
+    variables = {}
     for number, line in enumerate(map(str.strip, _text(operation, name).split("\n")), 1):
         if line and not line.startswith("#"):
             key, equals, value = line.removeprefix("export ").partition("=")
@@ -57,14 +60,15 @@ def _variables(operation: str, name: str) -> dict[str, str]:
             assert parts is not None
             if parts["comment"] and key == "RESTIC_PASSWORD":
                 raise CommandFailed(operation, f"{name}, line {number}: {_AMBIGUOUS_COMMENT}", EXIT_USAGE)
-            found[key] = parts["quoted"] if parts["quote"] else parts["plain"].strip()
-    return found
+            variables[key] = parts["quoted"] if parts["quote"] else parts["plain"].strip()
+    return variables
 
 
 def _access(options: argparse.Namespace, operation: str) -> messages.BackupAccess:
-    """The env file may name repository and password, as for restic itself."""
+    """Builds the repository's access settings. As with restic, the env file may supply the repository and password."""
     variables = _variables(operation, options.env_file)
-    repository, password = variables.pop("RESTIC_REPOSITORY", ""), variables.pop("RESTIC_PASSWORD", "")
+    repository = variables.pop("RESTIC_REPOSITORY", "")
+    password = variables.pop("RESTIC_PASSWORD", "")
     access = messages.BackupAccess(
         repository=(options.repository or repository).removeprefix("local:"),
         password=(_text(operation, options.password_file) or password).strip(),
@@ -113,7 +117,8 @@ def change_password(options: argparse.Namespace) -> int:
 
 
 def ls(options: argparse.Namespace) -> int:
-    operation, now = "list backup targets", time.time_ns() // 1_000_000
+    operation = "list backup targets"
+    now = time.time_ns() // 1_000_000
     cluster = connected(options, operation)
     try:
         targets = list(cluster.read(operation).ListBackupTargets(messages.ListBackupTargetsRequest()).targets)
@@ -123,7 +128,8 @@ def ls(options: argparse.Namespace) -> int:
         return _ls_names(options, cluster, operation)
 
     def row(target: messages.BackupTarget) -> tuple[str, ...]:
-        policy, status = target.policy, target.status
+        policy = target.policy
+        status = target.status
         return (
             target.meta.name,
             target.location,
@@ -135,11 +141,11 @@ def ls(options: argparse.Namespace) -> int:
         )
 
     headings = ("TARGET", "REPOSITORY", "TENANTS", "CLUSTER SCHEDULE", "CLUSTER BACKUP", "VERIFIED", "MESSAGE")
-    return output.print_list(options, targets, lambda each: each.meta.name, headings, row)
+    return output.print_list(options, targets, lambda target: target.meta.name, headings, row)
 
 
 def _ls_names(options: argparse.Namespace, cluster: Cluster, operation: str) -> int:
-    """Lists what others than admins may know: the names of the targets that their tenants can use."""
+    """Lists what non-admins may see: the names of the targets that their tenants can use."""
     found: dict[str, messages.BackupTarget] = {}
     for view in cluster.read(operation).ListTenants(ListTenantsRequest(name=cluster.tenant)).tenants:
         for name in view.tenant.backup_targets:
@@ -147,9 +153,9 @@ def _ls_names(options: argparse.Namespace, cluster: Cluster, operation: str) -> 
     return output.print_list(
         options,
         [found[name] for name in sorted(found)],
-        lambda each: each.meta.name,
+        lambda target: target.meta.name,
         ("TARGET", "TENANTS"),
-        lambda each: (each.meta.name, ", ".join(each.tenants)),
+        lambda target: (target.meta.name, ", ".join(target.tenants)),
     )
 
 
@@ -163,13 +169,15 @@ def remove(options: argparse.Namespace) -> int:
 
 
 def back_up_cluster(options: argparse.Namespace) -> int:
-    operation, policy, at = f"back up the cluster to {options.to}", BackupPolicy(), KeyPath(Diagnostics())
-    keep = dict(each.strip().partition("=")[::2] for each in options.keep.split(",")) if options.keep else None
+    operation = f"back up the cluster to {options.to}"
+    policy = BackupPolicy()
+    key_path = KeyPath(Diagnostics())
+    keep = dict(rule.strip().partition("=")[::2] for rule in options.keep.split(",")) if options.keep else None
     given = {"to": options.to, "schedule": options.schedule, "time_zone": options.time_zone, "keep": keep}
-    POLICY.read({key: value for key, value in given.items() if value}, policy, at)
-    check_policy(policy, at)
-    if at.findings.problems:
-        raise CommandFailed(operation, "; ".join(map(str, at.findings.problems)), EXIT_USAGE)
+    POLICY.read({key: value for key, value in given.items() if value}, policy, key_path)
+    check_policy(policy, key_path)
+    if key_path.findings.problems:
+        raise CommandFailed(operation, "; ".join(map(str, key_path.findings.problems)), EXIT_USAGE)
     cluster = connected(options, operation)
     request = messages.BackUpClusterRequest(policy=policy, stop=options.stop, accept_older=options.accept_older)
     started = cluster.ask(operation).BackUpCluster(request)
@@ -179,10 +187,8 @@ def back_up_cluster(options: argparse.Namespace) -> int:
 
 
 def verify(options: argparse.Namespace) -> int:
-    operation, replies = (
-        f"verify the backups {f'of {options.volume}' if options.volume else f'at {options.target}'}",
-        [],
-    )
+    operation = f"verify the backups {f'of {options.volume}' if options.volume else f'at {options.target}'}"
+    replies = []
     if options.all_data if options.drill else options.volume:
         raise CommandFailed(operation, "--volume is for --drill, and --all-data is not", EXIT_USAGE)
     request = messages.VerifyBackupsRequest(target=options.target, all_data=options.all_data)
@@ -195,11 +201,11 @@ def verify(options: argparse.Namespace) -> int:
             print(f"{'FAILED' if reply.failed else 'ok':<7}{reply.subject}: {reply.message}", flush=True)
     if options.output == "json":
         output.print_json([*map(output.plain, replies)])
-    return EXIT_FAILED if any(each.failed for each in replies) else EXIT_OK
+    return EXIT_FAILED if any(result.failed for result in replies) else EXIT_OK
 
 
 def restore_source(options: argparse.Namespace) -> tuple[RestoreRequest, str]:
-    """The first message of `fairway cluster restore`, and what to call its source."""
+    """Returns the first request of `fairway cluster restore`, and a display name for the backup's source."""
     operation = "restore a cluster"
     names = ("repository", "password_file", "env_file", "ca_file", "ssh_key_file", "known_hosts_file", "option")
     of_repository = any(getattr(options, name) for name in (*names, "at", "cluster"))

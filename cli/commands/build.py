@@ -1,4 +1,4 @@
-"""`build`: images of the services of a Compose project, by a builder of this machine."""
+"""Implements `build`, which builds a Compose project's images with a builder on this machine."""
 
 from __future__ import annotations
 
@@ -15,23 +15,23 @@ from cli.printing import words
 
 
 def build(options: argparse.Namespace) -> int:
-    files = [each for each in options.file if is_file_name(each)]
-    services = [each for each in options.file if each not in files]
-    profiles = [ALL_PROFILES] if services else options.profile  # who names a service wants it
+    files = [argument for argument in options.file if is_file_name(argument)]
+    services = [argument for argument in options.file if argument not in files]
+    profiles = [ALL_PROFILES] if services else options.profile  # a named service is built whatever its profile
     choices = Choices(options.name, profiles, options.env_file, options.project_directory, readable=options.allow_read)
     model = read_model([*files, *options.files], choices)
-    found = project.sections(model)
+    sections = project.sections(model)
     operation = f"build {model.name}"
-    if unbuilt := [name for name in services if name not in found]:
+    if unbuilt := [name for name in services if name not in sections]:
         raise CommandFailed(operation, f"{', '.join(unbuilt)} has no build section")
-    if not found:
+    if not sections:
         raise CommandFailed(operation, "no service has a build section")
     builder = builders.find(operation, os.environ, options.builder)
     if builder is None:
         raise CommandFailed(operation, f"no builder works here: {builders.INSTALL}")
-    wishes = project.Wishes(options.builder, options.no_cache, options.pull, options.build_arg)
+    build_options = project.Wishes(options.builder, options.no_cache, options.pull, options.build_arg)
     stream = sys.stderr if options.quiet else sys.stdout
-    built = project.build(model, builder, services or found, connect(options), stream, wishes)
+    built = project.build(model, builder, services or sections, connect(options), stream, build_options)
     if options.quiet:
         print("\n".join(sorted(built)))
     else:

@@ -1,4 +1,4 @@
-"""The names that a shell offers: what the scripts of `completion` ask for. Never a word about what fails."""
+"""Looks up names for the shell completion scripts. Failed lookups print no error."""
 
 from __future__ import annotations
 
@@ -20,14 +20,15 @@ _OF_TASKS = frozenset({"TASK", "SERVICE", "APP/SERVICE", "SERVICE=", "JOB", "APP
 
 
 def complete(arguments: Sequence[str]) -> int:
-    """Prints a name a line; `kinds` are those of cli/completion_facts.py with | between them."""
+    """Prints one name per line. The `kinds` argument joins kinds from completion_facts.py with "|"."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--context")
     parser.add_argument("--socket")
     parser.add_argument("--tenant")
     parser.add_argument("kinds")
     options = parser.parse_args(arguments)
-    kinds, names = options.kinds.split("|"), set[str]()
+    kinds = options.kinds.split("|")
+    names = set[str]()
     with suppress(CommandFailed):
         if "CONTEXT" in kinds:
             names.update(contexts.read(contexts.folder_of(os.environ)).known)
@@ -47,26 +48,28 @@ def _names(cluster: Cluster, kinds: Sequence[str]) -> Iterable[str]:
 
 
 def _of_tasks(listing: control_pb2.ListTasksReply, kinds: Sequence[str]) -> Iterable[str]:
-    """APP/NAME, and NAME alone where no other app has one."""
+    """Yields the names of the requested kinds as APP/NAME, and also as NAME if only one app uses that name."""
     named = []
     if {"SERVICE", "SERVICE="} & set(kinds):
-        named += [(each.app, each.meta.name) for each in listing.services]
+        named += [(service.app, service.meta.name) for service in listing.services]
     if "JOB" in kinds:
-        named += [(each.app, each.meta.name) for each in listing.services if is_job(each)]
+        named += [(service.app, service.meta.name) for service in listing.services if is_job(service)]
     if "TASK" in kinds:
-        named += [(each.app, each.meta.name) for each in listing.tasks]
+        named += [(task.app, task.meta.name) for task in listing.tasks]
     if {"TASK", "SERVICE"} & set(kinds):
-        named += [(each.app, each.spec.container_name) for each in listing.services if each.spec.container_name]
+        named += [
+            (service.app, service.spec.container_name) for service in listing.services if service.spec.container_name
+        ]
     apps: dict[str, set[str]] = {}
-    end = "=" if "SERVICE=" in kinds else ""
+    suffix = "=" if "SERVICE=" in kinds else ""
     for app, name in named:
         apps.setdefault(name, set()).add(app)
-        yield f"{app}/{name}{end}"
-    yield from (f"{name}{end}" for name, having in apps.items() if len(having) == 1)
+        yield f"{app}/{name}{suffix}"
+    yield from (f"{name}{suffix}" for name, owners in apps.items() if len(owners) == 1)
     if "APP/SERVICE" in kinds:
-        yield from (f"{each.app}/{each.meta.name}" for each in listing.services)
+        yield from (f"{service.app}/{service.meta.name}" for service in listing.services)
     if "APP" in kinds:
-        yield from (each.app for each in listing.services)
+        yield from (service.app for service in listing.services)
 
 
 def _nodes(cluster: Cluster) -> Iterable[str]:
@@ -96,17 +99,17 @@ def _files(kind: objects_pb2.FileKind.ValueType) -> Callable[[Cluster], Iterable
 
 
 def _stored(row: Stored) -> Callable[[Cluster], Iterable[str]]:
-    """NAME, or APP/NAME where one belongs to an app."""
+    """Returns a function that lists one kind of object as NAME, or as APP/NAME for objects that belong to an app."""
 
     def names(cluster: Cluster) -> Iterable[str]:
         found = getattr(fetch(cluster, row.word, ""), row.plural)
-        return (f"{getattr(each, 'app', '')}/{each.meta.name}".removeprefix("/") for each in found)
+        return (f"{getattr(item, 'app', '')}/{item.meta.name}".removeprefix("/") for item in found)
 
     return names
 
 
 _LISTS: Mapping[str, Callable[[Cluster], Iterable[str]]] = {
-    **{each.noun.upper(): _stored(each) for each in STORED if each.noun.upper() not in _OF_TASKS},
+    **{kind.noun.upper(): _stored(kind) for kind in STORED if kind.noun.upper() not in _OF_TASKS},
     "HOST": _nodes,
     "TENANT": _tenants,
     "IMAGE": _images,

@@ -1,5 +1,7 @@
-"""`completion`: scripts for bash, zsh and fish. What may follow each command is in them (completion_facts.py); names
-come from the cluster (complete.py)."""
+"""Implements `completion`, which generates scripts for bash, zsh and fish.
+
+The scripts embed each command's syntax (completion_facts.py) and fetch names from the cluster (complete.py).
+"""
 
 from __future__ import annotations
 
@@ -9,10 +11,10 @@ import shlex
 from cli.completion_facts import Facts, facts
 from cli.failure import EXIT_OK
 
-WORD = "__complete"  # what the scripts call, and main.py looks for: fairway [--context NAME | --socket PATH] WORD KINDS
+WORD = "__complete"  # main.py handles the scripts' call: fairway [--context NAME | --socket PATH] WORD KINDS
 
-# For bash and zsh, which share their functions: what the words before the cursor lead to. No name of a variable may be
-# one that zsh keeps for itself (path, words, options, status).
+# Functions shared by bash and zsh that parse the words before the cursor. They must avoid the variable names
+# that zsh reserves (path, words, options, status).
 _LOOK = """\
 _fairway_look() {
   local word part taker=""
@@ -198,20 +200,20 @@ def _assignments(here: Facts) -> str:
 
 
 def fish() -> str:
-    """With a word about each command and option, which fish shows beside them."""
+    """Returns the fish script, including the descriptions that fish shows beside commands and options."""
     lines = ["function __fairway_facts"]
     names = ("below", "words", "options", "values", "kinds", "runs")
     lines += [f"    set -g fw_{name}" for name in names]
     lines.append("    switch $argv[1]")
-    for path, here in facts().items():
+    for path, command in facts().items():
         lines.append(f"        case {_quoted(path)}")
         lists = (
-            [f"{word}\t{about}" for word, about in here.below.items()],
-            [*here.words],
-            [f"{name}\t{about}" for name, about in here.options.items()],
-            [f"{name}={value}" for name, value in here.values.items()],
-            [here.kinds] if here.kinds else [],
-            ["1"] if here.runs_command else [],
+            [f"{word}\t{description}" for word, description in command.below.items()],
+            [*command.words],
+            [f"{name}\t{description}" for name, description in command.options.items()],
+            [f"{name}={value}" for name, value in command.values.items()],
+            [command.kinds] if command.kinds else [],
+            ["1"] if command.runs_command else [],
         )
         for name, values in zip(names, lists, strict=True):
             if values:
@@ -220,6 +222,6 @@ def fish() -> str:
 
 
 def _quoted(text: str) -> str:
-    """For fish, whose single quotes keep all but a backslash and themselves."""
+    """Quotes text for fish, where only backslashes and single quotes need escaping inside single quotes."""
     escaped = text.replace("\\", "\\\\").replace("'", "\\'")
     return f"'{escaped}'"

@@ -1,4 +1,4 @@
-"""`config` without a verb: what Compose files say together, without a cluster."""
+"""Implements `config` without a subcommand, which prints the merged Compose files without contacting a cluster."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ FORMATS = ("yaml", "json")
 
 
 def config(options: argparse.Namespace) -> int:
-    files = [each for each in options.file if is_file_name(each)]
-    names = [each for each in options.file if each not in files]
+    files = [argument for argument in options.file if is_file_name(argument)]
+    names = [argument for argument in options.file if argument not in files]
     choices = Choices(
         options.name,
         options.profile,
@@ -35,7 +35,7 @@ def config(options: argparse.Namespace) -> int:
     )
     model = read_model([*files, *options.files], choices)
     if options.quiet:
-        if unknown := [each for each in names if each not in model.data["services"]]:
+        if unknown := [name for name in names if name not in model.data["services"]]:
             raise CommandFailed("", f"there is no service {unknown[0]}")
         if choices.checks and not choices.keeps_variables:
             _validate(model)
@@ -57,7 +57,7 @@ def config(options: argparse.Namespace) -> int:
         text = (as_json if form == "json" else as_yaml)(data, escape=not options.no_interpolate)
     if not target:
         if isinstance(sys.stdout, io.TextIOWrapper):
-            sys.stdout.reconfigure(encoding="utf-8")  # it is a Compose file, whatever the locale
+            sys.stdout.reconfigure(encoding="utf-8")  # Compose files are UTF-8 in every locale
         print(text, end="")
         return EXIT_OK
     try:
@@ -68,7 +68,10 @@ def config(options: argparse.Namespace) -> int:
 
 
 def _validate(model: Model) -> None:
-    """Fails for what a deploy refuses, unless that may be right elsewhere: a pipeline often lacks the secrets."""
+    """Raises CommandFailed if a deploy would reject the project on any machine.
+
+    Problems that may be specific to this machine are only warnings, since a CI pipeline often lacks the secrets.
+    """
     lines, is_certain = project.validate(model)
     if is_certain:
         raise CommandFailed("", "\n".join(lines))
@@ -86,8 +89,8 @@ def _images(model: Model) -> Iterable[str]:
 
 
 def _profiles(model: Model) -> Iterable[str]:
-    said = [service.get("profiles", ()) for service in model.data["services"].values()]
-    return sorted({profile for profiles in (*said, *model.hidden.values()) for profile in profiles})
+    declared = [service.get("profiles", ()) for service in model.data["services"].values()]
+    return sorted({profile for profiles in (*declared, *model.hidden.values()) for profile in profiles})
 
 
 def _environment(model: Model) -> Iterable[str]:
@@ -98,7 +101,7 @@ def _parts(kind: str) -> Callable[[Model], Iterable[str]]:
     return lambda model: sorted(model.data.get(kind, {}))
 
 
-# By the option that asks for it.
+# Keyed by the option that selects the list.
 _LISTS: Mapping[str, Callable[[Model], Iterable[str]]] = {
     "services": _services,
     "images": _images,
@@ -113,19 +116,19 @@ def _variables(model: Model, form: str) -> str:
     found = mentioned.variables(model.files)
     if form == "json":
         entries = {
-            each.name: {
-                "Name": each.name,
-                "DefaultValue": each.default,
-                "PresenceValue": each.alternate,
-                "Required": each.required,
+            explanation.name: {
+                "Name": explanation.name,
+                "DefaultValue": explanation.default,
+                "PresenceValue": explanation.alternate,
+                "Required": explanation.required,
             }
-            for each in found
+            for explanation in found
         }
         return json.dumps(entries, indent=4) + "\n"
     from cli.printing.output import table
 
     headings = ("NAME", "REQUIRED", "DEFAULT VALUE", "ALTERNATE VALUE")
-    rows = [(each.name, str(each.required).lower(), each.default, each.alternate) for each in found]
+    rows = [(variable.name, str(variable.required).lower(), variable.default, variable.alternate) for variable in found]
     return "\n".join(table(headings, rows)) + "\n"
 
 
@@ -137,12 +140,12 @@ def _explained(model: Model, form: str) -> str:
     if form == "json":
         lines = [{"file": e.place.file, "line": e.place.line, "key": e.key, "meaning": e.meaning} for e in found]
         return json.dumps(lines, indent=2, ensure_ascii=False) + "\n"
-    rows = [(f"{each.place.file}:{each.place.line}", each.key, each.meaning) for each in found]
+    rows = [(f"{variable.place.file}:{variable.place.line}", variable.key, variable.meaning) for variable in found]
     return "\n".join(table(("LINE", "KEY", "ON A CLUSTER"), rows)) + "\n"
 
 
 def _hashes(model: Model, names: str) -> str:
-    """Another hash where a service's configuration changes; they are Fairway's own."""
+    """Returns a hash of each service's configuration, one per line. The hashes are specific to Fairway."""
     services = model.data["services"]
     wanted = sorted(services) if names == "*" else names.split(",")
     lines = []

@@ -1,4 +1,4 @@
-"""`deploy` and `plan`."""
+"""Implements `deploy` and `plan`."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def deploy(options: argparse.Namespace) -> int:
 
 
 def require_known_losses(options: argparse.Namespace, cluster: Cluster) -> None:
-    """Refuses --stop-on-loss where the leader may be too old to report any."""
+    """Refuses --stop-on-loss if the leader may be too old to report data loss."""
     if options.stop_on_loss:
         require_levels(cluster, "deploy", [(LAYER_LEVEL, "deploys with --stop-on-loss")])
 
@@ -113,7 +113,7 @@ def _announce(
     request: control_pb2.DeployAppRequest,
     warnings: Warnings,
 ) -> None:
-    """Says what the deploy will do, and returns if it may go on. Raises CommandFailed."""
+    """Prints what the deploy will do and asks for any confirmation. Raises CommandFailed if it must not proceed."""
     name = request.app.name
     ask = partial(ask_for_plan, cluster, f"deploy {name}", project, request)
     try:
@@ -132,7 +132,7 @@ def _announce(
 def _release_lines(spec: control_pb2.AppSpec, reply: control_pb2.DeployAppReply) -> list[str]:
     app = reply.app
     expires = f"; it expires with its volumes at {words.timestamp(app.expires_unix_ms)}" * bool(app.expires_unix_ms)
-    starts_empty = 0 < len(reply.plan.volumes_created) >= sum(not each.external for each in spec.volumes.values())
+    starts_empty = 0 < len(reply.plan.volumes_created) >= sum(not volume.external for volume in spec.volumes.values())
     is_new = [f"{app.meta.name} is a new app."] * (app.generation == 1 and starts_empty)
     return [f"Release {app.release}{expires}", *is_new] if app.release else is_new
 
@@ -151,7 +151,7 @@ def prepare_images(
     if request.HasField("from_release"):
         warn_of_other_options(project.model, request, cluster)
         return
-    if request.lifetime_ms:  # a preview that is refused would leave its images behind
+    if request.lifetime_ms:  # plan a preview first: a refused one would leave its images behind
         planned = deepcopy(request)
         planned.images_to_build.extend(built_images(project.model, request.app).values())
         ask_for_plan(cluster, f"deploy {name}", project, planned)
@@ -189,8 +189,8 @@ def following_of(
 ) -> Following:
     name = request.app.name
     changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
-    # A script that names services or its own time to settle asks for less, or more, than the release's outcome.
-    is_judged = settle_ms is None and set(reply.verdict.changed) <= request.app.services.keys()
+    # The release's verdict may not answer a caller that deploys only some services or sets its own settle time.
+    uses_verdict = settle_ms is None and set(reply.verdict.changed) <= request.app.services.keys()
     return Following(
         f"deploy {name}",
         control_pb2.ListTasksRequest(app=name, all=True),
@@ -201,7 +201,7 @@ def following_of(
         settle_ms / 1000 if settle_ms is not None else None,
         reply.unproven,
         only_services=bool(request.only_services),
-        verdict=reply.verdict if is_judged else Release(),
+        verdict=reply.verdict if uses_verdict else Release(),
     )
 
 
@@ -214,7 +214,7 @@ def send(cluster: Cluster, project: Project, request: control_pb2.DeployAppReque
 
 
 def _with_whole_file(project: Project, request: control_pb2.DeployAppRequest) -> control_pb2.DeployAppRequest:
-    """Adds what is not deployed now, so that the cluster can check references to it."""
+    """Adds the services and volumes that a partial deploy omits, so that the cluster can check references to them."""
     if not request.only_services:
         return request
     whole = deepcopy(request)
@@ -268,12 +268,12 @@ def require_supported(cluster: Cluster, operation: str, request: control_pb2.Dep
 
 def _read_selection(options: argparse.Namespace, region: str) -> tuple[Project, list[str]]:
     """Returns the project, and the services that are named after the command."""
-    names = [each for each in options.file if not is_file_name(each)]
+    names = [argument for argument in options.file if not is_file_name(argument)]
     try:
         project = read_project(options, region, names)
     except NoFile:
-        return read_project(options, region), []  # which says that the named file is missing
-    if unknown := [each for each in names if each not in project.spec.services]:
+        return read_project(options, region), []  # this call reports the named file as missing
+    if unknown := [name for name in names if name not in project.spec.services]:
         known = ", ".join(sorted(project.spec.services))
         raise CommandFailed("", f"there is no file or service {unknown[0]!r}; the services are {known}")
     if names and (region or options.from_release is not None):
@@ -290,7 +290,7 @@ def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project
     if names:
         request.only_services.extend(names)
         request.app.CopyFrom(part_of(project.spec, names))
-        project = replace(project, mounts=[each for each in project.mounts if each.service in request.app.services])
+        project = replace(project, mounts=[mount for mount in project.mounts if mount.service in request.app.services])
     if options.expires is not None:
         request.lifetime_ms = option_duration_ms("--expires", options.expires, needs_unit=True)
     request.force_recreate = getattr(options, "force_recreate", False)
@@ -309,7 +309,7 @@ def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project
 def ship_files(
     cluster: Cluster, operation: str, project: Project, app: control_pb2.AppSpec, stream: TextIO, *, plan_only: bool
 ) -> None:
-    """Settles the mounts of the project's own files, and says what each of them is."""
+    """Prepares the mounts of the project's own files, and prints how each one is handled."""
     boundary = project.model.findings.boundary
     report_crossings(cluster, operation, boundary)
     lines, warnings = ship(cluster, operation, app, project.mounts, project.folder, boundary, plan_only=plan_only)
@@ -320,11 +320,11 @@ def ship_files(
 
 
 def render_plan(name: str, reply: control_pb2.PlanAppReply, colour: bool) -> list[str]:
-    """+ create, ~ update with its reasons, - remove, and the counts."""
+    """Formats a plan: + for creations, ~ for updates with their reasons, - for removals, and then the totals."""
     lines = _change_lines(reply, colour, with_values=True)
     lines.extend(f"builds {image}" for image in reply.images_to_build)
     lines.extend(f"pulls {image}" for image in reply.images_to_pull)
-    if (reply.images_to_build or reply.images_to_pull) and any(each.action not in _MARKS for each in reply.changes):
+    if (reply.images_to_build or reply.images_to_pull) and any(change.action not in _MARKS for change in reply.changes):
         lines.append("an unchanged service is updated too if that gives it a new image")
     return [*lines, f"{name}: {counts(reply)}"]
 
@@ -343,7 +343,7 @@ def _change_lines(reply: control_pb2.PlanAppReply, colour: bool, *, with_values:
         ("+", "green", "volume", reply.volumes_created),
         ("~", "yellow", "volume", reply.volumes_changed),
     ):
-        lines.extend(output.paint(f"{sign} {kind} {each}", paint_with, colour) for each in names)
+        lines.extend(output.paint(f"{sign} {kind} {name}", paint_with, colour) for name in names)
     return lines
 
 
@@ -361,9 +361,9 @@ def _extent(change: control_pb2.ServiceChange) -> str:
 
 
 def counts(reply: control_pb2.PlanAppReply) -> str:
-    """ "2 services to create, 1 to update, 3 unchanged"."""
+    """Summarises a plan, such as "services: 2 to create, 1 to update, 3 unchanged"."""
     change = control_pb2.ServiceChange
-    actions = [each.action for each in reply.changes]
+    actions = [change.action for change in reply.changes]
     updated = actions.count(change.UPDATE) + actions.count(change.SCALE)
     parts = [
         f"{number} {word}"

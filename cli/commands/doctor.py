@@ -1,4 +1,4 @@
-"""`doctor` and `network trace`."""
+"""Implements `doctor` and `network trace`."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from cli.printing import output, words
 from cli.targets import resolve
 from proto import control_pb2, doctor_pb2
 
-SECURITY = "security"  # always shown; no reason for an exit status, since a distribution may have no fix
+SECURITY = "security"  # always shown, but never affects the exit status: the distribution may have no fix
 FIREWALL = "packet filters"
 CONTEXTS = "contexts"
 HOSTS_MAX = 200
-ALIKE_MAX = 20  # lines of one level and check, without --all
-PLACES_MAX = 6  # named; the rest is counted
+ALIKE_MAX = 20  # findings printed per level and check, unless --all is given
+PLACES_MAX = 6  # locations named per finding; the rest are only counted
 _LEVELS = {
     doctor_pb2.FINDING_LEVEL_ERROR: ("BROKEN", "red"),
     doctor_pb2.FINDING_LEVEL_WARNING: ("warning", "yellow"),
@@ -35,13 +35,11 @@ _OUTCOMES = {
 
 
 def examine(options: argparse.Namespace) -> int:
-    """Exit status 0, EXIT_WARNINGS or EXIT_FOUND_BROKEN, after the worst finding."""
+    """Runs `doctor`. Returns EXIT_OK, EXIT_WARNINGS or EXIT_FOUND_BROKEN, depending on the worst finding."""
     cluster = connect(options)
-    request, operation = (
-        doctor_pb2.DoctorRequest(hosts_max=0 if options.all_hosts else HOSTS_MAX),
-        "examine the cluster",
-    )
-    # The own daemon answers also where this host is no voter, or in no cluster at all.
+    request = doctor_pb2.DoctorRequest(hosts_max=0 if options.all_hosts else HOSTS_MAX)
+    operation = "examine the cluster"
+    # The local daemon answers even if this host is not a voter, or is in no cluster at all.
     reply = (
         cluster.ask_local(operation).ExamineHost(request)
         if cluster.is_local
@@ -55,13 +53,13 @@ def examine(options: argparse.Namespace) -> int:
 
 
 def _expiring_contexts(cluster: Cluster) -> list[str]:
-    """Warnings about the contexts of this cluster that are stored here."""
+    """Returns expiry warnings for this cluster's contexts on this machine."""
     try:
         known = contexts.read(contexts.folder_of(os.environ))
         warnings = [
-            (each, warning)
-            for each in known.known.values()
-            if (validity := expiry.of_context(known, each)) and (warning := validity.warning(each.name))
+            (context, warning)
+            for context in known.known.values()
+            if (validity := expiry.of_context(known, context)) and (warning := validity.warning(context.name))
         ]
         if not warnings:
             return []
@@ -71,11 +69,11 @@ def _expiring_contexts(cluster: Cluster) -> list[str]:
             cluster_id = known.find(cluster.target.context).cluster_id
     except CommandFailed:
         return []
-    return [warning for each, warning in warnings if each.cluster_id == cluster_id]
+    return [warning for context, warning in warnings if context.cluster_id == cluster_id]
 
 
 def check(options: argparse.Namespace) -> int:
-    """The same of this host alone, in a cluster or not."""
+    """Checks only this host, whether or not it is in a cluster."""
     if options.image and not getattr(options, "try"):
         raise CommandFailed("check", "--image needs --try", EXIT_USAGE)
     reply = _check(host := connect_local(options))
@@ -87,7 +85,7 @@ def check(options: argparse.Namespace) -> int:
 
 
 def warn_about_host(host: Cluster) -> None:
-    """Before `init` and `join`: what `check` finds wrong, and what the host's firewall needs."""
+    """Warns about the host's problems and the firewall rules that it needs, before `init` or `join`."""
     try:
         findings = _check(host).findings
     except CommandFailed:
@@ -136,12 +134,13 @@ def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool, notes: bool
     if everything:
         print(f"Looked at: {', '.join(reply.checks)}.")
     silent = sorted(set(reply.hosts_asked) - set(reply.hosts_answered))
-    operation = f"{words.plural(len(reply.hosts_answered), 'host')} answered"
-    levels = Counter(level for level, _ in alike.elements())  # as listed: once for all hosts that say the same
-    broken, warnings = levels[doctor_pb2.FINDING_LEVEL_ERROR], levels[doctor_pb2.FINDING_LEVEL_WARNING]
+    answered = f"{words.plural(len(reply.hosts_answered), 'host')} answered"
+    levels = Counter(level for level, _ in alike.elements())  # an identical finding on several hosts counts once
+    broken = levels[doctor_pb2.FINDING_LEVEL_ERROR]
+    warnings = levels[doctor_pb2.FINDING_LEVEL_WARNING]
     summary = "All is well" if not broken and not warnings else f"{broken} broken, {words.plural(warnings, 'warning')}"
     names = ", ".join(silent) if len(silent) <= ALIKE_MAX else f"{len(silent)} hosts"
-    print(f"{summary}: {operation}{', silent: ' + names if silent else ''}.")
+    print(f"{summary}: {answered}{', silent: ' + names if silent else ''}.")
     if reply.hosts_left_out:
         print(f"{reply.hosts_left_out} more were judged by their reports only; --all-hosts asks them too.")
 
@@ -151,28 +150,29 @@ def _is_always_shown(finding: doctor_pb2.Finding) -> bool:
 
 
 def _grouped(findings: list[doctor_pb2.Finding]) -> list[tuple[doctor_pb2.Finding, str]]:
-    """What several hosts say in the same words is said once, with the names of the first few."""
+    """Merges identical findings, and returns each with the names of the first few places that reported it."""
     places: dict[tuple[int, str, str, str], list[str]] = {}
     first: dict[tuple[int, str, str, str], doctor_pb2.Finding] = {}
     for finding in findings:
         key = (finding.level, finding.check, finding.message, finding.advice)
         first.setdefault(key, finding)
         places.setdefault(key, []).append(finding.where)
-    found = []
-    for group, one in first.items():
+    merged = []
+    for group, representative in first.items():
         names = places[group]
         more = f" and {len(names) - PLACES_MAX} more" if len(names) > PLACES_MAX else ""
-        found.append((one, ", ".join(names[:PLACES_MAX]) + more))
-    return found
+        merged.append((representative, ", ".join(names[:PLACES_MAX]) + more))
+    return merged
 
 
 def trace(options: argparse.Namespace) -> int:
-    """Exit status EXIT_FOUND_BROKEN where a hop fails."""
+    """Traces a network path. Returns EXIT_FOUND_BROKEN if the target is not reached."""
     target, port = target_and_port(options.target)
     request = doctor_pb2.TracePathRequest(
         source=options.source, target=target, port=port, protocol="udp" if options.udp else "tcp"
     )
-    cluster, operation = connect(options), f"trace the path from {options.source} to {options.target}"
+    cluster = connect(options)
+    operation = f"trace the path from {options.source} to {options.target}"
     request.source = resolve(cluster, operation, request.source)
     reply = cluster.read(operation).TracePath(request)
     if options.output == "json":
@@ -184,12 +184,12 @@ def trace(options: argparse.Namespace) -> int:
 
 def _print_hops(reply: doctor_pb2.TracePathReply) -> None:
     colours = output.colours(sys.stdout)
-    width = max((len(hop.hop) for hop in reply.hops), default=0)
-    place = max((len(hop.where) for hop in reply.hops), default=0)
+    hop_width = max((len(hop.hop) for hop in reply.hops), default=0)
+    place_width = max((len(hop.where) for hop in reply.hops), default=0)
     for hop in reply.hops:
         word, colour = _OUTCOMES.get(hop.outcome, ("?", "dim"))
         outcome = output.paint(f"{word:<5}", colour, colours)
-        print(f"{outcome}  {hop.hop:<{width}}  {hop.where:<{place}}  {hop.message}")
+        print(f"{outcome}  {hop.hop:<{hop_width}}  {hop.where:<{place_width}}  {hop.message}")
     print()
     print(output.paint(reply.verdict, "green" if reply.reached else "red", colours))
     if reply.advice:
@@ -197,7 +197,7 @@ def _print_hops(reply: doctor_pb2.TracePathReply) -> None:
 
 
 def target_and_port(text: str) -> tuple[str, int]:
-    """ "NAME", "NAME:PORT", "1.2.3.4:PORT", "2001:db8::1" or "[2001:db8::1]:PORT"."""
+    """Parses "NAME", "NAME:PORT", "1.2.3.4:PORT", "2001:db8::1" or "[2001:db8::1]:PORT". A missing port is 0."""
     name, colon, port = text.rpartition(":")
     if text.startswith("[") and text.endswith("]"):
         return text[1:-1], 0

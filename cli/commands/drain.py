@@ -1,4 +1,4 @@
-"""`host drain`: says what will be down, and waits until the tasks of a host serve elsewhere."""
+"""Implements `host drain`, which warns about downtime and waits until the host's tasks are ready elsewhere."""
 
 from __future__ import annotations
 
@@ -45,10 +45,10 @@ def drain(options: argparse.Namespace) -> int:
             _wait_until_empty(cluster, node, wait.deadline_s, live)
             if node.description.HasField("storage"):  # an older build moves no volume
                 wait.until(lambda: not _moves_volumes(cluster, node))
-            for app in sorted({each.app for each in reply.drained}):
+            for app in sorted({service.app for service in reply.drained}):
                 wait.unfinished = f"replacements are not ready, and it continues: fairway ps {app}"
                 live = Live(live.stream)
-                of_app = [each for each in reply.drained if each.app == app]
+                of_app = [service for service in reply.drained if service.app == app]
                 _wait_for_successors(cluster, node, of_app, wait.deadline_s, live)
         except WaitedTooLong:
             live.give_up()
@@ -59,13 +59,14 @@ def drain(options: argparse.Namespace) -> int:
 
 def _wait_until_empty(cluster: Cluster, node: objects_pb2.Node, until_s: float, live: Live) -> None:
     request = control_pb2.ListTasksRequest(node=node.meta.id)
-    asked_at, why = time.monotonic(), dict[str, list[str]]()
+    asked_at = time.monotonic()
+    reasons = dict[str, list[str]]()
     for reply in watch_tasks(cluster, f"drain {node.meta.name}", request, until_s, REASONS_SECONDS):
-        progress = drain_progress(reply, node, why)
+        progress = drain_progress(reply, node, reasons)
         if not progress.done and time.monotonic() - asked_at >= REASONS_SECONDS:
-            why = _pending_reasons(cluster, reply.tasks)
+            reasons = _pending_reasons(cluster, reply.tasks)
             asked_at = time.monotonic()
-            progress = drain_progress(reply, node, why)
+            progress = drain_progress(reply, node, reasons)
         live.show(progress)
         if progress.done:
             return
@@ -74,13 +75,17 @@ def _wait_until_empty(cluster: Cluster, node: objects_pb2.Node, until_s: float, 
 def _wait_for_successors(
     cluster: Cluster, node: objects_pb2.Node, of_app: Sequence[control_pb2.DrainedService], until_s: float, live: Live
 ) -> None:
-    """Raises WaitedTooLong, or CommandFailed if a task that had to stop first fails on its new host."""
-    operation, request = f"drain {node.meta.name}", control_pb2.ListTasksRequest(app=of_app[0].app, all=True)
+    """Waits for the replacements of one app's drained tasks.
+
+    Raises WaitedTooLong on timeout, or CommandFailed if a task that had to stop first fails on its new host.
+    """
+    operation = f"drain {node.meta.name}"
+    request = control_pb2.ListTasksRequest(app=of_app[0].app, all=True)
     try:
         for reply in watch_tasks(cluster, operation, request, until_s, REASONS_SECONDS):
-            live.show(progress := Progress(tuple(successor_line(each, reply) for each in of_app)))
+            live.show(progress := Progress(tuple(successor_line(service, reply) for service in of_app)))
             if progress.failed:
-                line = next(each for each in progress.lines if each.mark == "failed")
+                line = next(line for line in progress.lines if line.mark == "failed")
                 message = f"the host is empty, but {line.name} fails elsewhere: {'; '.join(line.reasons)}"
                 raise CommandFailed(operation, message, EXIT_TASKS_FAILED)
             if progress.done:
@@ -92,17 +97,19 @@ def _wait_for_successors(
 
 def _moves_volumes(cluster: Cluster, node: objects_pb2.Node) -> bool:
     """Returns whether the host still sends a volume's last changes, which it does after the tasks have stopped."""
-    return any(each.node_id == node.meta.id and each.HasField("move") for each in fetch(cluster, "volume", "").volumes)
+    return any(
+        volume.node_id == node.meta.id and volume.HasField("move") for volume in fetch(cluster, "volume", "").volumes
+    )
 
 
 def _pending_reasons(cluster: Cluster, tasks: Sequence[objects_pb2.Task]) -> dict[str, list[str]]:
-    """By service id; nothing where the cluster does not answer now: the watch goes on and asks again."""
-    found: dict[str, list[str]] = {}
+    """Returns why tasks are pending, keyed by service ID. Ignores failed requests, since the caller asks again."""
+    reasons: dict[str, list[str]] = {}
     for app in sorted({task.app for task in tasks}):
         request = control_pb2.ListServicesRequest(app=app)
         try:
             views = cluster.ask(f"list services of {app}").ListServices(request).services
         except CommandFailed:
             continue
-        found.update((view.service.meta.id, list(view.pending_reasons)) for view in views)
-    return found
+        reasons.update((view.service.meta.id, list(view.pending_reasons)) for view in views)
+    return reasons

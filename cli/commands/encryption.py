@@ -1,4 +1,4 @@
-"""`network encryption status`, `set` and `rotate`."""
+"""Implements `network encryption status`, `set` and `rotate`."""
 
 from __future__ import annotations
 
@@ -66,10 +66,10 @@ def _update(
 
 
 def _warn_of_clash(cluster: Cluster, operation: str) -> None:
-    """Not being able to list the hosts is no reason to refuse the change."""
+    """Warns if a host's address clashes with the tunnel's address pool. A failure to list the hosts is ignored."""
     with contextlib.suppress(CommandFailed):
         nodes = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()).nodes
-        if clash := next(filter(None, (inner_pool_clash(each.meta.name, each.address) for each in nodes)), ""):
+        if clash := next(filter(None, (inner_pool_clash(node.meta.name, node.address) for node in nodes)), ""):
             output.warn(f"{clash}; other hosts may no longer reach it")
 
 
@@ -80,16 +80,16 @@ def _wait(
     done: Callable[[control_pb2.EncryptionReply], bool],
     timeout_ms: int,
 ) -> control_pb2.EncryptionReply:
-    """Says every new step on standard error."""
-    said = ""
+    """Polls until `done` accepts a reply, and returns that reply. Prints each new step to standard error."""
+    last_summary = ""
     with waiting(cluster, operation, timeout_ms, "It continues; see: fairway network encryption status") as wait:
         for reply in chain([first], wait.poll(lambda: _get(cluster, operation), POLL_SECONDS)):
             if done(reply):
                 break
-            if reply.summary != said:
-                said = reply.summary
-                wait.unfinished = f"it continues: {said}"
-                print(_sentence(said), file=sys.stderr, flush=True)
+            if reply.summary != last_summary:
+                last_summary = reply.summary
+                wait.unfinished = f"it continues: {last_summary}"
+                print(_sentence(last_summary), file=sys.stderr, flush=True)
     return reply
 
 
@@ -102,7 +102,8 @@ def _show(options: argparse.Namespace, reply: control_pb2.EncryptionReply) -> No
     if options.output == "json":
         output.print_json(output.plain(reply))
         return
-    state, now_unix_ms = reply.state, time.time_ns() // 1_000_000
+    state = reply.state
+    now_unix_ms = time.time_ns() // 1_000_000
     wanted = words.enum(objects_pb2.Encryption.DESCRIPTOR, reply.wanted)
     rows = [
         ("Wanted", wanted),

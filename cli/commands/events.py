@@ -1,4 +1,4 @@
-"""`events`: what happened, oldest first."""
+"""Implements `events`, which lists the cluster's events, oldest first."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def events(options: argparse.Namespace) -> int:
         raise CommandFailed("--until", "this is before --since", EXIT_USAGE)
     if 0 < request.until_unix_ms <= now_unix_ms:
         request.follow = False
-    reached = 0  # revision that a new connection goes on from
+    last_revision = 0  # a new connection resumes from this revision
 
     def invoke(control: control_pb2_grpc.ControlStub) -> Iterator[objects_pb2.Event]:
         return control.ListEvents(request)
@@ -39,11 +39,11 @@ def events(options: argparse.Namespace) -> int:
     for event in follow(connect(options), "list events", invoke, again=request.follow):
         if 0 < request.until_unix_ms < event.unix_ms:  # daemons before 0.6.0 send these
             break
-        if event.revision < reached:
+        if event.revision < last_revision:
             continue
         key = event.SerializeToString(deterministic=True)
-        if event.revision > reached:
-            reached, request.since_unix_ms = event.revision, max(1, event.unix_ms)
+        if event.revision > last_revision:
+            last_revision, request.since_unix_ms = event.revision, max(1, event.unix_ms)
             overlap.clear()
         elif key in overlap:
             continue
@@ -56,9 +56,9 @@ def events(options: argparse.Namespace) -> int:
 
 
 def render(event: objects_pb2.Event, colour: bool) -> str:
-    """ "2026-01-31T12:00:00.000+0000  task web.1 failed: exit status 3"."""
+    """Formats an event, such as "2026-01-31T12:00:00.000+0000  task web.1 failed: exit status 3"."""
     what = " ".join(filter(None, (event.kind, event.subject or event.subject_id, event.action)))
     what += f" by {event.actor}" if event.actor else ""
     text = f"{words.timestamp(event.unix_ms)}  {what}" + (f": {event.message}" if event.message else "")
-    text = harmless(text).replace("\n", "\\n")  # or a message could pass for another event
+    text = harmless(text).replace("\n", "\\n")  # a newline would let a message forge another event
     return output.paint(text, "yellow", colour) if event.warning else text

@@ -1,4 +1,4 @@
-"""`secret` and `config`: `create`, `ls`, `inspect`, `rm`, and `secret rotate`."""
+"""Implements `create`, `ls`, `inspect` and `rm` for secrets and configs, and `secret rotate`."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def create(options: argparse.Namespace) -> int:
 
 
 def _content(operation: str, options: argparse.Namespace) -> bytes:
-    """Checked together with the name, which may have a tenant before it."""
+    """Reads and validates the file's content. Also validates its name, which may have a tenant prefix."""
     file: str = options.file
     if problem := file_name_problem(options.name.rpartition("/")[2]):
         raise CommandFailed(operation, problem, EXIT_USAGE)
@@ -148,7 +148,8 @@ def _list(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType, nam
 
 def remove(options: argparse.Namespace) -> int:
     kind = _KINDS[options.command_words[0]]
-    cluster, removed = connect(options), []
+    cluster = connect(options)
+    removed = []
     for name in options.names:
         request = control_pb2.RemoveFileRequest(kind=kind, name=name)
         reply = cluster.ask(f"remove the {_WORDS[kind]} {name}").RemoveFile(request)

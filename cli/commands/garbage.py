@@ -1,4 +1,4 @@
-"""`df` and `prune`: what is on the hosts' disks, and the end of what nobody needs."""
+"""Implements `df` and `prune`, which report the hosts' disk usage and delete unused data."""
 
 from __future__ import annotations
 
@@ -49,13 +49,13 @@ def df(options: argparse.Namespace) -> int:
 
 def _disk_lines(host: garbage_pb2.HostSpace) -> list[str]:
     lines = []
-    for each in host.file_systems:
-        free = max(0, each.size_bytes - each.used_bytes)
-        held = ", ".join(each.holds)
-        full = f", collected from {host.high_percent} %" if each.used_percent >= host.high_percent else ""
+    for disk in host.file_systems:
+        free = max(0, disk.size_bytes - disk.used_bytes)
+        held = ", ".join(disk.holds)
+        full = f", collected from {host.high_percent} %" if disk.used_percent >= host.high_percent else ""
         lines.append(
-            f"{host.node}: {each.path} ({held}): {words.size(each.used_bytes)} of {words.size(each.size_bytes)} "
-            f"used ({each.used_percent} %{full}), {words.size(free)} free"
+            f"{host.node}: {disk.path} ({held}): {words.size(disk.used_bytes)} of {words.size(disk.size_bytes)} "
+            f"used ({disk.used_percent} %{full}), {words.size(free)} free"
         )
     return lines
 
@@ -73,7 +73,7 @@ def _kind_rows(kinds: Iterable[garbage_pb2.SpaceKind]) -> Iterable[Sequence[str]
 
 
 def item_rows(items: Iterable[garbage_pb2.SpaceItem], now_unix_ms: int) -> list[Sequence[str]]:
-    """In the order in which they came: the largest first."""
+    """Returns one table row per item, keeping the daemon's order (largest first)."""
     return [
         (
             item.kind,
@@ -117,7 +117,7 @@ def prune(options: argparse.Namespace) -> int:
 
 def _say_silent(silent: Iterable[str]) -> int:
     code = EXIT_OK
-    for each in silent:
-        output.warn(each)
+    for warning in silent:
+        output.warn(warning)
         code = EXIT_FAILED
     return code

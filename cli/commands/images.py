@@ -1,4 +1,4 @@
-"""`image pull`, `load`, `push`, `ls`, `inspect`, `tag`, `rm` and `prune`."""
+"""Implements `image pull`, `load`, `push`, `ls`, `inspect`, `tag`, `rm` and `prune`."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def warn_of_containerd_options(options: argparse.Namespace) -> None:
 
 
 def _load_from_containerd(options: argparse.Namespace) -> int:
-    from cli.containerd_image import ContainerdImage  # containerd's whole API, which the other commands do not need
+    from cli.containerd_image import ContainerdImage  # imported late: it loads containerd's whole API
 
     with ContainerdImage(options.file, options.containerd, options.namespace) as image:
         return _give(options, image.archive, options.name or image.name, repeatable=True)
@@ -65,7 +65,8 @@ def _load_from_containerd(options: argparse.Namespace) -> int:
 
 def _give(options: argparse.Namespace, archive: image_archives.Archive, name: str, *, repeatable: bool) -> int:
     """Sends an archive to the cluster."""
-    operation, first = f"load the image {options.file}", control_pb2.LoadImageRequest(name=name)
+    operation = f"load the image {options.file}"
+    first = control_pb2.LoadImageRequest(name=name)
     reply = image_archives.load(connect(options), operation, archive, first, repeatable=repeatable)
     for warning in reply.warnings:
         output.warn(warning)
@@ -121,7 +122,8 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def rm(options: argparse.Namespace) -> int:
-    cluster, replies = connect(options), []
+    cluster = connect(options)
+    replies = []
     for image in options.images:
         request = control_pb2.RemoveImageRequest(image=image, force=options.force)
         reply = cluster.ask(f"remove the image {image}").RemoveImage(request)
@@ -136,7 +138,8 @@ def rm(options: argparse.Namespace) -> int:
 def inspect(options: argparse.Namespace) -> int:
     request = control_pb2.InspectImageRequest(image=options.image)
     reply = connect(options).read(f"inspect the image {options.image}").InspectImage(request)
-    manifest, config = _document(reply.manifest), _document(reply.config)
+    manifest = _document(reply.manifest)
+    config = _document(reply.config)
     if options.output == "json":
         plain = output.plain(reply)
         plain.update(manifest=manifest, config=config)
@@ -157,7 +160,8 @@ def _document(data: bytes) -> dict[str, Any]:
 
 
 def _facts(reply: control_pb2.InspectImageReply, config: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    image, runs = reply.image, config.get("config") or {}
+    image = reply.image
+    run_config = config.get("config") or {}
     yield "Image", image.meta.name
     yield "App", image.app
     yield "Digest", image.manifest_digest
@@ -170,14 +174,14 @@ def _facts(reply: control_pb2.InspectImageReply, config: dict[str, Any]) -> Iter
         yield "Unused", f"for {words.age(image.unused_since_unix_ms, time.time_ns() // 1_000_000)}"
     yield "Used by", ", ".join(reply.services)
     for heading, name in (("Entrypoint", "Entrypoint"), ("Command", "Cmd")):
-        yield heading, json.dumps(runs[name]) if runs.get(name) else ""
+        yield heading, json.dumps(run_config[name]) if run_config.get(name) else ""
     for heading, name in (("User", "User"), ("Folder", "WorkingDir"), ("Stop signal", "StopSignal")):
-        yield heading, str(runs.get(name) or "")
+        yield heading, str(run_config.get(name) or "")
     for heading, name in (("Ports", "ExposedPorts"), ("Volumes", "Volumes")):
-        yield heading, ", ".join(sorted(runs.get(name) or {}))
-    for text in runs.get("Env") or []:
+        yield heading, ", ".join(sorted(run_config.get(name) or {}))
+    for text in run_config.get("Env") or []:
         yield "Environment", str(text)
-    for name, value in sorted((runs.get("Labels") or {}).items()):
+    for name, value in sorted((run_config.get("Labels") or {}).items()):
         yield "Label", f"{name}={value}"
 
 

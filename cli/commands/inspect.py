@@ -1,4 +1,4 @@
-"""`inspect`: the whole of stored objects."""
+"""Implements `inspect`, which prints stored objects in full."""
 
 from __future__ import annotations
 
@@ -20,8 +20,10 @@ _KIND_OF = {row.noun: row.word for row in WORDS.values()}
 
 
 def inspect(options: argparse.Namespace) -> int:
-    cluster, kind, names = connect(options), options.kind, options.names
-    if names:  # alone, `host` is the name of an object
+    cluster = connect(options)
+    kind = options.kind
+    names = options.names
+    if names:  # a single argument such as `host` is an object's name, not a kind
         kind = _KIND_OF.get(kind, kind)
     if kind == CLUSTER:
         return print_found([fetch(cluster, kind, name) for name in names or [""]], options.output)
@@ -33,7 +35,10 @@ def inspect(options: argparse.Namespace) -> int:
 
 
 def fetch(cluster: Cluster, kind: str, name: str) -> control_pb2.InspectReply:
-    """What has this name; with an empty one all volumes, networks, policies and registries. Raises CommandFailed."""
+    """Fetches the objects with this kind and name. Raises CommandFailed.
+
+    For kinds such as volumes, networks, policies and registries, an empty name fetches all of them.
+    """
     operation = f"inspect {kind} {name}".rstrip()
     if kind in ("service", "task"):
         name = resolve(cluster, operation, name)
@@ -41,7 +46,7 @@ def fetch(cluster: Cluster, kind: str, name: str) -> control_pb2.InspectReply:
 
 
 def _whatever(cluster: Cluster, name: str) -> control_pb2.InspectReply:
-    """As `docker inspect` finds it: the first kind that has the name."""
+    """Tries each kind in turn and returns the first match for the name, as `docker inspect` does."""
     for kind in KINDS:
         try:
             return fetch(cluster, kind, name)
@@ -53,27 +58,27 @@ def _whatever(cluster: Cluster, name: str) -> control_pb2.InspectReply:
 
 def print_found(replies: Sequence[control_pb2.InspectReply], form: str) -> int:
     found = [
-        output.plain(each)
+        output.plain(item)
         for reply in replies
         for field, _ in reply.ListFields()
-        for each in getattr(reply, field.name)
+        for item in getattr(reply, field.name)
     ]
     if form == "json":
         output.print_json(found)
         return EXIT_OK
-    print("\n\n".join("\n".join(lines(each)) for each in found))
+    print("\n\n".join("\n".join(lines(item)) for item in found))
     return EXIT_OK
 
 
 def lines(value: Any, indent: str = "") -> Iterator[str]:
-    """What is set of a JSON value, one name or element a line, what is within indented."""
-    pairs = value.items() if isinstance(value, dict) else (("-", each) for each in value)
-    for name, each in pairs:
+    """Yields a JSON value as indented text, with one key or element per line. Omits empty fields."""
+    pairs = value.items() if isinstance(value, dict) else (("-", child) for child in value)
+    for name, child in pairs:
         label = f"{indent}{name}" if name == "-" else f"{indent}{name}:"
-        if isinstance(each, dict | list):
-            within = list(lines(each, indent + "  "))
-            if within:
+        if isinstance(child, dict | list):
+            nested = list(lines(child, indent + "  "))
+            if nested:
                 yield label
-                yield from within
-        elif each or name == "-":
-            yield f"{label} {each}"
+                yield from nested
+        elif child or name == "-":
+            yield f"{label} {child}"

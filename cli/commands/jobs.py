@@ -1,4 +1,4 @@
-"""`trigger` and `run`: a job's next run now, and a task that runs once."""
+"""Implements `trigger`, which starts a job's run immediately, and `run`, which runs a one-off task."""
 
 from __future__ import annotations
 
@@ -43,7 +43,8 @@ _SLOT = re.compile(r"(?P<service>.+)\.(?P<slot>[1-9][0-9]{0,8})")
 
 def trigger(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
-    cluster, operation = connect(options), f"trigger {options.service}"
+    cluster = connect(options)
+    operation = f"trigger {options.service}"
     request = control_pb2.TriggerJobRequest(
         service=resolve(cluster, operation, options.service), request_id=secrets.token_hex(13)
     )
@@ -77,11 +78,12 @@ def trigger(options: argparse.Namespace) -> int:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Ends with the task's own exit status."""
+    """Runs a one-off task and, unless detached, returns its exit status."""
     attached_run.check(options)
     options.interactive = options.interactive or (not options.detach and is_given(options.no_TTY))
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
-    cluster, operation = connect(options), f"run {options.target}"
+    cluster = connect(options)
+    operation = f"run {options.target}"
     options.target = resolve(cluster, operation, options.target)
     request = control_pb2.RunOnceRequest(
         service=options.target,
@@ -98,7 +100,8 @@ def run(options: argparse.Namespace) -> int:
         _require_attaching(cluster, operation)
     if command:
         request.command.values.extend(command)
-    is_service, slot = _is_service(cluster, options.target), _SLOT.fullmatch(options.target)
+    is_service = _is_service(cluster, options.target)
+    slot = _SLOT.fullmatch(options.target)
     if not is_service and slot and (is_service := _is_service(cluster, slot["service"])):
         require_level(cluster, operation, SLOT_RUNS_LEVEL, "runs on the volumes of one task")
         request.service, request.slot = slot["service"], int(slot["slot"])
@@ -108,7 +111,9 @@ def run(options: argparse.Namespace) -> int:
         reply = cluster.ask(operation, repeatable=True).RunOnce(request)
         for warning in reply.warnings:
             output.warn(warning)
-        app, service, revision = reply.service.app, reply.service.meta.name, reply.revision
+        app = reply.service.app
+        service = reply.service.meta.name
+        revision = reply.revision
     else:
         app, service = f"{APP_PREFIX}{secrets.token_hex(4)}", IMAGE_SERVICE
         options.about = "image/"
@@ -121,7 +126,7 @@ def run(options: argparse.Namespace) -> int:
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     finally:
-        with contextlib.suppress(CommandFailed):  # it is removed by itself some time later
+        with contextlib.suppress(CommandFailed):  # the cluster removes it later anyway
             _remove(cluster, operation, app, service)
 
 
@@ -133,7 +138,7 @@ def _entrypoint(text: str | None) -> objects_pb2.StringList | None:
 
 
 def _require_attaching(cluster: Cluster, operation: str) -> None:
-    """An older host would start the task without waiting for anybody."""
+    """Refuses -i and -t while any host is too old to wait for the client to attach before starting the task."""
     reply = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
     if reply.cluster.feature_level < WORKLOADS_LEVEL:
         message = "not every host supports -i and -t yet: upgrade fairway on hosts with an older version"
@@ -141,7 +146,7 @@ def _require_attaching(cluster: Cluster, operation: str) -> None:
 
 
 def _is_service(cluster: Cluster, target: str) -> bool:
-    """What is no service is taken for an image."""
+    """Returns whether `target` names a service. The caller treats anything else as an image."""
     if ":" in target or "@" in target:
         return False
     request = control_pb2.ListServicesRequest(service=target)
@@ -155,18 +160,22 @@ def _is_service(cluster: Cluster, target: str) -> bool:
 
 
 def _run_image(cluster: Cluster, operation: str, app: str, request: control_pb2.RunOnceRequest) -> int:
-    """Deploys an app of one job that has this image; the revision from which on it is there."""
+    """Deploys an app with a single job that runs the image, and returns the revision that created it."""
     spec = objects_pb2.ServiceSpec(
         kind=objects_pb2.SERVICE_KIND_JOB, job=objects_pb2.Job(once=True), replicas=1, networks=["default"]
     )
     spec.restart.condition = objects_pb2.RestartPolicy.CONDITION_NONE
     spec.endpoint_mode = objects_pb2.ENDPOINT_MODE_DNSRR
     container = spec.container
-    container.image, container.stop_grace_ms = request.service, STOP_GRACE_MS
+    container.image = request.service
+    container.stop_grace_ms = STOP_GRACE_MS
     container.healthcheck.test.append("NONE")
     container.environment.update(request.environment)
-    container.user, container.working_dir = request.user, request.working_dir
-    container.attached, container.tty, container.stdin_open = request.attached, request.tty, request.stdin
+    container.user = request.user
+    container.working_dir = request.working_dir
+    container.attached = request.attached
+    container.tty = request.tty
+    container.stdin_open = request.stdin
     if request.HasField("entrypoint"):
         container.entrypoint.CopyFrom(request.entrypoint)
     if request.HasField("command"):
@@ -187,9 +196,9 @@ def _run_image(cluster: Cluster, operation: str, app: str, request: control_pb2.
 
 
 def _remove(cluster: Cluster, operation: str, app: str, service: str) -> None:
-    whole = app.startswith(APP_PREFIX) and service == IMAGE_SERVICE
+    is_temporary_app = app.startswith(APP_PREFIX) and service == IMAGE_SERVICE
     control = cluster.ask(operation, repeatable=True)
-    if whole:
+    if is_temporary_app:
         control.RemoveApp(control_pb2.RemoveAppRequest(app=app))
     else:
         control.RemoveService(control_pb2.RemoveServiceRequest(service=f"{app}/{service}"))

@@ -1,4 +1,4 @@
-"""Lists of a large cluster: fetched in pages, and summarised where a person would not read them."""
+"""Fetches long lists in pages, and summarises those that are too long to read."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ from typing import Any
 
 from cli.failure import EXIT_USAGE, CommandFailed
 
-TASKS_PER_PAGE, NODES_PER_PAGE = 1_000, 250
+TASKS_PER_PAGE = 1_000
+NODES_PER_PAGE = 250
 TERMINAL_ROWS_MAX = 500
 SUMMARY_ROWS_MAX = 50
 
 
 def pages(method: Callable[[Any], Any], request: Any, limit: int) -> Iterator[Any]:
-    """The replies to a request with `limit` and `after`. An older daemon puts everything into the first."""
+    """Yields each page of a request that has `limit` and `after` fields. An older daemon returns a single page."""
     request.limit = limit
     while True:
         yield (reply := method(request))
@@ -26,7 +27,11 @@ def pages(method: Callable[[Any], Any], request: Any, limit: int) -> Iterator[An
 
 
 def wants_summary(options: argparse.Namespace, row_count: int) -> bool:
-    """Without --summary only on a terminal: a script gets every row. Raises CommandFailed."""
+    """Returns whether to print a summary instead of the rows.
+
+    Without --summary, only a long table on a terminal is summarised, so scripts get every row. Raises CommandFailed if
+    --summary is combined with -q or -o.
+    """
     is_table = options.output == "table" and not getattr(options, "quiet", False)
     if getattr(options, "summary", False):
         if not is_table:
@@ -36,5 +41,5 @@ def wants_summary(options: argparse.Namespace, row_count: int) -> bool:
 
 
 def counted(kinds: Iterable[str]) -> str:
-    """ "48 running, 2 pending" """
+    """Formats how often each value occurs, such as "48 running, 2 pending"."""
     return ", ".join(f"{count} {kind}" for kind, count in Counter(kinds).most_common())

@@ -1,4 +1,4 @@
-"""`maintenance`: runs and their schedules."""
+"""Implements the `maintenance` commands for runs and their schedules."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, options: argparse.Namespace) -> int:
-    """Starts a run and follows it, as the options dry_run, detach and output say."""
+    """Starts a run and follows its progress, honouring the `dry_run`, `detach` and `output` options."""
     add_package(cluster, request, options)
     _refuse(rules.run_problems(request.spec, request.script))
     request.dry_run, request.request_id = options.dry_run, uuid.uuid4().hex
@@ -47,11 +47,15 @@ def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, option
             _print_forecast(reply.hosts, request.spec)
         return EXIT_FAILED if any(host.obstacles for host in reply.hosts) else EXIT_OK
     for host in reply.hosts:
-        for text in (*host.interruptions, *(f"blocked: {each}" for each in host.obstacles)):
+        for text in (*host.interruptions, *(f"blocked: {obstacle}" for obstacle in host.obstacles)):
             output.warn(f"{host.name}: {text}")
-    said = f"Started {reply.run.meta.name} on {words.plural(len(reply.hosts), 'host')}: {rules.work_text(request.spec)}"
+    message = (
+        f"Started {reply.run.meta.name} on {words.plural(len(reply.hosts), 'host')}: {rules.work_text(request.spec)}"
+    )
     return (
-        output.print_result(options, reply.run, said) if options.detach else _follow(cluster, options, reply.run, said)
+        output.print_result(options, reply.run, message)
+        if options.detach
+        else _follow(cluster, options, reply.run, message)
     )
 
 
@@ -59,7 +63,7 @@ def _print_forecast(hosts: Sequence[maintenance.HostForecast], spec: maintenance
     for host in hosts:
         moves = f"{words.plural(host.moved_count, 'task')} would move without interruption"
         print(f"{host.name}: {'its tasks would keep running' if spec.no_drain else moves}")
-        for text in (*host.interruptions, *(f"blocked: {each}" for each in host.obstacles)):
+        for text in (*host.interruptions, *(f"blocked: {obstacle}" for obstacle in host.obstacles)):
             print(f"  {text}")
     if blocked := [host.name for host in hosts if host.obstacles]:
         skips = spec.on_blocked == maintenance.ON_BLOCKED_SKIP
@@ -68,7 +72,8 @@ def _print_forecast(hosts: Sequence[maintenance.HostForecast], spec: maintenance
 
 
 def _follow(cluster: Cluster, options: argparse.Namespace, started: Maintenance, said: str) -> int:
-    stream, name = sys.stderr if options.output == "json" else sys.stdout, started.meta.name
+    stream = sys.stderr if options.output == "json" else sys.stdout
+    name = started.meta.name
     print(said, file=stream, flush=True)
     with waiting(cluster, name, None, f"The run continues; 'fairway maintenance pause {name}' pauses it.") as wait:
         last = progress.follow(wait, started, stream)
@@ -83,8 +88,8 @@ def _summary(found: Maintenance) -> str:
     name = found.meta.name
     if rules.has_ended(found):
         return f"{name} ended after {words.age(found.meta.created_unix_ms, found.ended_unix_ms)}: {found.message}"
-    said = found.message or progress.progress_text(found, time.time_ns() // 1_000_000)
-    lines = [f"{name} is {progress.state_text(found)}: {said}"]
+    message = found.message or progress.progress_text(found, time.time_ns() // 1_000_000)
+    lines = [f"{name} is {progress.state_text(found)}: {message}"]
     if found.state == Maintenance.STATE_PAUSED:
         failed = rules.hosts_in(found, MaintenanceHost.STATE_FAILED)
         lines.append(f"  to {'try again' if failed else 'continue'}: fairway maintenance resume {name}")
@@ -98,15 +103,15 @@ def ls(options: argparse.Namespace) -> int:
     return output.print_list(
         options,
         _runs(connect(options, all_tenants=True), ""),
-        lambda each: each.meta.name,
+        lambda run: run.meta.name,
         ["RUN", "STATE", "DONE", "AGE", "STARTED BY", "ACTION"],
-        lambda each: [
-            each.meta.name,
-            progress.state_text(each),
-            f"{len(rules.hosts_in(each, MaintenanceHost.STATE_DONE))}/{len(each.hosts)}",
-            words.age(each.meta.created_unix_ms, now),
-            each.started_by,
-            rules.work_text(each.spec),
+        lambda run: [
+            run.meta.name,
+            progress.state_text(run),
+            f"{len(rules.hosts_in(run, MaintenanceHost.STATE_DONE))}/{len(run.hosts)}",
+            words.age(run.meta.created_unix_ms, now),
+            run.started_by,
+            rules.work_text(run.spec),
         ],
     )
 
@@ -114,12 +119,12 @@ def ls(options: argparse.Namespace) -> int:
 def show(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
     found = _find(cluster, options.run_name)
-    said = f"{found.meta.name}, started by {found.started_by}: {rules.work_text(found.spec)}"
+    heading = f"{found.meta.name}, started by {found.started_by}: {rules.work_text(found.spec)}"
     if options.follow:
-        return _follow(cluster, options, found, said)
+        return _follow(cluster, options, found, heading)
     rows = [progress.host_row(host, time.time_ns() // 1_000_000) for host in found.hosts]
     return output.print_result(
-        options, found, "\n".join([said, *output.table(progress.HEADINGS, rows), _summary(found)])
+        options, found, "\n".join([heading, *output.table(progress.HEADINGS, rows), _summary(found)])
     )
 
 
@@ -129,9 +134,11 @@ def logs(options: argparse.Namespace) -> int:
     names = {host.name for host in found.hosts}
     if unknown := sorted(set(options.host) - names):
         raise CommandFailed("maintenance logs", f"{found.meta.name} has no host {unknown[0]!r}")
-    names, outputs, code = set(options.host) or names, progress.Outputs(cluster, found), EXIT_OK
-    for now in progress.watch(Wait(cluster), found) if options.follow else ():
-        found = now
+    names = set(options.host) or names
+    outputs = progress.Outputs(cluster, found)
+    code = EXIT_OK
+    for latest in progress.watch(Wait(cluster), found) if options.follow else ():
+        found = latest
         for line in outputs.available_lines([host for host in found.hosts if host.name in names]):
             print(line, flush=True)
     for host in found.hosts:
@@ -152,8 +159,12 @@ def pause(options: argparse.Namespace) -> int:
 def resume(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
     changed = _steer(cluster, options, SteerMaintenanceRequest.VERB_RESUME)
-    said = f"Resumed {changed.meta.name}."
-    return output.print_result(options, changed, said) if options.detach else _follow(cluster, options, changed, said)
+    message = f"Resumed {changed.meta.name}."
+    return (
+        output.print_result(options, changed, message)
+        if options.detach
+        else _follow(cluster, options, changed, message)
+    )
 
 
 def skip(options: argparse.Namespace) -> int:
@@ -180,15 +191,17 @@ def schedule_set(options: argparse.Namespace) -> int:
 def schedule_ls(options: argparse.Namespace) -> int:
     return output.print_list(
         options,
-        sorted(fetch(connect(options, all_tenants=True), "schedule", "").schedules, key=lambda each: each.meta.name),
-        lambda each: each.meta.name,
+        sorted(
+            fetch(connect(options, all_tenants=True), "schedule", "").schedules, key=lambda schedule: schedule.meta.name
+        ),
+        lambda schedule: schedule.meta.name,
         ["SCHEDULE", "WINDOWS", "NEXT", "LAST", "ACTION"],
-        lambda each: [
-            each.meta.name,
-            "; ".join(each.windows),
-            _next(each),
-            each.last_result or "-",
-            rules.work_text(each.spec),
+        lambda schedule: [
+            schedule.meta.name,
+            "; ".join(schedule.windows),
+            _next(schedule),
+            schedule.last_result or "-",
+            rules.work_text(schedule.spec),
         ],
     )
 
@@ -203,7 +216,7 @@ def schedule_rm(options: argparse.Namespace) -> int:
 def _next(schedule: maintenance.MaintenanceSchedule) -> str:
     try:
         calendar = Calendar((), schedule.time_zone)
-    except ValueError:  # this machine lacks the zone
+    except ValueError:  # this machine does not know the time zone
         return words.timestamp(schedule.next_start_unix_ms)
     return calendar.text(schedule.next_start_unix_ms) if schedule.next_end_unix_ms else "never"
 
@@ -212,11 +225,11 @@ def read_options(table: Table, options: argparse.Namespace, message: Message) ->
     given = {field.key: getattr(options, field.key.replace("-", "_")) for field in table.fields}
     findings = Diagnostics()
     table.read({key: value for key, value in given.items() if value}, message, KeyPath(findings))
-    _refuse([f"--{each}" for each in findings.problems])
+    _refuse([f"--{problem}" for problem in findings.problems])
 
 
 def _script(spec: maintenance.MaintenanceSpec) -> bytes:
-    """As UTF-8 with Unix line ends, however it was saved. Of its path only the name stays in `spec`."""
+    """Reads the script as UTF-8 with Unix line endings, and reduces its path in `spec` to the file name."""
     if not spec.script_name:
         return b""
     path = Path(spec.script_name)
@@ -233,17 +246,17 @@ def _refuse(problems: Sequence[str]) -> None:
 
 
 def _runs(cluster: Cluster, name: str) -> list[Maintenance]:
-    return sorted(fetch(cluster, "maintenance", name).maintenances, key=lambda each: each.number)
+    return sorted(fetch(cluster, "maintenance", name).maintenances, key=lambda run: run.number)
 
 
 def _find(cluster: Cluster, name: str) -> Maintenance:
     runs = _runs(cluster, f"run-{name}" if name.isdecimal() else name)
-    meant = [each for each in runs if not rules.has_ended(each)] or runs[-1:]
-    if not meant:
+    candidates = [run for run in runs if not rules.has_ended(run)] or runs[-1:]
+    if not candidates:
         raise CommandFailed("maintenance", "there has been no run; start one with 'fairway maintenance run'")
-    if len(meant) > 1:
-        _refuse([f"several runs are open; name one of {', '.join(each.meta.name for each in meant)}"])
-    return meant[0]
+    if len(candidates) > 1:
+        _refuse([f"several runs are open; name one of {', '.join(run.meta.name for run in candidates)}"])
+    return candidates[0]
 
 
 def _steer(

@@ -1,4 +1,4 @@
-"""`fairway metrics`: a host's metrics, and what Prometheus and Grafana need to use them."""
+"""Implements `metrics`, which prints a host's metrics or the configuration for Prometheus and Grafana."""
 
 from __future__ import annotations
 
@@ -53,12 +53,15 @@ def _configuration(options: argparse.Namespace) -> str:
     if others := [node.meta.name for node in nodes if not node.description.metrics_port.number]:
         more = f" (and {len(others) - 1} more)" if others[1:] else ""
         output.warn(f"host {others[0]}{more} serves no metrics: it {why}")
-    places = [host_port_text(node.address, node.description.metrics_port.number) for node in voters]
-    return configuration(reply.cluster.meta.name, places, PurePosixPath(options.folder or FOLDER))
+    addresses = [host_port_text(node.address, node.description.metrics_port.number) for node in voters]
+    return configuration(reply.cluster.meta.name, addresses, PurePosixPath(options.folder or FOLDER))
 
 
 def configuration(cluster: str, voters: Sequence[str], folder: PurePosixPath) -> str:
-    """A whole prometheus.yml. Only voters have API_NAME, so no worker can pose as the source of targets."""
+    """Returns a complete prometheus.yml.
+
+    Only voters' certificates contain API_NAME, so a worker cannot impersonate the service discovery endpoint.
+    """
     token, ca, rules = (str(folder / name) for name in ("token", "ca.pem", "rules.yaml"))
     authorization = f"authorization: {{type: Bearer, credentials_file: {json.dumps(token)}}}"
 

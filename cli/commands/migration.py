@@ -1,4 +1,4 @@
-"""`import swarm` and `import compose`: what runs under Docker, written as files."""
+"""Implements `import swarm` and `import compose`, which write Compose files for workloads running under Docker."""
 
 from __future__ import annotations
 
@@ -54,26 +54,29 @@ def _write(options: argparse.Namespace, operation: str, apps: list[App], wanted:
     contents = {app.name: _files(app, where, options.with_secrets) for app in chosen}
     folder = Path(options.to)
     if not options.force:
-        there = [
+        existing = [
             folder / app / name for app, files in contents.items() for name in files if (folder / app / name).exists()
         ]
-        if there:
-            more = f" and {words.plural(len(there) - 1, 'other file')}" if len(there) > 1 else ""
+        if existing:
+            more = f" and {words.plural(len(existing) - 1, 'other file')}" if len(existing) > 1 else ""
             raise CommandFailed(
                 operation,
-                f"{there[0]}{more} would be overwritten; use --force to allow this, or --to for another folder",
+                f"{existing[0]}{more} would be overwritten; use --force to allow this, or --to for another folder",
             )
-    rows, report = [], []
+    rows = []
+    report = []
     for app in chosen:
-        place = folder / app.name
+        app_folder = folder / app.name
         try:
-            _save(place, contents[app.name])
+            _save(app_folder, contents[app.name])
         except OSError as error:
-            raise CommandFailed(operation, f"{error.filename or place}: {error.strerror or error}") from error
-        _check(app, place)
-        counts = (str(len(each)) for each in (app.services, app.copies, app.notes))
-        rows.append((app.name, *counts, str(place / move_plan.FILE)))
-        report.append({"app": app.name, "folder": str(place), "services": sorted(app.services), "notes": app.notes})
+            raise CommandFailed(operation, f"{error.filename or app_folder}: {error.strerror or error}") from error
+        _check(app, app_folder)
+        counts = (str(len(items)) for items in (app.services, app.copies, app.notes))
+        rows.append((app.name, *counts, str(app_folder / move_plan.FILE)))
+        report.append(
+            {"app": app.name, "folder": str(app_folder), "services": sorted(app.services), "notes": app.notes}
+        )
     if options.output == "json":
         output.print_json(report)
     else:
@@ -82,7 +85,7 @@ def _write(options: argparse.Namespace, operation: str, apps: list[App], wanted:
 
 
 def _files(app: App, where: str, with_secrets: bool) -> dict[str, tuple[bytes, int]]:
-    """Name -> content and mode."""
+    """Returns the content and mode of each file to write, keyed by file name."""
     files = {name: (content, 0o644) for name, content in app.files.items()}
     files[COMPOSE_FILE] = text_of(app).encode(), 0o644
     files[move_plan.FILE] = move_plan.page(app, where, not with_secrets).encode(), 0o644
@@ -99,9 +102,11 @@ def _save(folder: Path, files: dict[str, tuple[bytes, int]]) -> None:
 
 
 def _check(app: App, folder: Path) -> None:
-    """Says what `fairway deploy` would refuse. Files that a person brings yet do not count."""
-    there = {key: part if part["file"][2:] in app.files else {"content": "-"} for key, part in app.configs.items()}
-    text = text_of(replace(app, configs=there))
+    """Warns if `fairway deploy` would reject the app. Ignores config files that the user has yet to supply."""
+    configs = {
+        key: config if config["file"][2:] in app.files else {"content": "-"} for key, config in app.configs.items()
+    }
+    text = text_of(replace(app, configs=configs))
     try:
         project.parse(text, COMPOSE_FILE, folder, app.variables)
     except ComposeRefused as refused:

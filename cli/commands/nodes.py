@@ -1,4 +1,4 @@
-"""`host ls`, `show`, `cordon`, `activate`, `rm` and `label`."""
+"""Implements `host ls`, `show`, `cordon`, `activate`, `rm` and `label`."""
 
 from __future__ import annotations
 
@@ -37,21 +37,22 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def _name_problems(cluster: Cluster, nodes: Sequence[control_pb2.NodeView]) -> None:
-    """Gives each node that has no message of its own, or is only unreachable, the name of its worst problem."""
-    by_id, known = {view.node.meta.id: view.node for view in nodes}, problems_if_known(cluster)
+    """Adds the name of a node's worst problem to its message, if that is empty or only says it is unreachable."""
+    by_id = {view.node.meta.id: view.node for view in nodes}
+    known = problems_if_known(cluster)
     for problem in known.problems if known is not None else ():
         if (node := by_id.get(problem.subject_id)) is not None and (own := _message(node)) in ("", UNREACHABLE):
             node.state_message = "; ".join(filter(None, (own, problem.name, f"see: fairway why {node.meta.name}")))
 
 
 def all_nodes(cluster: Cluster, operation: str) -> list[control_pb2.NodeView]:
-    """By name."""
+    """Returns all nodes, sorted by name."""
     replies = pages(cluster.read(operation).ListNodes, control_pb2.ListNodesRequest(), NODES_PER_PAGE)
     return sorted((view for reply in replies for view in reply.nodes), key=lambda view: view.node.meta.name)
 
 
 def summarise_nodes(nodes: list[control_pb2.NodeView]) -> None:
-    """Counts, and rows for the voters and for what is not plainly ready."""
+    """Prints the number of hosts in each state, then a table of the voters and the hosts that need attention."""
     states = counted(state_words(view.node).replace(", ", " and ") for view in nodes)
     print(f"{words.plural(len(nodes), 'host')}: {states}\n")
     notable = [view for view in nodes if view.node.voter or state_words(view.node) != "ready" or _message(view.node)]
@@ -68,7 +69,8 @@ def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
         headings[8:8] = ["ID", "BLOCK", "VERSION", "KERNEL", "LABELS"]
     rows = []
     for view in nodes:
-        node, description = view.node, view.node.description
+        node = view.node
+        description = view.node.description
         row = [
             node.meta.name,
             state_words(node),
@@ -98,13 +100,15 @@ def _message(node: objects_pb2.Node) -> str:
 
 
 def _troubles(node: objects_pb2.Node) -> str:
-    """Why it is cordoned, and what it says of itself; paths between hosts are for `show` and `doctor`."""
-    reasons = [each.owner if each.holder else each.reason for each in node.cordons]
-    return "; ".join([*filter(None, reasons), *(each.kind for each in node.conditions if not each.node_id)])
+    """Formats a node's cordon reasons and conditions. Problems between hosts are left to `show` and `doctor`."""
+    reasons = [cordon.owner if cordon.holder else cordon.reason for cordon in node.cordons]
+    return "; ".join(
+        [*filter(None, reasons), *(condition.kind for condition in node.conditions if not condition.node_id)]
+    )
 
 
 def state_words(node: objects_pb2.Node) -> str:
-    """ "ready", "down", "ready, cordoned", "new, draining"."""
+    """Formats a node's state, such as "ready", "down", "ready, cordoned" or "new, draining"."""
     state = words.enum(objects_pb2.NodeState.DESCRIPTOR, node.state) or "new"
     if node.availability in (objects_pb2.AVAILABILITY_CORDONED, objects_pb2.AVAILABILITY_DRAINING):
         state += ", " + words.enum(objects_pb2.Availability.DESCRIPTOR, node.availability)
@@ -125,7 +129,8 @@ def show(options: argparse.Namespace) -> int:
     if options.output == "json":
         output.print_json(output.plain(view))
         return EXIT_OK
-    node, description = view.node, view.node.description
+    node = view.node
+    description = view.node.description
     now = time.time_ns() // 1_000_000
     system = f"{description.operating_system}, kernel {description.kernel}, {description.architecture}"
     level = f"feature level {max(description.feature_level, 1)}"
@@ -139,8 +144,11 @@ def show(options: argparse.Namespace) -> int:
         ("State", f"{state_words(node)}, for {words.age(node.state_since_unix_ms, now)}"),
         ("Message", node.state_message),
         *(
-            ("Cordon", f"by {each.owner}, for {words.age(each.since_unix_ms, now)}: {each.reason}".removesuffix(": "))
-            for each in node.cordons
+            (
+                "Cordon",
+                f"by {cordon.owner}, for {words.age(cordon.since_unix_ms, now)}: {cordon.reason}".removesuffix(": "),
+            )
+            for cordon in node.cordons
         ),
         ("Lacks", "; ".join(description.missing_features)),
         ("Reserved", f"for tenant {', '.join(node.reserved_for)}" if node.reserved_for else ""),
@@ -158,8 +166,8 @@ def show(options: argparse.Namespace) -> int:
         ("Certificate", f"good until {words.timestamp(node.certificate_expires_unix_ms)}"),
         ("Last heard", f"{words.duration(view.last_heard_ms)} ago"),
         *(
-            ("Condition", f"{each.kind}: {each.message}, for {words.age(each.since_unix_ms, now)}")
-            for each in node.conditions
+            ("Condition", f"{condition.kind}: {condition.message}, for {words.age(condition.since_unix_ms, now)}")
+            for condition in node.conditions
         ),
     ]
     print_details(rows, 13)
@@ -172,7 +180,7 @@ def show(options: argparse.Namespace) -> int:
 
 
 def _last_stop(life: objects_pb2.DaemonLife) -> str:
-    """Empty where it was a clean one."""
+    """Describes why the daemon last stopped, or returns "" after a clean shutdown."""
     return {
         life.END_CRASH: "fairwayd crashed or was killed",
         life.END_HOST_FAILURE: "the host crashed or lost power",
@@ -190,7 +198,7 @@ def cordon(options: argparse.Namespace) -> int:
 
 def activate(options: argparse.Namespace) -> int:
     node = _set_availability(options, "activate", objects_pb2.AVAILABILITY_ACTIVE)
-    held = "; ".join(each.owner for each in node.cordons if each.holder)
+    held = "; ".join(cordon.owner for cordon in node.cordons if cordon.holder)
     return _changed(options, node, f"stays cordoned for {held}" if held else "accepts tasks again")
 
 
@@ -210,10 +218,11 @@ def label(options: argparse.Namespace) -> int:
             request.remove_labels.append(text[:-1])
         else:
             message = f"{text!r} is neither NAME=VALUE nor NAME- (to remove it)"
-            if options.node in ("add", "set"):  # as if there were a verb
+            if options.node in ("add", "set"):  # the user assumed that there is a subcommand
                 message += f"; type: fairway host label {' '.join(options.labels)}"
             raise CommandFailed("host label", message, EXIT_USAGE)
-    cluster, operation = connect(options, all_tenants=True), f"label host {options.node}"
+    cluster = connect(options, all_tenants=True)
+    operation = f"label host {options.node}"
     if ZONE_LABEL in (*request.set_labels, *request.remove_labels):
         confirm_path_change(cluster, operation, request, "--force", confirmed=options.force)
     reply = cluster.ask(operation, repeatable=True).UpdateNode(request)
@@ -222,7 +231,8 @@ def label(options: argparse.Namespace) -> int:
 
 
 def public_address(options: argparse.Namespace) -> int:
-    cluster, operation = connect(options, all_tenants=True), f"set the public address of {options.node}"
+    cluster = connect(options, all_tenants=True)
+    operation = f"set the public address of {options.node}"
     require_level(cluster, operation, SITES_LEVEL, "public addresses")
     address = "" if options.address == "none" else options.address
     request = control_pb2.UpdateNodeRequest(node=options.node, public_address=address)

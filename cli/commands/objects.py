@@ -1,4 +1,4 @@
-"""`create`, `ls`, `inspect` and `rm` of stored kinds that are nothing but their fields (spec/forms.py)."""
+"""Implements `create`, `ls`, `inspect` and `rm` for object kinds that their fields fully define (spec/forms.py)."""
 
 from __future__ import annotations
 
@@ -26,45 +26,47 @@ _ONLY_IN_JSON = ("confined", "audit_revision", "user", "recipients", "sender", "
 
 def create(options: argparse.Namespace) -> int:
     row = WORDS[options.command_words[-2]]
-    operation, form = f"create {row.word} {options.name}", form_of(row.form)
+    operation = f"create {row.word} {options.name}"
+    form = form_of(row.form)
     given = {field.key: getattr(options, field.key.replace("-", "_")) for field in form.fields}
-    piped = [each.key for each in form.fields if isinstance(each.kind, Sealed) and given[each.key] in ("-", ["-"])]
+    piped = [field.key for field in form.fields if isinstance(field.kind, Sealed) and given[field.key] in ("-", ["-"])]
     if len(piped) > 1:
         raise CommandFailed(
             operation, f"only one of --{' and --'.join(piped)} can be read from standard input", EXIT_USAGE
         )
     for key in piped:
         given[key] = sys.stdin.read(STDIN_BYTES_MAX)
-    request, findings = control_pb2.CreateObjectRequest(), Diagnostics()
-    made = getattr(request.object, row.plural).add()
-    form.read({key: value for key, value in given.items() if value}, made, KeyPath(findings))
-    if problems := findings.problems or form.problems(made):
+    request = control_pb2.CreateObjectRequest()
+    findings = Diagnostics()
+    new_object = getattr(request.object, row.plural).add()
+    form.read({key: value for key, value in given.items() if value}, new_object, KeyPath(findings))
+    if problems := findings.problems or form.problems(new_object):
         raise CommandFailed(operation, "; ".join(map(str, problems)), EXIT_USAGE)
     cluster = connect(options)
-    if level := form.level(made):
+    if level := form.level(new_object):
         require_level(cluster, operation, level, "these options")
     reply = cluster.ask(operation).CreateObject(request)
-    if warning := form.warning(made):
+    if warning := form.warning(new_object):
         output.warn(warning)
     return output.print_result(options, getattr(reply.object, row.plural)[0], options.name)
 
 
 def ls(options: argparse.Namespace) -> int:
     row = WORDS[options.command_words[-2]]
-    found = sorted(getattr(fetch(connect(options), row.word, ""), row.plural), key=lambda each: str(each.meta.name))
+    found = sorted(getattr(fetch(connect(options), row.word, ""), row.plural), key=lambda item: str(item.meta.name))
     kind: Any = control_pb2.InspectReply.DESCRIPTOR.fields_by_name[row.plural].message_type
-    shown = [each.name for each in kind.fields if each.name != "meta" and each.type != FieldDescriptor.TYPE_BYTES]
+    shown = [field.name for field in kind.fields if field.name != "meta" and field.type != FieldDescriptor.TYPE_BYTES]
     shown = [name for name in shown if not name.endswith(("_pem", "_id")) and name not in _ONLY_IN_JSON]
-    worded = {each.target: each for each in form_of(row.form).fields if isinstance(each.kind, Amount | Choice)}
+    formatted = {field.target: field for field in form_of(row.form).fields if isinstance(field.kind, Amount | Choice)}
     return output.print_list(
         options,
         found,
-        lambda each: str(each.meta.name),
+        lambda item: str(item.meta.name),
         [
             row.word.upper(),
-            *((worded[name].key if name in worded else name.replace("_", " ")).upper() for name in shown),
+            *((formatted[name].key if name in formatted else name.replace("_", " ")).upper() for name in shown),
         ],
-        lambda each: [each.meta.name, *(_cell(each, name, worded.get(name)) for name in shown)],
+        lambda item: [item.meta.name, *(_cell(item, name, formatted.get(name)) for name in shown)],
         output.tenant_of,
     )
 
@@ -79,12 +81,14 @@ def _cell(stored: Any, name: str, field: Field | None) -> str:
 
 
 def inspect(options: argparse.Namespace) -> int:
-    cluster, row = connect(options), WORDS[options.command_words[-2]]
+    cluster = connect(options)
+    row = WORDS[options.command_words[-2]]
     return print_found([fetch(cluster, row.word, name) for name in options.names], options.output)
 
 
 def remove(options: argparse.Namespace) -> int:
-    cluster, row = connect(options), WORDS[options.command_words[-2]]
+    cluster = connect(options)
+    row = WORDS[options.command_words[-2]]
     for name in options.names:
         request = control_pb2.RemoveObjectRequest(kind=row.word, name=name)
         cluster.ask(f"remove {row.word} {name}").RemoveObject(request)

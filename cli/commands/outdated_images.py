@@ -1,4 +1,4 @@
-"""`image outdated`."""
+"""Implements `image outdated`."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ def outdated(options: argparse.Namespace) -> int:
     request = CheckImagesRequest(app=options.app)
     cluster = connect(options)
     found = list(cluster.stream("check images", lambda control: control.CheckImages(request, timeout=CALL_SECONDS_MAX)))
-    behind = [each for each in found if each.new_digest or each.newer_tag or each.newer_major_tag]
-    failed = [each for each in found if each.problem]
-    shown = found if options.all else [each for each in found if each in behind or each.problem]
+    behind = [update for update in found if update.new_digest or update.newer_tag or update.newer_major_tag]
+    failed = [update for update in found if update.problem]
+    shown = found if options.all else [update for update in found if update in behind or update.problem]
     if options.output == "json":
         output.print_items(shown)
     elif shown:
         output.print_table(HEADINGS, [*map(_row, shown)])
     else:
-        checked = sum(each.state == ImageUpdate.STATE_CURRENT for each in found)
+        checked = sum(update.state == ImageUpdate.STATE_CURRENT for update in found)
         rest = f"; {len(found) - checked} local or pinned, and not checked" if checked < len(found) else ""
         print(f"{words.plural(checked, 'image')} up to date{rest}.")
-    for each in failed:
-        output.warn(f"{each.image}: {each.problem}")
+    for failure in failed:
+        output.warn(f"{failure.image}: {failure.problem}")
     return EXIT_FAILED if failed else EXIT_WARNINGS if behind and options.exit_code else EXIT_OK
 
 

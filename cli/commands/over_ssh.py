@@ -1,4 +1,4 @@
-"""`init HOST` and `host add`: setting up a cluster from another machine. Tokens travel only inside API calls."""
+"""Implements `init HOST` and `host add`, which set up a cluster over ssh. Tokens are sent only inside API calls."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ _OTHER_NETWORK = (
 
 
 def init(options: argparse.Namespace) -> int:
-    """Without a host, on this one."""
+    """Creates a cluster on the given hosts, or on this machine if none is given."""
     if not options.hosts:
         if options.source or options.repository_key:
             raise CommandFailed("init", "--from and --repository-key need a host: fairway init USER@HOST", EXIT_USAGE)
@@ -71,28 +71,29 @@ def init(options: argparse.Namespace) -> int:
         installer = stack.enter_context(
             contextlib.closing(installing.Installer(options.source, options.repository_key))
         )
-        server, *further = servers = [installer.install(each) for each in options.hosts]
-        host, *joining = [stack.enter_context(_connection(each)) for each in servers]
+        server, *other_servers = servers = [installer.install(destination) for destination in options.hosts]
+        host, *joining = [stack.enter_context(_connection(server)) for server in servers]
         _require_one_cluster(servers, [host, *joining], options.name)
-        # Scripts for versions before 0.10 name one host, which has a package. They keep the defaults that they had.
-        is_new_form = server.built_here or bool(further)
+        # Scripts written before 0.10 name a single host that is installed from a package. Keep their defaults.
+        is_new_form = server.built_here or bool(other_servers)
         request = initialise_request(options, strict_by_default=is_new_form)
         request.suggested_address = server.address if is_new_form and not options.public_address else ""
         result = _create(host, server.given, request, options)
-        result["nodes"], members = [], [server]
+        result["nodes"] = []
+        members = [server]
         try:
-            for each, daemon in zip(further, joining, strict=True):
+            for each, daemon in zip(other_servers, joining, strict=True):
                 template = control_pb2.JoinClusterRequest(labels=request.labels)
                 result["nodes"].append(_add(host, each, daemon, template, options))
                 members.append(each)
-            if further:
+            if other_servers:
                 wait_for_votes(host)
         finally:
             if result["context"]:
                 current = _use(result["context"], members[:VOTERS_BY_DEFAULT_MAX], may_use_ssh=is_new_form)
                 _say(options, f"Commands now go to the context {current}.")
-    following = "fairway status, fairway deploy" if further else "fairway host add USER@HOST, fairway status"
-    return output.print_result(options, result, f"Next: {following}")
+    next_steps = "fairway status, fairway deploy" if other_servers else "fairway host add USER@HOST, fairway status"
+    return output.print_result(options, result, f"Next: {next_steps}")
 
 
 def _connection(server: installing.Server) -> contextlib.closing[Cluster]:
@@ -105,15 +106,16 @@ def _say(options: argparse.Namespace, *lines: str) -> None:
 
 
 def _require_one_cluster(servers: Sequence[installing.Server], daemons: Sequence[Cluster], name: str) -> None:
-    """Refuses hosts of a cluster that the first host is not in, before a second cluster exists beside it."""
-    operation, first = f"make the cluster {name}", servers[0].given
-    own, *others = [_cluster_of(each, operation) for each in daemons]
+    """Refuses hosts that belong to a cluster that the first host is not in, to avoid creating a second cluster."""
+    operation = f"make the cluster {name}"
+    first = servers[0].given
+    own, *others = [_cluster_of(daemon, operation) for daemon in daemons]
     for server, status in zip(servers[1:], others, strict=True):
         if status.cluster_id and own.cluster_id and status.cluster_id != own.cluster_id:
             raise CommandFailed(operation, f"{first} and {server.given} are in different clusters; nothing was changed")
         if status.cluster_id and not own.cluster_id:
             known = contexts.read(contexts.folder_of(os.environ)).known.values()
-            context = next((each.name for each in known if each.cluster_id == status.cluster_id), server.url)
+            context = next((stored.name for stored in known if stored.cluster_id == status.cluster_id), server.url)
             command = f"fairway --context {context} host add {first}"
             raise CommandFailed(
                 operation,
@@ -132,7 +134,8 @@ def _create(
     if created := not cluster_id:
         reply = make_cluster(host, request)
         _warn_of_earlier_cluster(given, reply.address)
-        cluster_id, context = reply.cluster_id, "" if options.no_context else store_context(options.name, reply)
+        cluster_id = reply.cluster_id
+        context = "" if options.no_context else store_context(options.name, reply)
         reached = f"Other hosts reach it at {host_port(reply.address)[0]}."
         _say(options, f"The cluster {options.name} is up on {given}. {reached}", *say_choices(options, request, reply))
     else:
@@ -142,7 +145,7 @@ def _create(
         context = "" if options.no_context else _context_of(host, name, cluster_id)
         _say(options, f"{given} is already in the cluster {options.name}; its settings were not changed.")
         differences = list(cluster_differences(state.cluster, initialise_request(options)))
-        for node in (each for each in state.nodes if each.meta.id == status.node_id):
+        for node in (member for member in state.nodes if member.meta.id == status.node_id):
             differences += node_differences(node, None, request.labels)
         for difference in differences:
             output.warn(difference)
@@ -173,7 +176,7 @@ def _status_of(host: Cluster, operation: str) -> control_pb2.LocalStatusReply:
 
 
 def _cluster_of(host: Cluster, operation: str) -> control_pb2.LocalStatusReply:
-    """Its status; empty unless it is a member."""
+    """Returns the host's status, or an empty status if it is not a cluster member."""
     status = _status_of(host, operation)
     return status if status.phase in ("member", "starting") else control_pb2.LocalStatusReply()
 
@@ -213,11 +216,11 @@ def _use(context: str, voters: Sequence[installing.Server], *, may_use_ssh: bool
     """
     known = contexts.read(contexts.folder_of(os.environ))
     if failure := _why_unreachable(context):
-        names = (ssh.Destination.parse(each.url).host_name() for each in voters)
+        names = (ssh.Destination.parse(server.url).host_name() for server in voters)
         new = [
-            each
-            for each in (host_port_text(name, API_PORT_DEFAULT) for name in names)
-            if each not in known.find(context).addresses
+            address
+            for address in (host_port_text(name, API_PORT_DEFAULT) for name in names)
+            if address not in known.find(context).addresses
         ]
         contexts.change_addresses(known, context, new, ())
         is_unreachable = not new or _why_unreachable(context)
@@ -228,7 +231,9 @@ def _use(context: str, voters: Sequence[installing.Server], *, may_use_ssh: bool
                 f"fairway context use {context}-ssh"
             )
         elif is_unreachable:
-            urls, cluster_id, direct = [each.url for each in voters], known.find(context).cluster_id, context
+            urls = [server.url for server in voters]
+            cluster_id = known.find(context).cluster_id
+            direct = context
             context = contexts.add(known, f"{context[:59]}-ssh", urls, {}, cluster_id)
             output.warn(
                 f"{failure}, so commands go through ssh. That is slower; once port {API_PORT_DEFAULT}/tcp of the "
@@ -239,7 +244,7 @@ def _use(context: str, voters: Sequence[installing.Server], *, may_use_ssh: bool
 
 
 def _why_unreachable(context: str) -> str:
-    """Connects, which also teaches the context the addresses of all voters. Returns "" if that works."""
+    """Returns why the context cannot connect, or "" if it can. Connecting also stores all voters' addresses."""
     try:
         with _api_of(context) as api:
             api.open("this machine cannot reach the cluster's API")
@@ -249,7 +254,7 @@ def _why_unreachable(context: str) -> str:
 
 
 def add(options: argparse.Namespace) -> int:
-    urls = [installing.url_of(each) for each in options.hosts]
+    urls = [installing.url_of(destination) for destination in options.hosts]
     if len(urls) > 1 and (options.name or options.address or options.public_address not in ("", "auto")):
         raise CommandFailed("host add", "--name, --address and --public-address are for one host at a time", EXIT_USAGE)
     if options.replace and (len(urls) > 1 or options.role):
@@ -284,7 +289,8 @@ def _add(
     request: control_pb2.JoinClusterRequest,
     options: argparse.Namespace,
 ) -> dict[str, Any]:
-    role, replaced = getattr(options, "role", None), getattr(options, "replace", "")
+    role = getattr(options, "role", None)
+    replaced = getattr(options, "replace", "")
     node_id, role = _join(cluster, host, f"add {server.given}", request, role, replaced)
     _say(options, f"{server.given} joined as a {role}." if role else f"{server.given} is already in the cluster.")
     return {"host": server.given, "node_id": node_id, "joined": bool(role)}
@@ -299,7 +305,8 @@ def _join(
     replaced: str,
 ) -> tuple[str, str]:
     """Returns the node's ID, and its role if it joined now."""
-    state, status = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()), _cluster_of(host, operation)
+    state = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
+    status = _cluster_of(host, operation)
     if status.cluster_id:
         if status.cluster_id != state.cluster.meta.id:
             raise CommandFailed(operation, _IN_ANOTHER_CLUSTER.format(status.node_name, status.cluster_id))

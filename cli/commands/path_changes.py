@@ -1,4 +1,4 @@
-"""Says which hosts a change of the paths between sites affects, and has the new paths probed."""
+"""Probes the new network paths before a change between sites, and reports which hosts it affects."""
 
 from __future__ import annotations
 
@@ -26,8 +26,11 @@ NAMES_SHOWN_MAX = 20
 def confirm_path_change(
     cluster: Cluster, operation: str, change: UpdateNodeRequest, flag: str, *, confirmed: bool
 ) -> None:
-    """Warns, and asks on a terminal. Raises CommandFailed if the person declines, or if nobody can be asked, a new
-    path is blocked and the cluster is strict. `flag` is the one that confirms."""
+    """Warns about the change's effects, and asks for confirmation on a terminal.
+
+    Raises CommandFailed if the user declines. Without a terminal, raises it only if a new path is blocked and the
+    cluster is strict. `flag` names the option that skips the confirmation.
+    """
     try:
         blocked = list(cluster.read(operation).ProbePaths(ProbePathsRequest(change=change)).blocked)
     except CommandFailed as failure:
@@ -51,22 +54,24 @@ def confirm_path_change(
 
 
 def _effects(state: GetClusterReply, name: str, address: str) -> list[str]:
-    """Returns warnings; none for a node or an address that the cluster will refuse."""
+    """Returns warnings about a new public address, or none if the cluster will reject the node or address anyway."""
     before = next((node for node in state.nodes if name in (node.meta.name, node.meta.id)), None)
     if before is None:
         return []
-    after, was_stretched = deepcopy(before), is_stretched(state.cluster)
+    after = deepcopy(before)
+    was_stretched = is_stretched(state.cluster)
     try:
         after.public_address, after.public_port = read_public_place(address) if address else ("", 0)
     except ValueError:
         return []
     if public_place(after) == public_place(before):
         return []
-    stretched, others = was_stretched or bool(address), [node for node in state.nodes if node is not before]
-    found = []
+    stretched = was_stretched or bool(address)
+    others = [node for node in state.nodes if node is not before]
+    warnings = []
     if elsewhere := sorted(node.meta.name for node in others if stretched and zone_of(node) != zone_of(before)):
         way = f"at {public_place(after)} (UDP {after.public_port or SITE_PORT})" if address else "only if it dials out"
-        found.append(
+        warnings.append(
             f"{names_text(elsewhere, 'hosts', NAMES_SHOWN_MAX)} in other zones will reach {before.meta.name} {way}, "
             "through the tunnel between sites; hosts of one network belong in one zone"
         )
@@ -75,8 +80,8 @@ def _effects(state: GetClusterReply, name: str, address: str) -> list[str]:
         old for old, new in pairs if address_from(None, old, was_stretched) and not address_from(None, new, stretched)
     )
     if names := sorted(node.meta.name for node in hidden):
-        found.append(
+        warnings.append(
             f"{names_text(names, 'hosts', NAMES_SHOWN_MAX)} will have no address for the outside: DNS names of the "
             "cluster, new hosts and other regions use only hosts with a public one"
         )
-    return found
+    return warnings

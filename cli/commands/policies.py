@@ -1,4 +1,4 @@
-"""`network policy apply`, `ls`, `show`, `rm` and `test`."""
+"""Implements `network policy apply`, `ls`, `show`, `rm` and `test`."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def remove(options: argparse.Namespace) -> int:
 
 
 def test(options: argparse.Namespace) -> int:
-    """Exit status EXIT_FOUND_BROKEN where the answer is no."""
+    """Tests whether the policies allow a connection. Returns EXIT_FOUND_BROKEN if they do not."""
     protocol, port = _port(options.port)
     request = control_pb2.TestPolicyRequest(
         source=options.source,
@@ -109,7 +109,8 @@ def test(options: argparse.Namespace) -> int:
         ipv6=options.ipv6,
         published=options.published,
     )
-    cluster, operation = connect(options), f"test whether {options.source} may reach {options.target}"
+    cluster = connect(options)
+    operation = f"test whether {options.source} may reach {options.target}"
     request.source, request.target = resolve_all(cluster, operation, [request.source, request.target])
     reply = cluster.read(operation).TestPolicy(request)
     if options.output == "json":
@@ -130,7 +131,7 @@ def _list(cluster: Cluster, policy: str, *, counts: bool) -> control_pb2.ListPol
 
 
 def _port(text: str) -> tuple[str, int]:
-    """ "80", "53/udp", "udp/53" or "icmp"."""
+    """Parses "80", "53/udp", "udp/53" or "icmp" into a protocol and a port."""
     if text in ("", "icmp"):
         return "icmp", 0
     parts = [part for part in text.lower().split("/") if part]
@@ -158,8 +159,8 @@ def _show(view: control_pb2.PolicyView) -> None:
         rules = list(getattr(policy, direction).rules)
         print(f"\n{direction.capitalize()}{'' if rules else ': nothing is allowed'}")
         for number, rule in enumerate(rules, start=1):
-            peers = "; ".join(_peer(each) for each in rule.peers) or "everyone"
-            ports = ", ".join(_port_words(each) for each in rule.ports) or "every port"
+            peers = "; ".join(_peer(peer) for peer in rule.peers) or "everyone"
+            ports = ", ".join(_port_words(port) for port in rule.ports) or "every port"
             print(f"  {number}. {word} {peers}: {ports}")
     if view.denials:
         now = time.time_ns() // 1_000_000

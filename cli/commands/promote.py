@@ -1,4 +1,4 @@
-"""`host promote`: gives a worker the role voter, and waits until the host runs as one."""
+"""Implements `host promote`, which gives a worker the voter role and waits for the change to take effect."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from cli.progress.waiting import Wait, waiting
 from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
 
 POLL_SECONDS = 0.5
-QUIET_SECONDS = 5.0  # a wait is explained once it has had the same reason for so long
+QUIET_SECONDS = 5.0  # the reason for waiting is printed once it has been the same for this long
 
 
 def promote(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
-    cluster, operation = connect(options, all_tenants=True), f"promote host {options.node}"
+    cluster = connect(options, all_tenants=True)
+    operation = f"promote host {options.node}"
     request = PromoteNodeRequest(node=options.node, force=options.force)
     reply = cluster.ask(operation, repeatable=True).PromoteNode(request)
     name = reply.node.meta.name
@@ -51,7 +52,8 @@ def _wait(wait: Wait, operation: str, node_id: str, continues: str) -> PromoteNo
         if reply.state != reply.STATE_PENDING:
             break
         if reply.waiting_for != reason:
-            reason, since_s = reply.waiting_for, time.monotonic()
+            reason = reply.waiting_for
+            since_s = time.monotonic()
             wait.unfinished = f"{reason}. {continues}"
         if reason != shown and time.monotonic() - since_s >= QUIET_SECONDS:
             shown = reason

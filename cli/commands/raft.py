@@ -1,4 +1,4 @@
-"""`raft status` and `raft transfer`."""
+"""Implements `raft status` and `raft transfer`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from proto import control_pb2
 
 
 def status(options: argparse.Namespace) -> int:
-    """Exit status 3 where no majority of the voters is up or nobody leads."""
+    """Prints the consensus state. Returns EXIT_UNREACHABLE if there is no leader or no majority of voters is up."""
     reply = connect(options).read("show the state of consensus").RaftStatus(control_pb2.RaftStatusRequest())
     if options.output == "json":
         output.print_json(output.plain(reply))
@@ -21,7 +21,7 @@ def status(options: argparse.Namespace) -> int:
 
 
 def transfer(options: argparse.Namespace) -> int:
-    """Another voter leads, before its host is touched by hand."""
+    """Transfers leadership to another voter, for example before manual work on the leader's host."""
     request = control_pb2.TransferLeadershipRequest(node=options.node)
     reply = connect(options).ask(f"let {options.node or 'another host'} lead").TransferLeadership(request)
     if options.output == "json":

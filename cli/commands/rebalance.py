@@ -1,4 +1,4 @@
-"""`rebalance`: what would be moved, moving it, and whether that happens by itself."""
+"""Implements `rebalance`, which plans and starts task moves, and configures automatic rebalancing."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from proto import control_pb2
 
 POLL_SECONDS = 0.5
 _MOVES_A_MINUTE_MAX = 600
-_MOVES_A_MINUTE = 10  # where nothing else is set
+_MOVES_A_MINUTE = 10  # the default
 _AFTER_MS = 60_000
 
 
@@ -41,12 +41,13 @@ def rebalance(options: argparse.Namespace) -> int:
 
 
 def _follow(cluster: Cluster, timeout_ms: int, planned: int, *, quiet: bool) -> int:
-    started, said = time.monotonic(), 0
+    started = time.monotonic()
+    reported = 0
     with waiting(cluster, "rebalance", timeout_ms, "It continues; 'fairway rebalance --stop' stops it.") as wait:
         for state in wait.poll(lambda: _status(cluster).state, POLL_SECONDS):
-            if state.moves > said and not quiet:
-                said = state.moves
-                print(f"{said} of {max(planned, said)} begun", flush=True)
+            if state.moves > reported and not quiet:
+                reported = state.moves
+                print(f"{reported} of {max(planned, reported)} begun", flush=True)
             if not state.asked:
                 break
     if not quiet:
@@ -77,7 +78,8 @@ def _show(options: argparse.Namespace, reply: control_pb2.RebalanceReply) -> int
     if options.output == "json":
         output.print_json(output.plain(reply))
         return EXIT_OK
-    settings, state = reply.settings, reply.state
+    settings = reply.settings
+    state = reply.state
     moves = settings.moves_a_minute_max or _MOVES_A_MINUTE
     when = "only on request"
     if settings.automatic:
@@ -98,7 +100,7 @@ def _print_moves(reply: control_pb2.RebalanceReply, *, dry_run: bool) -> None:
         print("There may be more: the cluster is too large to plan all moves at once.")
     if dry_run and reply.left_alone:
         print("\nLeft alone:")
-        print("\n".join(f"  {each}" for each in reply.left_alone))
+        print("\n".join(f"  {line}" for line in reply.left_alone))
 
 
 def _status(cluster: Cluster) -> control_pb2.RebalanceReply:

@@ -1,4 +1,4 @@
-"""`reconnect`: tells this host where other hosts of its cluster are now."""
+"""Implements `reconnect`, which gives this host the current addresses of other hosts in its cluster."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _OPERATION = "reconnect"
 
 
 def run(options: argparse.Namespace) -> int:
-    request = ReconnectRequest(addresses=[each for given in options.addresses for each in _resolve(given)])
+    request = ReconnectRequest(addresses=[address for given in options.addresses for address in _resolve(given)])
     try:
         reply = connect_local(options).ask_local(_OPERATION).Reconnect(request)
     except CommandFailed as failure:
@@ -44,6 +44,6 @@ def _resolve(given: str) -> list[str]:
         host, port = split_place(given, 0)
         if address_in(host) is not None:
             return [given]
-        return [each if port else split_place(each, 0)[0] for each in records_of(given)]
+        return [address if port else split_place(address, 0)[0] for address in records_of(given)]
     except (OSError, ValueError) as error:
         raise CommandFailed(_OPERATION, f"{given}: {getattr(error, 'strerror', error)}") from None

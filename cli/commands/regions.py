@@ -1,4 +1,4 @@
-"""`region invite`, `join`, `ls`, `show`, `update` and `rm`."""
+"""Implements `region invite`, `join`, `ls`, `show`, `update` and `rm`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ _JOIN = "join the region"
 
 
 def invite(options: argparse.Namespace) -> int:
-    operation, cluster = "invite a region", _admin(options)
+    operation = "invite a region"
+    cluster = _admin(options)
     request = api.InviteRegionRequest(terms=_terms(cluster, options))
     if options.valid is not None:
         request.valid_ms = option_duration_ms("--valid", options.valid, needs_unit=True)
@@ -59,16 +60,16 @@ def ls(options: argparse.Namespace) -> int:
         for name in region_names(reply):
             print(name)
     elif options.output == "json":
-        output.print_json([*own, *(_plain(each, reply) for each in reply.regions)])
+        output.print_json([*own, *(_plain(region, reply) for region in reply.regions)])
     else:
-        rows = [(reply.name, "local", "-", "-", "-", "")] * len(own) + [_row(each, reply) for each in reply.regions]
+        rows = [(reply.name, "local", "-", "-", "-", "")] * len(own) + [_row(region, reply) for region in reply.regions]
         output.print_table(("NAME", "STATE", "SINCE", "ROUND TRIP", "ACCESS HERE", "PROBLEM"), rows)
     return EXIT_OK
 
 
 def show(options: argparse.Namespace) -> int:
     reply = list_regions(connect(options, all_tenants=True))
-    region = next((each for each in reply.regions if each.meta.name == options.name), None)
+    region = next((region for region in reply.regions if region.meta.name == options.name), None)
     if region is None:
         problem = "that is this region itself" if options.name == reply.name else "there is no such region"
         raise CommandFailed(f"show region {options.name}", f"{problem}; `fairway region ls` lists the others")
@@ -90,10 +91,8 @@ def show(options: argparse.Namespace) -> int:
 
 
 def update(options: argparse.Namespace) -> int:
-    operation, addresses = (
-        f"update region {options.name}",
-        [parse_address("--address", each) for each in options.address],
-    )
+    operation = f"update region {options.name}"
+    addresses = [parse_address("--address", address) for address in options.address]
     request = api.UpdateRegionRequest(name=options.name, addresses=addresses)
     region = _admin(options).ask(operation, repeatable=True).UpdateRegion(request).region
     places = ", ".join(map(api_place, [*region.fixed_addresses, *region.report.voters]))
@@ -116,9 +115,9 @@ def _admin(options: argparse.Namespace) -> Cluster:
 
 
 def _terms(cluster: Cluster, options: argparse.Namespace) -> api.PairingTerms:
-    """FAIRWAY_TENANT does not count, as for other grants."""
+    """Builds the pairing terms from the options. Ignores FAIRWAY_TENANT, as all grants do."""
     terms = api.PairingTerms(
-        name=options.name, addresses=[parse_address("--address", each) for each in options.address]
+        name=options.name, addresses=[parse_address("--address", address) for address in options.address]
     )
     if (role := options.role or _default_role(cluster, options.tenant)) != "none":
         terms.grant.CopyFrom(Grant(role=Role.Value(f"ROLE_{role.upper()}"), tenant=options.tenant))

@@ -1,4 +1,4 @@
-"""`registry login`, `logout`, `set`, `ls` and `rm`."""
+"""Implements `registry login`, `logout`, `set`, `ls` and `rm`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from proto import control_pb2
 from spec.registries import check_update
 
 FILE_BYTES_MAX = 256 << 10
-LOGIN_SECONDS_MAX = 120.0  # the registry is asked
+LOGIN_SECONDS_MAX = 120.0  # includes the cluster's request to the registry
 _OPPOSITES = (
     ("insecure", "secure"),
     ("ca", "no_ca"),
@@ -39,14 +39,16 @@ def login(options: argparse.Namespace) -> int:
 
 def _password(operation: str, options: argparse.Namespace) -> bytes:
     if options.password_stdin:
-        found = sys.stdin.buffer.read(FILE_BYTES_MAX).rstrip(b"\r\n")
+        password = sys.stdin.buffer.read(FILE_BYTES_MAX).rstrip(b"\r\n")
     elif sys.stdin.isatty():
-        found = getpass.getpass(f"Password of {options.user} at {options.registry}: ").encode(errors="surrogateescape")
+        password = getpass.getpass(f"Password of {options.user} at {options.registry}: ").encode(
+            errors="surrogateescape"
+        )
     else:
         raise CommandFailed(operation, "the password is read from a terminal, or with --password-stdin", EXIT_USAGE)
-    if not found:
+    if not password:
         raise CommandFailed(operation, "the password is empty", EXIT_USAGE)
-    return found
+    return password
 
 
 def logout(options: argparse.Namespace) -> int:

@@ -1,4 +1,4 @@
-"""`history` and `rollback`, and `show` for an app."""
+"""Implements `history`, `rollback`, and `show` for an app."""
 
 from __future__ import annotations
 
@@ -27,20 +27,21 @@ def history(options: argparse.Namespace) -> int:
     app = _app_of(cluster, "history", options.app)
     if options.diff:
         return _compare(options, cluster, app)
-    listing, now = list_releases(cluster, app), time.time_ns() // 1_000_000
+    listing = list_releases(cluster, app)
+    now = time.time_ns() // 1_000_000
     if options.output == "json":
         output.print_json(output.plain(listing))
         return EXIT_OK
     rows = [
         (
-            str(each.number),
-            words.age(each.meta.created_unix_ms, now),
-            state_words(each, listing.app.release),
-            each.actor or "-",
-            commit_words(each) or "-",
-            change_words(each),
+            str(release.number),
+            words.age(release.meta.created_unix_ms, now),
+            state_words(release, listing.app.release),
+            release.actor or "-",
+            commit_words(release) or "-",
+            change_words(release),
         )
-        for each in listing.releases
+        for release in listing.releases
     ]
     output.print_table(("RELEASE", "AGE", "STATE", "BY", "COMMIT", "CHANGE"), rows)
     for line in _remarks(listing):
@@ -52,12 +53,14 @@ def _remarks(listing: ListReleasesReply) -> list[str]:
     if not listing.releases:
         return [f"{listing.app.meta.name} has no releases yet; its next deploy records the first"]
     failed = [
-        each for each in listing.releases[:2] if each.message and (each is listing.releases[0] or each.rolled_back)
+        release
+        for release in listing.releases[:2]
+        if release.message and (release is listing.releases[0] or release.rolled_back)
     ]
-    lines = [f"release {each.number} has failed: {each.message}" for each in failed[:1]]
+    lines = [f"release {release.number} has failed: {release.message}" for release in failed[:1]]
     if (current := listing.releases[0]).message or not current.actor:
         lines += current.warnings
-    if any(list(each.numbers) != [listing.app.release] for each in listing.services):
+    if any(list(service.numbers) != [listing.app.release] for service in listing.services):
         lines += running_words(listing)
     return lines
 
@@ -65,7 +68,7 @@ def _remarks(listing: ListReleasesReply) -> list[str]:
 def _compare(options: argparse.Namespace, cluster: Cluster, app: str) -> int:
     if len(options.diff) > 2:
         raise CommandFailed("--diff", "it takes one or two releases; name the app before it", EXIT_USAGE)
-    before, after, *_ = (*(release_number("--diff", each) for each in options.diff), 0)
+    before, after, *_ = (*(release_number("--diff", text) for text in options.diff), 0)
     request = CompareReleasesRequest(app=app, before=before, after=after)
     reply = cluster.read(f"compare releases of {app}").CompareReleases(request)
     for warning in reply.warnings:
@@ -103,8 +106,9 @@ def _app_of(cluster: Cluster, command: str, named: str) -> str:
 
 
 def describe_app(listing: ListReleasesReply) -> list[tuple[str, str]]:
-    """Returns the labels and texts that `show` prints of an app."""
-    app, now = listing.app, time.time_ns() // 1_000_000
+    """Returns the (label, text) rows that `show` prints for an app."""
+    app = listing.app
+    now = time.time_ns() // 1_000_000
     rows = [("App", app.meta.name)]
     for release in listing.releases[:1]:
         by = f" by {release.actor}" * bool(release.actor)
@@ -115,5 +119,5 @@ def describe_app(listing: ListReleasesReply) -> list[tuple[str, str]]:
         left_ms = app.expires_unix_ms - now
         when = f"in {words.duration(left_ms)}" if left_ms > 0 else "overdue; within an hour"
         rows.append(("Expires", f"{when}, with its volumes, unless it is deployed again"))
-    rows += [*(("Services", each) for each in running_words(listing)), *(("URL", url) for url in listing.urls)]
+    rows += [*(("Services", line) for line in running_words(listing)), *(("URL", url) for url in listing.urls)]
     return [(label, harmless(text)) for label, text in rows]

@@ -1,4 +1,4 @@
-"""`rm`, `service rm` and `down`."""
+"""Implements `rm`, `service rm` and `down`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _ANONYMOUS = "Any data in its anonymous volumes will be"
 
 
 def rm(options: argparse.Namespace) -> int:
-    """Apps, and services by APP/SERVICE."""
+    """Removes apps, and services that are named as APP/SERVICE."""
     cluster = connect(options)
     if options.volumes and (services := [target for target in options.targets if "/" in target]):
         raise CommandFailed(f"remove {services[0]}", "--volumes is for whole apps", EXIT_USAGE)
@@ -58,9 +58,11 @@ def rm(options: argparse.Namespace) -> int:
 
 
 def _confirm_volumes(options: argparse.Namespace, cluster: Cluster, app: str, kept: Collection[str] = ()) -> None:
-    volumes = (each for each in fetch(cluster, "volume", "").volumes if each.app == app and each.meta.name not in kept)
+    volumes = (
+        volume for volume in fetch(cluster, "volume", "").volumes if volume.app == app and volume.meta.name not in kept
+    )
     announce_removal(
-        options, cluster, f"remove {app}", [each for each in volumes if not (each.removing or in_trash(each))]
+        options, cluster, f"remove {app}", [volume for volume in volumes if not (volume.removing or in_trash(volume))]
     )
 
 
@@ -79,7 +81,7 @@ def service_rm(options: argparse.Namespace) -> int:
 
 
 def _remove_service(cluster: Cluster, target: str) -> tuple[list[str], str]:
-    """Returns the removed service, and the id that its data get in the trash."""
+    """Removes a service. Returns a list with its name, and the trash ID of its data."""
     request = control_pb2.RemoveServiceRequest(service=target)
     return [target], cluster.ask(f"remove {target}").RemoveService(request).trash_id
 
@@ -98,7 +100,7 @@ def _remove_app(cluster: Cluster, name: str, volumes: bool, kept: Collection[str
 
 
 def _not_an_app(cluster: Cluster, name: str) -> str:
-    """What it is, where it is a service or a task; rm takes a service only together with its app."""
+    """Returns a hint if `name` is a service or task rather than an app, or else "". `rm` needs APP/SERVICE."""
     service, dot, number = name.rpartition(".")
     is_task = bool(dot) and number.isdecimal()
     views = list_services(cluster, f"remove {name}")
@@ -110,14 +112,15 @@ def _not_an_app(cluster: Cluster, name: str) -> str:
     if is_task:
         fewer = f"`fairway scale {found[0]}=N` changes how many there are"
         return f"this is a task; `fairway restart {found[0]}.{number}` replaces it, {fewer}"
-    return f"there is no app {name!r}; did you mean its service? {' or '.join(f'fairway rm {each}' for each in found)}"
+    return f"there is no app {name!r}; did you mean its service? {' or '.join(f'fairway rm {name}' for name in found)}"
 
 
 def _is_another_project(cluster: Cluster, operation: str, project: Project) -> bool:
-    """Whether the app was deployed from elsewhere: what a deploy of this project would ask about."""
+    """Returns whether the app was deployed from another project, using the same check as a deploy."""
     request = control_pb2.DeployAppRequest(origin=origin_of(project.folder, project.named))
-    request.app.name, request.app.tenant = project.spec.name, project.spec.tenant
-    for name, spec in project.spec.services.items():  # no more is needed, and the rest might be refused
+    request.app.name = project.spec.name
+    request.app.tenant = project.spec.tenant
+    for name, spec in project.spec.services.items():  # images suffice, and other fields might be refused
         request.app.services[name].container.image = spec.container.image
     try:
         reply = cluster.read(operation).PlanApp(request)
@@ -129,28 +132,33 @@ def _is_another_project(cluster: Cluster, operation: str, project: Project) -> b
 
 
 def down(options: argparse.Namespace) -> int:
-    """The app of a Compose file, and returns when nothing of it runs. One that is down may still have volumes."""
+    """Removes a Compose file's app and waits until its tasks are gone.
+
+    With --volumes, also removes its volumes, which may remain even if the app is already down.
+    """
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     project = read_project(options)
     spec = project.spec
-    cluster, operation, started = connect(options), f"remove {spec.name}", time.monotonic()
-    there = [view.service.meta.name for view in list_services(cluster, operation, spec.name)]
-    if there and (not set(there) & set(spec.services) or _is_another_project(cluster, operation, project)):
-        message = f"this app, with {', '.join(there)}, is another project's; `fairway rm {spec.name}` removes it"
+    cluster = connect(options)
+    operation = f"remove {spec.name}"
+    started = time.monotonic()
+    deployed = [view.service.meta.name for view in list_services(cluster, operation, spec.name)]
+    if deployed and (not set(deployed) & set(spec.services) or _is_another_project(cluster, operation, project)):
+        message = f"this app, with {', '.join(deployed)}, is another project's; `fairway rm {spec.name}` removes it"
         raise CommandFailed(operation, message, EXIT_OTHER_PROJECT)
     kept = _volumes_of_paths(cluster, operation, project) if options.volumes else []
-    left = _volumes_left(cluster, operation, spec, kept) if options.volumes and not there else []
-    if options.volumes and (there or left):
+    leftovers = _volumes_left(cluster, operation, spec, kept) if options.volumes and not deployed else []
+    if options.volumes and (deployed or leftovers):
         _confirm_volumes(options, cluster, spec.name, kept)
-    removed, trash_id = _remove_app(cluster, spec.name, options.volumes, kept) if there or left else ([], "")
+    removed, trash_id = _remove_app(cluster, spec.name, options.volumes, kept) if deployed or leftovers else ([], "")
     as_json = options.output == "json"
     if as_json:
         output.print_json({"services": removed})
-    elif left:
-        print(f"{spec.name} is not running. Removing its volumes: {', '.join(left)}")
+    elif leftovers:
+        print(f"{spec.name} is not running. Removing its volumes: {', '.join(leftovers)}")
     else:
         print(f"Removing {spec.name}: {', '.join(removed)}" if removed else f"{spec.name} is not running.")
-    if not (removed or left) or options.detach:
+    if not (removed or leftovers) or options.detach:
         print_undo(trash_id, "Its data will be" if options.volumes else _ANONYMOUS)
         return EXIT_OK
     with waiting(cluster, operation, timeout_ms, f"The removal continues; see: fairway ps {spec.name}") as wait:
@@ -168,17 +176,19 @@ def down(options: argparse.Namespace) -> int:
 
 
 def _volumes_of_paths(cluster: Cluster, operation: str, project: Project) -> list[str]:
-    """Returns the volumes that stand for bind mounts, which Compose never removes, and says that they stay. A preview
-    keeps none, and an older cluster cannot."""
+    """Returns the volumes that replace bind mounts, and warns that they are kept, as Compose keeps such data.
+
+    Returns none for a preview, which keeps no data, or for a cluster that is too old to keep them.
+    """
     app = project.spec.name
     named = {mount.source for spec in project.spec.services.values() for mount in spec.container.mounts}
-    volumes = (each for each in fetch(cluster, "volume", "").volumes if each.app == app and not in_trash(each))
+    volumes = (volume for volume in fetch(cluster, "volume", "").volumes if volume.app == app and not in_trash(volume))
     names = sorted(
         name
-        for each in volumes
-        if (may_be_of_path(name := each.meta.name) and name not in named) or each.anonymous.files_digest
+        for volume in volumes
+        if (may_be_of_path(name := volume.meta.name) and name not in named) or volume.anonymous.files_digest
     )
-    if not names or any(each.app.meta.name == app and each.app.lifetime_ms for each in list_apps(cluster)):
+    if not names or any(view.app.meta.name == app and view.app.lifetime_ms for view in list_apps(cluster)):
         return []
     if feature_level_of(cluster, operation) < LAYER_LEVEL:
         return []
@@ -189,23 +199,24 @@ def _volumes_of_paths(cluster: Cluster, operation: str, project: Project) -> lis
 
 
 def _trashed(cluster: Cluster, app: str, trash_id: str) -> list[str]:
-    """Returns what a removal has put into the trash, once hosts have dropped the volumes that nothing wrote to."""
+    """Returns the volumes that a removal moved to the trash, after briefly waiting for hosts to drop unwritten ones."""
     with contextlib.suppress(WaitedTooLong):
         for listed in Wait(cluster, time.monotonic() + MEASURED_S_MAX).poll(lambda: list_trash(cluster, app)):
-            entries = [each for each in listed if is_meant(each.id, trash_id)]
-            if all(each.HasField("size_bytes") for each in entries):
+            entries = [entry for entry in listed if is_meant(entry.id, trash_id)]
+            if all(entry.HasField("size_bytes") for entry in entries):
                 break
-    return sorted(f"{app}/{each.volume}" for each in entries)
+    return sorted(f"{app}/{entry.volume}" for entry in entries)
 
 
 def _volumes_left(cluster: Cluster, operation: str, spec: control_pb2.AppSpec, kept: Collection[str]) -> list[str]:
-    """Names of the volumes of an app that is down. Raises CommandFailed if the file declares none of them."""
+    """Returns the volume names of an app that is down. Raises CommandFailed if the file declares none of them."""
     volumes = fetch(cluster, "volume", "").volumes
-    left = [each for each in volumes if each.app == spec.name and not each.kept_until_unix_ms]
-    left = [each for each in left if each.meta.name not in kept]
-    names = sorted(each.meta.name for each in left)
+    left = [volume for volume in volumes if volume.app == spec.name and not volume.kept_until_unix_ms]
+    left = [volume for volume in left if volume.meta.name not in kept]
+    names = sorted(volume.meta.name for volume in left)
     if left and not any(
-        each.seeded or each.meta.name in spec.volumes or each.anonymous.service in spec.services for each in left
+        volume.seeded or volume.meta.name in spec.volumes or volume.anonymous.service in spec.services
+        for volume in left
     ):
         message = (
             f"its volumes {', '.join(names)} are not in this file; `fairway rm {spec.name} --volumes` removes them"
@@ -215,7 +226,10 @@ def _volumes_left(cluster: Cluster, operation: str, spec: control_pb2.AppSpec, k
 
 
 def _deletes_volumes(cluster: Cluster, app: str) -> bool:
-    """A deploy is refused until they are gone. Not those with data on a host that is down: it may never return."""
+    """Returns whether any of the app's volumes is still being deleted, which would block a new deploy.
+
+    Ignores volumes with data on a host that is down, since that host may never return.
+    """
     down = {node.meta.id for node in list_nodes(cluster) if node.state == objects_pb2.NODE_STATE_DOWN}
-    going = [volume for volume in fetch(cluster, "volume", "").volumes if volume.app == app and volume.removing]
-    return any(down.isdisjoint([volume.node_id, *(copy.node_id for copy in volume.copies)]) for volume in going)
+    removing = [volume for volume in fetch(cluster, "volume", "").volumes if volume.app == app and volume.removing]
+    return any(down.isdisjoint([volume.node_id, *(copy.node_id for copy in volume.copies)]) for volume in removing)

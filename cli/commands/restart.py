@@ -1,4 +1,4 @@
-"""`restart`, `stop` and `signal`."""
+"""Implements `restart`, `stop` and `signal`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ STOP_SECONDS_MAX = 3600.0
 
 
 def restart(options: argparse.Namespace) -> int:
-    """Restarts the targets one after the other. An app stands for its services, but for jobs."""
+    """Restarts the targets one at a time. Naming an app restarts all its services except jobs."""
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
     requests, stopped = _expand(cluster, options.targets)
@@ -44,7 +44,9 @@ def restart(options: argparse.Namespace) -> int:
             code = run.send(requests.pop(0))
     finally:
         if requests:
-            output.warn(f"no restart was requested for {', '.join(each.app or each.target for each in requests)}")
+            output.warn(
+                f"no restart was requested for {', '.join(request.app or request.target for request in requests)}"
+            )
     if code == EXIT_OK and options.output == "json" and not run.is_single:
         output.print_items(run.restarted)
     return code
@@ -52,7 +54,7 @@ def restart(options: argparse.Namespace) -> int:
 
 @dataclass
 class _Restart:
-    """Sends the requests of one command and follows them. `is_single`: JSON output is one service, not a list."""
+    """Sends one command's restart requests and follows them. With `is_single`, JSON output is an object, not a list."""
 
     options: argparse.Namespace
     cluster: Cluster
@@ -69,26 +71,28 @@ class _Restart:
 
     def _follow_app(self, app: str, reply: control_pb2.RestartReply) -> int:
         self.is_single &= len(reply.services) == 1
-        left, code = list(reply.services), EXIT_OK
+        remaining = list(reply.services)
+        code = EXIT_OK
         try:
             if reply.started:
                 code = follow_change(self.options, self.cluster, "start", app, reply.started, reply.revision)
-            while left and code == EXIT_OK:
-                step = self._await_turn(left[0])
-                del left[0]
+            while remaining and code == EXIT_OK:
+                step = self._await_turn(remaining[0])
+                del remaining[0]
                 if step is not None:
                     code = self._follow_service(f"restart {app}/{step.service.meta.name}", step)
         except CommandFailed as failure:
-            if not left:
+            if not remaining:
                 raise
-            names = names_text([each.meta.name for each in left], "services")
+            names = names_text([service.meta.name for service in remaining], "services")
             message = f"{failure.message}\nNot restarted so far: {names}; see `restart` in: fairway inspect app {app}"
             raise CommandFailed(failure.operation, message, failure.exit_code) from None
         return code
 
     def _await_turn(self, service: objects_pb2.Service) -> control_pb2.RestartReply | None:
-        """Waits until the leader has come to the service. Returns None if that was stopped or removed meanwhile."""
-        cluster, operation = self.cluster, f"restart {service.app}"
+        """Waits until the leader starts restarting the service. Returns None if it was stopped or removed meanwhile."""
+        cluster = self.cluster
+        operation = f"restart {service.app}"
         message = f"{service.app}/{service.meta.name}: its tasks are replaced"
         if self.options.detach:
             return control_pb2.RestartReply(service=service, message=f"{message} in turn")
@@ -101,11 +105,11 @@ class _Restart:
                     code = EXIT_FAILED if app.restart.refused else EXIT_TASKS_FAILED
                     raise CommandFailed(operation, app.restart.failure, code)
             views = wait.ask(lambda: list_services(cluster, operation, service.app))
-        now = next((view.service for view in views if view.service.meta.id == service.meta.id), None)
-        if now is None or now.stopped or now.removing:
+        current = next((view.service for view in views if view.service.meta.id == service.meta.id), None)
+        if current is None or current.stopped or current.removing:
             output.warn(f"{service.app}/{service.meta.name} was stopped or removed meanwhile")
             return None
-        return control_pb2.RestartReply(service=now, message=message, revision=app.meta.version)
+        return control_pb2.RestartReply(service=current, message=message, revision=app.meta.version)
 
     def _follow_service(self, operation: str, reply: control_pb2.RestartReply) -> int:
         as_json = self.options.output == "json"
@@ -124,29 +128,32 @@ class _Restart:
 
 
 def _expand(cluster: Cluster, targets: Sequence[str]) -> tuple[list[RestartRequest], list[objects_pb2.Service]]:
-    """Returns the requests, and the stopped services to start first. An older cluster needs a request for each service
-    of an app. A service or task wins over an app of the same name."""
-    here = "" if targets else deployed_app_here(cluster, "restart").name
+    """Returns the restart requests, and the stopped services to start first.
+
+    An older cluster needs one request per service of an app. A service or task takes precedence over an app of the same
+    name.
+    """
+    current_app = "" if targets else deployed_app_here(cluster, "restart").name
     targets = resolve_all(cluster, "restart", targets)
     if targets and all("/" in target or "." in target for target in targets):
         return [RestartRequest(target=target) for target in targets], []
     views = list_services(cluster, "restart")
-    found: list[RestartRequest] = []
+    requests: list[RestartRequest] = []
     stopped: list[objects_pb2.Service] = []
-    for target in targets or [here]:
-        is_service = not here and any(target in (view.service.meta.name, view.service.meta.id) for view in views)
-        of_app = [view for view in views if view.service.app == target and not is_service]
-        of_app = [view for view in of_app if view.service.stopped or not is_job(view.service)]
-        if here and not of_app:
-            raise CommandFailed(f"restart {here}", "it has only jobs; `fairway trigger` runs one")
-        if not of_app:
-            found.append(RestartRequest(target=target))
+    for target in targets or [current_app]:
+        is_service = not current_app and any(target in (view.service.meta.name, view.service.meta.id) for view in views)
+        app_views = [view for view in views if view.service.app == target and not is_service]
+        app_views = [view for view in app_views if view.service.stopped or not is_job(view.service)]
+        if current_app and not app_views:
+            raise CommandFailed(f"restart {current_app}", "it has only jobs; `fairway trigger` runs one")
+        if not app_views:
+            requests.append(RestartRequest(target=target))
         elif feature_level_of(cluster, "restart") >= ORDER_LEVEL:
-            found.append(RestartRequest(app=target))
+            requests.append(RestartRequest(app=target))
         else:
-            stopped += [view.service for view in of_app if view.service.stopped]
-            found += [RestartRequest(target=full_name(view)) for view in of_app if not view.service.stopped]
-    return found, stopped
+            stopped += [view.service for view in app_views if view.service.stopped]
+            requests += [RestartRequest(target=full_name(view)) for view in app_views if not view.service.stopped]
+    return requests, stopped
 
 
 def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, timeout_ms: int, live: Live) -> int:
@@ -170,13 +177,13 @@ def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, t
 
 
 def _runs(listing: control_pb2.ListTasksReply, name: str) -> bool:
-    """Whether the slot has a task again, and nothing of it is on its way."""
-    of_slot = [task for task in listing.tasks if task.meta.name == name]
-    return any(task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING for task in of_slot)
+    """Returns whether the slot has a ready task that is meant to keep running."""
+    slot_tasks = [task for task in listing.tasks if task.meta.name == name]
+    return any(task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING for task in slot_tasks)
 
 
 def stop(options: argparse.Namespace) -> int:
-    """Runs `task stop`, and `stop`, which means the app if it has no target."""
+    """Runs `task stop` and `stop`. Without a target, `stop` stops the whole app."""
     if options.tasks and getattr(options, "name", ""):
         raise CommandFailed(
             "stop", f"--name stops a whole app; type: fairway service stop {options.name}/SERVICE", EXIT_USAGE
@@ -192,7 +199,10 @@ def stop(options: argparse.Namespace) -> int:
 
 
 def _means_services(options: argparse.Namespace) -> bool:
-    """Asks a person who names services, since Compose keeps them stopped. Scripts rely on a restart."""
+    """Asks whether the named services should stay stopped, as they would with Compose.
+
+    Returns False without a terminal, because scripts rely on the task being replaced.
+    """
     if options.output == "json" or not has_terminal():
         return False
     views = list_services(connect(options), "stop")
@@ -202,11 +212,12 @@ def _means_services(options: argparse.Namespace) -> bool:
 
 
 def _stop_tasks(options: argparse.Namespace) -> int:
-    grace_ms = 0  # the service's own
+    grace_ms = 0  # 0 selects the service's own grace period
     if options.time:
         at_once = options.time.strip() in ("0", "0s")
         grace_ms = 1 if at_once else option_duration_ms("--time", options.time)
-    cluster, stopped = connect(options), []
+    cluster = connect(options)
+    stopped = []
     for target in resolve_all(cluster, "stop", options.tasks):
         request = control_pb2.StopTaskRequest(target=target, grace_ms=grace_ms)
         try:
@@ -224,7 +235,7 @@ def _stop_tasks(options: argparse.Namespace) -> int:
 
 
 def _refuse_app(cluster: Cluster, name: str) -> None:
-    """Raises CommandFailed where it is an app."""
+    """Raises CommandFailed if `name` is an app."""
     views = list_services(cluster, f"stop {name}")
     if any(view.service.app == name for view in views):
         message = f"this is an app; `fairway stop --name {name}` stops it, `fairway rm {name}` removes it"
@@ -232,7 +243,8 @@ def _refuse_app(cluster: Cluster, name: str) -> None:
 
 
 def signal(options: argparse.Namespace) -> int:
-    cluster, signalled = connect(options), list[str]()
+    cluster = connect(options)
+    signalled = list[str]()
     for target in resolve_all(cluster, "signal", options.targets):
         request = control_pb2.SignalTasksRequest(target=target, signal=options.signal)
         reply = cluster.ask(f"signal {target}").SignalTasks(request)

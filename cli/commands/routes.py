@@ -1,4 +1,4 @@
-"""`route ls`, `test`, `logs`, `retry`, `ca` and `rotate-ca`, and `stats --http`."""
+"""Implements `route ls`, `test`, `logs`, `retry`, `ca` and `rotate-ca`, and `stats --http`."""
 
 from __future__ import annotations
 
@@ -36,57 +36,73 @@ def ls(options: argparse.Namespace) -> int:
 def test(options: argparse.Namespace) -> int:
     try:
         url = urlsplit(options.url if "://" in options.url else f"http://{options.url}")
-        if url.scheme not in ("http", "https") or not url.hostname or not all(":" in each for each in options.header):
+        if (
+            url.scheme not in ("http", "https")
+            or not url.hostname
+            or not all(":" in header for header in options.header)
+        ):
             raise ValueError("write it like https://example.com/path, and headers like NAME:VALUE")
     except ValueError as error:
         raise CommandFailed(f"test {options.url}", str(error), EXIT_USAGE) from error
-    headers = {name.strip().lower(): value.strip() for name, value in (each.split(":", 1) for each in options.header)}
+    headers = {
+        name.strip().lower(): value.strip() for name, value in (header.split(":", 1) for header in options.header)
+    }
     query = dict(reversed(parse_qsl(url.query, keep_blank_values=True)))
     host = url.hostname.removesuffix(".")
-    listed, names = _routes(options, host), names_covering(host)
-    every = listed.routes
-    views = next(filter(None, ([view for view in every if view.host == name] for name in names)), [])
-    tcp = _tcp_route(every, views, names, url.scheme)
+    listed = _routes(options, host)
+    names = names_covering(host)
+    routes = listed.routes
+    views = next(filter(None, ([view for view in routes if view.host == name] for name in names)), [])
+    tcp = _tcp_route(routes, views, names, url.scheme)
     views = [view for view in views if not view.route.HasField("tcp")]
     path = decided_as([view.route for view in views], url.path or "/")
     request = Request(options.method.upper(), path or "", headers | {"x-forwarded-proto": url.scheme}, query)
     skipped: list[dict[str, str]] = []
-    taken, outcome = None, f"404: no route of {views[0].host} matches" if views else "404: no route has this host name"
+    matched = None
+    outcome = f"404: no route of {views[0].host} matches" if views else "404: no route has this host name"
     if listed.served_by_others:
-        views, outcome = [], "not one of your routes: this host name belongs to another tenant or app"
+        views = []
+        outcome = "not one of your routes: this host name belongs to another tenant or app"
     elif tcp is not None:
-        views, taken = [], tcp
+        views = []
+        matched = tcp
         outcome = f"TCP to {_action(tcp)}" if url.scheme == "https" else "redirect 308 to HTTPS"
-    elif url.scheme == "https" and not any(_has_https(view) and view.host in names for view in every):
-        views, outcome = [], "no connection: no route has tls for this host name"
+    elif url.scheme == "https" and not any(_has_https(view) and view.host in names for view in routes):
+        views = []
+        outcome = "no connection: no route has tls for this host name"
     elif path is None:
-        views, outcome = [], "400: servers could read this path in several ways"
+        views = []
+        outcome = "400: servers could read this path in several ways"
     for view in views:
-        if not (why := mismatch(view.route, request)):
+        if not (reason := mismatch(view.route, request)):
             to_https = view.tls and url.scheme == "http" and not view.route.allow_http
-            taken, outcome = view, "redirect 308 to HTTPS" if to_https else _action(view)
-            operation = f"{url.scheme}://{url.netloc}{url.path or '/'}{'?' if url.query else ''}{url.query}"
-            if not to_https and (rule := redirect_of(view.route, operation)):
+            matched = view
+            outcome = "redirect 308 to HTTPS" if to_https else _action(view)
+            full_url = f"{url.scheme}://{url.netloc}{url.path or '/'}{'?' if url.query else ''}{url.query}"
+            if not to_https and (rule := redirect_of(view.route, full_url)):
                 outcome = f"redirect to {rule.replacement}, since the URL matches {rule.pattern}"
             break
-        skipped.append({"route": view.name, "reason": why})
+        skipped.append({"route": view.name, "reason": reason})
     if options.output == "json":
-        output.print_json({"route": taken and output.plain(taken), "outcome": outcome, "skipped": skipped})
+        output.print_json({"route": matched and output.plain(matched), "outcome": outcome, "skipped": skipped})
     else:
-        _print_test(taken, outcome, skipped)
-    return EXIT_OK if taken is not None else EXIT_FOUND_BROKEN
+        _print_test(matched, outcome, skipped)
+    return EXIT_OK if matched is not None else EXIT_FOUND_BROKEN
 
 
 def _tcp_route(
     every: Sequence[http.RouteView], own: Sequence[http.RouteView], names: Sequence[str], scheme: str
 ) -> http.RouteView | None:
-    """That takes the connection or, over plain HTTP, redirects. `own`: the routes of the most specific name."""
+    """Returns the TCP route that accepts the connection, or redirects it if it is plain HTTP, or None.
+
+    `own` holds the routes of the most specific matching host name.
+    """
     if scheme == "http":
         first = own[0] if len(own) == 1 else None
     else:
         first = next((view for name in names for view in every if view.host == name and view.tls), None)
         if first is not None and any(view.host != first.host and _app_of(view) != _app_of(first) for view in own):
-            return None  # a wildcard takes no name of another app
+            return None  # a wildcard never captures another app's host name
     return first if first is not None and first.route.HasField("tcp") else None
 
 
@@ -99,10 +115,10 @@ def _app_of(view: http.RouteView) -> str:
 
 
 def _print_test(taken: http.RouteView | None, outcome: str, skipped: Sequence[dict[str, str]]) -> None:
-    lines = [f"skipped  {each['route']}: {each['reason']}" for each in skipped]
+    lines = [f"skipped  {entry['route']}: {entry['reason']}" for entry in skipped]
     if taken is not None:
         lines.append(f"route    {taken.name}: {taken.host} {match_text(taken.route)}")
-        lines += [f"tasks    {each.service}: {', '.join(each.addresses) or 'none'}" for each in taken.backends]
+        lines += [f"tasks    {backend.service}: {', '.join(backend.addresses) or 'none'}" for backend in taken.backends]
         lines += [f"problem  {taken.problem}"] if taken.problem else []
     print("\n".join([*lines, f"result   {outcome}"]))
 
@@ -116,7 +132,8 @@ def logs(options: argparse.Namespace) -> int:
 
 
 def retry(options: argparse.Namespace) -> int:
-    cluster, operation = connect(options), f"order the certificate for {options.hostname}"
+    cluster = connect(options)
+    operation = f"order the certificate for {options.hostname}"
     reply = cluster.ask(operation).RetryCertificate(
         http.RetryCertificateRequest(host=options.hostname, force=options.force)
     )
@@ -125,7 +142,8 @@ def retry(options: argparse.Namespace) -> int:
 
 
 def ca(options: argparse.Namespace) -> int:
-    cluster, operation = connect(options), "read the CA for routes"
+    cluster = connect(options)
+    operation = "read the CA for routes"
     stored = fetch(cluster, "cluster", "").clusters[0]
     if stored.feature_level < ACCESS_LEVEL:
         reply = RouteCaReply(current=RouteCa(certificate_pem=stored.ca_certificate_pem.decode(), is_cluster_ca=True))
@@ -135,7 +153,8 @@ def ca(options: argparse.Namespace) -> int:
 
 
 def rotate_ca(options: argparse.Namespace) -> int:
-    operation, request = "rotate the CA for routes", RotateRouteCaRequest
+    operation = "rotate the CA for routes"
+    request = RotateRouteCaRequest
     prepares = bool(options.domain or options.any_domain or options.now)
     if prepares + options.finish + options.cancel > 1:
         raise CommandFailed(operation, "--finish and --cancel take no other option", EXIT_USAGE)
@@ -165,24 +184,24 @@ def rotate_ca(options: argparse.Namespace) -> int:
 
 def stats(options: argparse.Namespace) -> int:
     flows = [
-        each
-        for each in _traffic(options, http.ReadTrafficRequest()).routes
-        if not options.targets or any(f"/{name}/" in f"/{each.service}/" for name in options.targets)
+        flow
+        for flow in _traffic(options, http.ReadTrafficRequest()).routes
+        if not options.targets or any(f"/{name}/" in f"/{flow.service}/" for name in options.targets)
     ]
     if options.output == "json":
         output.print_items(flows)
         return EXIT_OK
     rows = [
         (
-            each.service,
-            each.route,
-            each.caller,
-            f"{each.requests_per_second:.1f}",
-            f"{each.errors_per_second / each.requests_per_second:.1%}",
-            _percentile(each, 0.5),
-            _percentile(each, 0.99),
+            flow.service,
+            flow.route,
+            flow.caller,
+            f"{flow.requests_per_second:.1f}",
+            f"{flow.errors_per_second / flow.requests_per_second:.1%}",
+            _percentile(flow, 0.5),
+            _percentile(flow, 0.99),
         )
-        for each in flows
+        for flow in flows
     ]
     output.print_table(("SERVICE", "ROUTE", "CALLER", "REQUESTS/S", "5XX", "P50", "P99"), rows)
     return EXIT_OK
@@ -199,11 +218,11 @@ def _action(view: http.RouteView) -> str:
         return f"redirect {view.route.redirect.status or 302}"
     if view.route.HasField("respond"):
         return f"respond {view.route.respond.status}"
-    total = sum(each.weight for each in view.backends)
-    shares = [f" {each.weight / total:.0%}" if len(view.backends) > 1 else "" for each in view.backends]
+    total = sum(backend.weight for backend in view.backends)
+    shares = [f" {backend.weight / total:.0%}" if len(view.backends) > 1 else "" for backend in view.backends]
     return ", ".join(
-        f"{each.service}{share} ({len(each.addresses)} ready)"
-        for each, share in zip(view.backends, shares, strict=True)
+        f"{backend.service}{share} ({len(backend.addresses)} ready)"
+        for backend, share in zip(view.backends, shares, strict=True)
     )
 
 

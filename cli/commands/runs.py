@@ -21,10 +21,11 @@ from proto.rules.runs import run_number
 
 
 def cancel(options: argparse.Namespace) -> int:
-    """Returns when the run's tasks have ended."""
+    """Cancels a job's run and, unless detached, waits until its tasks have ended."""
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     number = _parse_run(options.run_number) if options.run_number else 0
-    cluster, operation = connect(options), f"cancel {options.service}"
+    cluster = connect(options)
+    operation = f"cancel {options.service}"
     require_level(cluster, operation, ORDER_LEVEL, "cancelled runs")
     name = resolve(cluster, operation, options.service)
     reply = cluster.ask(operation).SteerRollout(
@@ -52,7 +53,7 @@ def _parse_run(text: str) -> int:
 
 
 def task_ids_of_run(cluster: Cluster, name: str, text: str) -> list[str]:
-    """Returns the tasks of one run of a service, with all their tries. Raises CommandFailed."""
+    """Returns the task IDs of one run of a service, including retries. Raises CommandFailed."""
     operation = f"find run {text} of {name}"
     service = one_service(cluster, operation, name).service
     request = ListTasksRequest(app=service.app, service=service.meta.name, all=True)

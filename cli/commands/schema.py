@@ -1,4 +1,4 @@
-"""`schema`: what editors check and complete Compose files by."""
+"""Implements `schema`, which prints the schema that editors use to validate and complete Compose files."""
 
 from __future__ import annotations
 

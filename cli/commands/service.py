@@ -1,4 +1,4 @@
-"""`service ls`, `history`, `rollback`, `pause`, `resume`, `promote` and `abort`."""
+"""Implements `service ls`, `history`, `rollback`, `pause`, `resume`, `promote` and `abort`."""
 
 from __future__ import annotations
 
@@ -45,7 +45,8 @@ def _service_row(view: control_pb2.ServiceView) -> tuple[str, ...]:
 
 
 def history(options: argparse.Namespace) -> int:
-    cluster, name = connect(options), options.service
+    cluster = connect(options)
+    name = options.service
     service = one_service(cluster, f"look up {name}", name).service
     if options.output == "json":
         revisions = [output.plain(revision) for revision in service.revisions]
@@ -79,12 +80,13 @@ def _is_failing(task: objects_pb2.Task, service: objects_pb2.Service) -> bool:
 
 
 def history_rows(service: objects_pb2.Service, now_unix_ms: int, *, failing: bool = False) -> list[tuple[str, ...]]:
-    """Oldest first; the last is what the service is now."""
+    """Returns one table row per revision, oldest first. The last row is the current revision."""
     rows: list[tuple[str, ...]] = []
     for revision in service.revisions:
         state = "failed" if revision.failed else "replaced"
         age = words.age(revision.started_unix_ms, now_unix_ms)
-        image, actor = revision.spec.container.image, revision.actor or "-"
+        image = revision.spec.container.image
+        actor = revision.actor or "-"
         rows.append((str(revision.generation), age, state, image, actor, revision.reason or "first"))
     rollout = service.rollout
     state = rollout_words(service) + (", failing" if failing and rollout.state != _Rollout.STATE_FAILED else "")
@@ -124,7 +126,7 @@ def pause(options: argparse.Namespace) -> int:
 
 
 def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest, done: str) -> int:
-    """Asks and, where `done` says how that ends, waits for it."""
+    """Sends a rollout action and waits for its result. `done` is the success message; an empty one skips the wait."""
     timeout_ms = option_duration_ms("--timeout", options.timeout) if done else 0
     cluster = connect(options)
     action = _Request.Action.Name(request.action).lower().replace("roll_back", "rollback")

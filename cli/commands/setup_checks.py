@@ -1,4 +1,4 @@
-"""Compares what `init HOST` and `host add` were asked for with what the cluster has."""
+"""Compares the options of `init HOST` and `host add` with the cluster's actual state."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ VOTES_MS_MAX = 60_000
 
 
 def wait_for_votes(cluster: Cluster) -> None:
-    """Waits until as many hosts vote as should, since a host can join without being reachable for consensus."""
+    """Waits until the expected number of hosts vote. A host can join and still be unreachable for consensus."""
     operation = "give the new hosts their votes"
     continues = "The leader keeps trying; see `fairway raft status`"
     with waiting(cluster, operation, VOTES_MS_MAX, continues) as wait:
@@ -42,20 +42,21 @@ def wait_for_votes(cluster: Cluster) -> None:
 
 
 def cluster_differences(cluster: objects_pb2.Cluster, asked: control_pb2.InitialiseRequest) -> Iterator[str]:
-    """Yields a message for each option of a repeated `init` that the existing cluster does not have. Pure."""
+    """Yields a message for each option of a repeated `init` that differs from the existing cluster."""
     if asked.strict and not cluster.strict:
         yield "the cluster is not strict; `fairway strict` changes that"
     if asked.network.encryption == ENCRYPTIONS["wireguard"] != cluster.network.encryption:
         yield "the cluster does not encrypt; `fairway network encryption set wireguard` changes that"
     for option, field in (("address-pool", "host_pool"), ("vip-pool", "vip_pool")):
-        wanted, has = getattr(asked.network, field), getattr(cluster.network, field)
-        if not wanted or _contains(has, wanted):  # it may have grown since
+        wanted = getattr(asked.network, field)
+        actual = getattr(cluster.network, field)
+        if not wanted or _contains(actual, wanted):  # it may have grown since
             continue
-        if _contains(wanted, has):
-            yield f"the cluster has --{option} {has}; `fairway network grow --{option} {wanted}` changes that"
+        if _contains(wanted, actual):
+            yield f"the cluster has --{option} {actual}; `fairway network grow --{option} {wanted}` changes that"
         else:
             yield (
-                f"the cluster keeps --{option} {has}. If it holds nothing that you need, end it with "
+                f"the cluster keeps --{option} {actual}. If it holds nothing that you need, end it with "
                 "`fairway leave --force` on each host, the first one last, and run this command again"
             )
 
@@ -68,7 +69,7 @@ def _contains(outer: str, inner: str) -> bool:
 
 
 def node_differences(node: objects_pb2.Node, role: str | None, labels: Mapping[str, str]) -> Iterator[str]:
-    """Yields a message for each option of a repeated `host add` that the existing node does not have. Pure."""
+    """Yields a message for each option of a repeated `host add` that differs from the existing node."""
     name = node.meta.name
     if role and ROLES[role] != node.role:
         remedy = f"`fairway host promote {name}` changes that" if role == "voter" else "remove it and add it again"

@@ -1,4 +1,4 @@
-"""`show`: one service in full, or an app."""
+"""Implements `show`, which prints the details of a service or an app."""
 
 from __future__ import annotations
 
@@ -23,13 +23,14 @@ from proto import control_pb2, objects_pb2
 
 
 def show(options: argparse.Namespace) -> int:
-    cluster, name = connect(options), options.service
+    cluster = connect(options)
+    name = options.service
     if name is None:
         return _show_app(options, cluster, deployed_app_here(cluster, "show", "name an app or service").name)
     try:
         view = one_service(cluster, f"show {name}", name)
     except CommandFailed as failure:
-        if failure.exit_code != EXIT_FAILED or all(each.app.meta.name != name for each in list_apps(cluster)):
+        if failure.exit_code != EXIT_FAILED or all(view.app.meta.name != name for view in list_apps(cluster)):
             raise
         return _show_app(options, cluster, name)
     service = view.service
@@ -37,7 +38,8 @@ def show(options: argparse.Namespace) -> int:
     reply = cluster.read(f"show {name}").ListTasks(tasks_request)
     tasks = sorted(reply.tasks, key=lambda task: task.slot)
     known = problems_if_known(cluster, service.meta.id)
-    problems, state = known.problems if known is not None else (), service_state(view, known)
+    problems = known.problems if known is not None else ()
+    state = service_state(view, known)
     if options.output == "json":
         lists = {"tasks": list(map(output.plain, tasks)), "problems": list(map(output.plain, problems))}
         output.print_json({**output.plain(view), "state": state, **lists})
@@ -54,7 +56,7 @@ def show(options: argparse.Namespace) -> int:
 
 
 def _release_words(cluster: Cluster, service: objects_pb2.Service) -> str:
-    """Empty in a cluster that has no releases."""
+    """Formats the release numbers that the service runs, or returns "" if the cluster has no releases."""
     try:
         listing = list_releases(cluster, service.app)
     except CommandFailed:
@@ -69,7 +71,7 @@ def _release_words(cluster: Cluster, service: objects_pb2.Service) -> str:
 
 
 def _show_app(options: argparse.Namespace, cluster: Cluster, name: str) -> int:
-    from cli.commands.releases import describe_app  # takes longer to load than all the rest
+    from cli.commands.releases import describe_app  # imported late: it would dominate the start-up time
 
     listing = list_releases(cluster, name)
     rows = (row for row in describe_app(listing) if row[1])
@@ -77,9 +79,11 @@ def _show_app(options: argparse.Namespace, cluster: Cluster, name: str) -> int:
 
 
 def describe(view: control_pb2.ServiceView) -> list[tuple[str, str]]:
-    """Labels and texts, in the order in which they are shown; empty ones are left out."""
-    service, spec = view.service, view.service.spec
-    container, resources = spec.container, spec.resources
+    """Returns a service's (label, text) rows in display order. Rows with empty text are skipped when printed."""
+    service = view.service
+    spec = view.service.spec
+    container = spec.container
+    resources = spec.resources
     now = time.time_ns() // 1_000_000
     without_vip = spec.endpoint_mode == objects_pb2.ENDPOINT_MODE_DNSRR
     limits = [
@@ -126,7 +130,7 @@ def describe(view: control_pb2.ServiceView) -> list[tuple[str, str]]:
 
 
 def precedence_words(precedence: objects_pb2.Precedence) -> str:
-    """ "100, stops no others, group ring"; empty where nothing is said."""
+    """Formats priority settings, such as "100, stops no others, group ring". Returns "" if none is set."""
     parts = [
         str(precedence.priority) if precedence.priority else "",
         "stops no others" if precedence.never_preempts else "",
@@ -136,7 +140,7 @@ def precedence_words(precedence: objects_pb2.Precedence) -> str:
 
 
 def budget_words(budget: objects_pb2.DisruptionBudget) -> str:
-    """ "max_unavailable 25%", as the file has it; empty where there is none."""
+    """Formats a disruption budget as in a Compose file, such as "max_unavailable 25%". Returns "" if unset."""
     bound = budget.WhichOneof("bound")
     if bound is None:
         return ""
@@ -146,17 +150,17 @@ def budget_words(budget: objects_pb2.DisruptionBudget) -> str:
 
 
 def revision_words(service: objects_pb2.Service) -> str:
-    """ "3", "3, paused: paused by an operator" """
+    """Formats the revision and its rollout state, such as "3" or "3, paused: paused by an operator"."""
     state = rollout_words(service)
-    said = "" if state == "current" else f", {state}"
-    messages = [service.rollout.message, service.rollout.check_message] if said else []
-    return f"{service.generation}{said}" + "".join(f": {message}" for message in filter(None, messages))
+    suffix = "" if state == "current" else f", {state}"
+    messages = [service.rollout.message, service.rollout.check_message] if suffix else []
+    return f"{service.generation}{suffix}" + "".join(f": {message}" for message in filter(None, messages))
 
 
 def balance_words(balance: objects_pb2.Balance) -> str:
-    """ "round-robin", "weighted (3 where node.labels.size == big), local first" """
+    """Formats a balancing policy, such as "round-robin" or "weighted (3 where node.labels.size == big)"."""
     text = objects_pb2.BalancePolicy.Name(balance.policy).removeprefix("BALANCE_POLICY_").lower().replace("_", "-")
-    weights = "; ".join(f"{each.weight} where {each.constraint}" for each in balance.weights)
+    weights = "; ".join(f"{rule.weight} where {rule.constraint}" for rule in balance.weights)
     text += f" ({weights})" if weights else ""
     if balance.policy == objects_pb2.BALANCE_POLICY_LEAST_LOADED:
         text += " (CPU)" if balance.load == objects_pb2.LOAD_MEASURE_CPU else " (connections)"
@@ -164,7 +168,7 @@ def balance_words(balance: objects_pb2.Balance) -> str:
 
 
 def mount_words(mount: objects_pb2.Mount, hosts: Mapping[str, str]) -> str:
-    """ "data at /var/lib/data (on host-2) (read-only)"; `hosts` says where volumes are."""
+    """Formats a mount, such as "data at /var/lib/data (on host-2) (read-only)". `hosts` maps volumes to hosts."""
     kinds = {objects_pb2.Mount.KIND_TMPFS: "tmpfs", objects_pb2.Mount.KIND_BIND: mount.source}
     kinds[objects_pb2.Mount.KIND_SHIPPED] = mount.shipped.source
     source = kinds.get(mount.kind, mount.source or "a new volume") + (f"/{mount.subpath}" if mount.subpath else "")
@@ -175,7 +179,7 @@ def mount_words(mount: objects_pb2.Mount, hosts: Mapping[str, str]) -> str:
 
 
 def with_ipv6(address: str, view: control_pb2.ServiceView) -> str:
-    """ "10.120.0.7 (fd12:3456:789a::a78:7)", or the address alone where there is no IPv6."""
+    """Appends the matching IPv6 address if there is one, as in "10.120.0.7 (fd12:3456:789a::a78:7)"."""
     return f"{address} ({view.ipv6_addresses[address]})" if address in view.ipv6_addresses else address
 
 

@@ -1,4 +1,4 @@
-"""`volume create`, `volume rm`, `network create` and `network rm`: what belongs to no app."""
+"""Implements `create` and `rm` for volumes and networks that belong to no app."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from proto import control_pb2, standalone_pb2
 
 
 def create(options: argparse.Namespace, more: standalone_pb2.StandalonePart | None = None) -> int:
-    cluster, kind = connect(options), _kind(options)
+    cluster = connect(options)
+    kind = _kind(options)
     for name in options.names:
         part = standalone_pb2.StandalonePart(
             name=name, network=kind == "network", internal=getattr(options, "internal", False), labels=_labels(options)
@@ -27,7 +28,8 @@ def create(options: argparse.Namespace, more: standalone_pb2.StandalonePart | No
 
 
 def remove(options: argparse.Namespace) -> int:
-    cluster, kind = connect(options), _kind(options)
+    cluster = connect(options)
+    kind = _kind(options)
     for name in options.names:
         request = control_pb2.RemovePartRequest(
             part=standalone_pb2.StandalonePart(name=name, network=kind == "network")
@@ -41,16 +43,16 @@ def remove(options: argparse.Namespace) -> int:
 
 
 def _kind(options: argparse.Namespace) -> str:
-    """ "network" or "volume", as the command says."""
+    """Returns "network" or "volume", depending on the command."""
     kind: str = options.parser.prog.split()[-2]
     return kind
 
 
 def _labels(options: argparse.Namespace) -> dict[str, str]:
-    found = {}
+    labels = {}
     for text in options.label:
         name, equals, value = text.partition("=")
         if not name:
             raise CommandFailed(f"create {_kind(options)}", f"--label {text!r} is not NAME=VALUE", EXIT_USAGE)
-        found[name] = value if equals else ""
-    return found
+        labels[name] = value if equals else ""
+    return labels

@@ -56,13 +56,14 @@ def _run(options: argparse.Namespace, verb: str, app: str | None, targets: Seque
 
 
 def _find(cluster: Cluster, verb: str, targets: Sequence[str]) -> list[ServicesRequest]:
-    """Looks up all targets before anything is changed. A service wins over an app of the same name."""
-    services, apps = [], []
+    """Looks up all targets before anything changes. A service takes precedence over an app of the same name."""
+    services = []
+    apps = []
     for target in targets:
         try:
             services.append(one_service(cluster, f"{verb} {target}", target).service)
         except CommandFailed as failure:
-            if failure.exit_code != EXIT_FAILED or all(each.app.meta.name != target for each in list_apps(cluster)):
+            if failure.exit_code != EXIT_FAILED or all(view.app.meta.name != target for view in list_apps(cluster)):
                 raise
             apps.append(ServicesRequest(app=target))
     return [*apps, *by_app(services)]
@@ -71,8 +72,8 @@ def _find(cluster: Cluster, verb: str, targets: Sequence[str]) -> list[ServicesR
 def _change(
     options: argparse.Namespace, cluster: Cluster, verb: str, requests: Sequence[ServicesRequest]
 ) -> tuple[int, list[str]]:
-    """Stops or starts the services of one app after the other. Returns the exit code and their full names."""
-    option_duration_ms("--timeout", options.timeout)  # a wrong one changes nothing
+    """Stops or starts services, one app at a time. Returns the exit code and the services' full names."""
+    option_duration_ms("--timeout", options.timeout)  # validate it before changing anything
     names: list[str] = []
     for request in requests:
         control = cluster.ask(f"{verb} {request.app}", repeatable=True)
@@ -86,11 +87,11 @@ def _change(
 def follow_change(
     options: argparse.Namespace, cluster: Cluster, verb: str, app: str, names: Sequence[str], revision: int
 ) -> int:
-    """Says which services stop or start, and waits for them unless --detach is given. Returns the exit code."""
+    """Prints which services stop or start, and waits for them unless --detach is given. Returns the exit code."""
     stops = verb == "stop"
     stream = sys.stderr if options.output == "json" else sys.stdout
-    going, done = ("Stopping", "Stopped") if stops else ("Starting", "Started")
-    print(f"{going} {app}: {', '.join(names)}", file=stream)
+    in_progress, done = ("Stopping", "Stopped") if stops else ("Starting", "Started")
+    print(f"{in_progress} {app}: {', '.join(names)}", file=stream)
     if options.detach:
         return EXIT_OK
     tasks = ListTasksRequest(app=app, all=True)

@@ -1,4 +1,4 @@
-"""`volume ls`, `network ls`, and `inspect` of both."""
+"""Implements `ls` and `inspect` for volumes and networks."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from spec.volumes.storage import full_name, kind_words, state_words
 
 Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
 
-ADVISED_MAX = 10  # next steps below the table of volumes
+ADVISED_MAX = 10  # lines of advice printed below the table of volumes
 _ANONYMOUS = "@"
 _ONE_FOR_EACH_HOST = (objects_pb2.SERVICE_KIND_GLOBAL, objects_pb2.SERVICE_KIND_GLOBAL_JOB)
 
@@ -34,8 +34,8 @@ def ls_volumes(options: argparse.Namespace) -> int:
         for mount in service.spec.container.mounts:
             if mount.kind == objects_pb2.Mount.KIND_VOLUME:
                 external = service.spec.external_volumes.get(mount.source)
-                own = service.spec.HasField("stateful") or service.spec.kind in _ONE_FOR_EACH_HOST
-                key = (external,) if external else (service.meta.tenant, service.app, mount.source + ".*" * own)
+                per_slot = service.spec.HasField("stateful") or service.spec.kind in _ONE_FOR_EACH_HOST
+                key = (external,) if external else (service.meta.tenant, service.app, mount.source + ".*" * per_slot)
                 users.setdefault(key, []).append(service.meta.name)
     now = time.time_ns() // 1_000_000
 
@@ -53,14 +53,14 @@ def ls_volumes(options: argparse.Namespace) -> int:
 
     headings = ("VOLUME", "HOST", "USED BY", "AGE", "DRIVER", "SIZE", "COPIES", "MESSAGE")
     code = output.print_list(options, volumes, full_name, headings, row, output.tenant_of)
-    advised = [(volume, each) for volume in volumes for each in volume.problems if each.advice and as_table]
-    for volume, problem in [each for each in advised if each[1].level == VolumeProblem.LEVEL_ERROR][:ADVISED_MAX]:
+    advised = [(volume, problem) for volume in volumes for problem in volume.problems if problem.advice and as_table]
+    for volume, problem in [entry for entry in advised if entry[1].level == VolumeProblem.LEVEL_ERROR][:ADVISED_MAX]:
         output.warn(f"volume {full_name(volume)}: {advice_in(volume.meta.tenant, problem.advice)}")
     return code
 
 
 def _user_keys(volume: objects_pb2.Volume) -> list[tuple[str, ...]]:
-    """Services name it by its id, its name, or as NAME.* if each of their slots has its own."""
+    """Returns the keys by which services refer to a volume: its ID, its name, or NAME.* for per-slot volumes."""
     if volume.HasField("anonymous"):
         return [(volume.meta.tenant, volume.app, volume.anonymous.service, _ANONYMOUS)]
     stem, _, slot = volume.meta.name.rpartition(".")
@@ -99,7 +99,7 @@ def _traits(network: objects_pb2.Network) -> Iterator[str]:
 
 
 def _of_app(stored: Sequence[Stored], app: str) -> list[Stored]:
-    return sorted((each for each in stored if app in ("", each.app)), key=lambda each: (each.app, each.meta.name))
+    return sorted((item for item in stored if app in ("", item.app)), key=lambda item: (item.app, item.meta.name))
 
 
 def list_nodes(cluster: Cluster) -> list[objects_pb2.Node]:

@@ -1,4 +1,4 @@
-"""`strict`: makes a running cluster strict."""
+"""Implements `strict`, which switches a running cluster to strict mode."""
 
 from __future__ import annotations
 

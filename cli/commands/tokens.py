@@ -1,4 +1,4 @@
-"""`host token create`, `ls` and `revoke`."""
+"""Implements `host token create`, `ls` and `revoke`."""
 
 from __future__ import annotations
 
@@ -47,15 +47,18 @@ def create(options: argparse.Namespace) -> int:
         require_level(cluster, _OPERATION, SITES_LEVEL, "tokens with --remove-after")
     if request.replace:
         require_level(cluster, _OPERATION, RECOVERY_LEVEL, "tokens with --replace")
-    addresses, public = options.address, False
+    addresses = options.address
+    public = False
     if options.cloud_init:
-        about = cluster.read(_OPERATION).GetCluster(control_pb2.GetClusterRequest())
-        addresses, public = addresses or _voter_addresses(about), _needs_public_address(about, request)
+        state = cluster.read(_OPERATION).GetCluster(control_pb2.GetClusterRequest())
+        addresses = addresses or _voter_addresses(state)
+        public = _needs_public_address(state, request)
     reply = cluster.ask(_OPERATION).CreateToken(request)
     _warn(options, reply.token)
     printed = {}
     if options.cloud_init:
-        voter, expires = request.role == objects_pb2.NODE_ROLE_VOTER, words.timestamp(reply.token.expires_unix_ms)
+        voter = request.role == objects_pb2.NODE_ROLE_VOTER
+        expires = words.timestamp(reply.token.expires_unix_ms)
         printed["cloud_init"] = cloud_config(
             reply.text, addresses, install, voter=voter, expires=expires, public=public
         )
@@ -77,11 +80,11 @@ def create(options: argparse.Namespace) -> int:
 def _join_address(cluster: Cluster) -> str:
     """Returns the leader's address, or a placeholder: the token exists by now, so the command must not fail."""
     try:
-        about = cluster.read(_OPERATION).GetCluster(control_pb2.GetClusterRequest())
+        state = cluster.read(_OPERATION).GetCluster(control_pb2.GetClusterRequest())
     except CommandFailed:
         return "ADDRESS"
     return next(
-        iter(join_addresses(about, (node for node in about.nodes if node.meta.id == about.leader_id))), "ADDRESS"
+        iter(join_addresses(state, (node for node in state.nodes if node.meta.id == state.leader_id))), "ADDRESS"
     )
 
 
@@ -100,7 +103,11 @@ def _request(options: argparse.Namespace) -> control_pb2.CreateTokenRequest:
 
 
 def _needs_public_address(reply: control_pb2.GetClusterReply, request: control_pb2.CreateTokenRequest) -> bool:
-    """Workers dial out, also from behind a gateway that they share. Raises CommandFailed where no host could join."""
+    """Returns whether the new hosts need a public address.
+
+    Workers never do: they connect outwards, even from behind a shared gateway. Raises CommandFailed if no host could
+    join because the token lacks a zone.
+    """
     if not is_stretched(reply.cluster):
         return False
     zone = request.labels.get(ZONE_LABEL, "")
@@ -174,7 +181,8 @@ def state_words(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
 
 def revoke(options: argparse.Namespace) -> int:
     name = found[1] if (found := _TOKEN_TEXT.search(options.token.lower())) else options.token  # without the secret
-    cluster, operation = connect(options), f"revoke the token {name}"
+    cluster = connect(options)
+    operation = f"revoke the token {name}"
     cluster.ask(operation).RevokeToken(control_pb2.RevokeTokenRequest(token=name))
     with contextlib.suppress(CommandFailed):  # it is revoked in any case
         _warn_of_hosts(cluster, operation, name)

@@ -1,4 +1,4 @@
-"""`host check --try`: runs a small app on this host, removes it again, and prints a report for a bug tracker."""
+"""Implements `host check --try`, which runs and removes a small test app and prints a report for a bug tracker."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ from cli.shipping.own_wheel import ROOT
 from proto import control_pb2, doctor_pb2
 
 IMAGE = "busybox:stable"
-STEP_S_MAX, ROUTE_S_MAX = 300, 10
+STEP_S_MAX = 300
+ROUTE_S_MAX = 10
 PROBLEM_CHARACTERS_MAX = 2000
 _OPERATION = "check --try"
 _FAIRWAY = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from cli.main import program; sys.exit(program())"
@@ -34,7 +35,7 @@ _SHOWN = ("fairway_version", "operating_system", "kernel", "architecture", "cont
 
 
 class _Failed(Exception):
-    """Holds what a step has printed."""
+    """Reports a failed step, with its output as the message."""
 
 
 @dataclass(frozen=True)
@@ -44,19 +45,22 @@ class _Result:
 
 
 class _Trial:
-    """Runs the commands that a user would type, so that a failure reads as it would for them."""
+    """Runs the commands that a user would type, so that failures show the messages that a user would see."""
 
     def __init__(self, daemon: Cluster, folder: Path, image: str) -> None:
         self.host: dict[str, str] = {}
         self.results: list[_Result] = []
-        self._daemon, self._folder, self._image = daemon, folder, image
-        self._app, self._word = f"try-{secrets.token_hex(3)}", secrets.token_hex(8)
+        self._daemon = daemon
+        self._folder = folder
+        self._image = image
+        self._app = f"try-{secrets.token_hex(3)}"
+        self._word = secrets.token_hex(8)
         self._service: dict[str, object] = {}
         self._undo: list[tuple[str, ...]] = []
 
     def run(self, *, in_cluster: bool) -> None:
         known = system.signals("SIGINT", "SIGTERM", "SIGHUP")
-        endings = [number for number in known if signal.getsignal(number) != signal.SIG_IGN]  # as under nohup
+        endings = [number for number in known if signal.getsignal(number) != signal.SIG_IGN]  # respects nohup
         before = {number: signal.signal(number, signal.default_int_handler) for number in endings}
         try:
             started = in_cluster or self._step("create a cluster", self._create_cluster)
@@ -100,7 +104,7 @@ class _Trial:
         return done.stdout
 
     def _create_cluster(self) -> None:
-        self._undo.append(("leave", "--force"))  # also if the command is interrupted
+        self._undo.append(("leave", "--force"))  # added first, in case `init` is interrupted
         try:
             self._fairway("init", "--name", self._app, "--no-context", "--strict")
         except _Failed:
@@ -149,7 +153,7 @@ class _Trial:
         self._expect(self._fairway("exec", f"{self._app}/web", "--", "cat", "/data/try"))
 
     def _request(self) -> None:
-        """Adds the route only now, so that a web server on port 80 fails no other step."""
+        """Adds a route and requests it. This comes last, so that another server on port 80 fails only this step."""
         self._service["x-fairway"] = {"http": {"port": 8000, "routes": [f"{self._app}.invalid"]}}
         self._apply()
         connection = http.client.HTTPConnection("127.0.0.1", timeout=ROUTE_S_MAX)
@@ -177,13 +181,14 @@ def try_host(options: argparse.Namespace, host: Cluster, checked: doctor_pb2.Doc
         trial.run(in_cluster=status.phase == "member")
     facts = {"fairway_version": status.fairway_version, "python": sys.version.split()[0]} | trial.host
     findings = [
-        f"{words.enum(doctor_pb2.FindingLevel.DESCRIPTOR, each.level)}: {each.message}" for each in checked.findings
+        f"{words.enum(doctor_pb2.FindingLevel.DESCRIPTOR, finding.level)}: {finding.message}"
+        for finding in checked.findings
     ]
     lines = [f"{name.removesuffix('_version').replace('_', ' ')}: {value}" for name, value in facts.items()]
-    lines += ["", *(f"{'FAILED' if each.problem else 'ok':<7} {each.step}" for each in trial.results)]
-    lines += [f"\n{each.step}:\n{each.problem}" for each in trial.results if each.problem]
+    lines += ["", *(f"{'FAILED' if result.problem else 'ok':<7} {result.step}" for result in trial.results)]
+    lines += [f"\n{result.step}:\n{result.problem}" for result in trial.results if result.problem]
     lines += ["", "fairway host check:", *findings] if findings else []
-    text = "\n".join(harmless(line) for each in lines for line in each.split("\n"))
+    text = "\n".join(harmless(line) for block in lines for line in block.split("\n"))
     output.print_result(options, {"host": facts, "steps": [*map(asdict, trial.results)], "findings": findings}, text)
-    broken = any(each.level == doctor_pb2.FINDING_LEVEL_ERROR for each in checked.findings)
-    return EXIT_FOUND_BROKEN if broken or any(each.problem for each in trial.results) else EXIT_OK
+    broken = any(finding.level == doctor_pb2.FINDING_LEVEL_ERROR for finding in checked.findings)
+    return EXIT_FOUND_BROKEN if broken or any(result.problem for result in trial.results) else EXIT_OK

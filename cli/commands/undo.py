@@ -24,7 +24,7 @@ NEARLY_FULL_SHARE = 0.15
 
 
 def print_undo(trash_id: str, what: str = "The old data are") -> None:
-    """Prints to standard error, because scripts read what these commands print."""
+    """Prints how to restore data from the trash. Uses standard error, because scripts parse standard output."""
     if trash_id:
         words = f"{what} in the trash for {KEPT_DAYS} days. To undo: {undo_command(trash_id)}"
         sys.stdout.flush()
@@ -41,8 +41,8 @@ def announce_removal(options: argparse.Namespace, cluster: Cluster, operation: s
             output.warn(
                 f"the trash cannot keep the {volume.storage.driver} volume {full_name(volume)}: its data are deleted"
             )
-    kept = [each for each in volumes if has_trash and can_be_kept(each) and not in_trash(each)]
-    places = {(each.node_id, each.pool or DEFAULT_POOL) for each in kept}
+    kept = [volume for volume in volumes if has_trash and can_be_kept(volume) and not in_trash(volume)]
+    places = {(volume.node_id, volume.pool or DEFAULT_POOL) for volume in kept}
     for node in list_nodes(cluster) if places else ():
         for pool in node.description.storage.pools:
             if (node.meta.id, pool.name) in places and pool.free_bytes < NEARLY_FULL_SHARE * pool.size_bytes:
@@ -52,9 +52,9 @@ def announce_removal(options: argparse.Namespace, cluster: Cluster, operation: s
 
 
 def warn_unless_kept(cluster: Cluster, name: str, driver: str, consequence: str) -> None:
-    """Warns if the volume has that driver, for which the trash cannot keep what the command is about to give up."""
-    with contextlib.suppress(CommandFailed):  # the command itself says what is wrong
-        if any(each.storage.driver == driver and each.created for each in fetch(cluster, "volume", name).volumes):
+    """Warns that data will bypass the trash if the volume uses `driver`."""
+    with contextlib.suppress(CommandFailed):  # the command itself reports the error
+        if any(volume.storage.driver == driver and volume.created for volume in fetch(cluster, "volume", name).volumes):
             output.warn(f"{name} is a {driver} volume, so {consequence} without going to the trash")
 
 

@@ -1,4 +1,4 @@
-"""`upgrade`: a maintenance run that installs a package of Fairway."""
+"""Implements `upgrade`, a maintenance run that installs a Fairway package."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def upgrade(options: argparse.Namespace) -> int:
     request = StartMaintenanceRequest()
     read_options(UPGRADE, options, request.spec)
     cluster = connect(options)
-    cluster.tenant = ""  # the package belongs to no tenant, and the daemons may be too old to know any
+    cluster.tenant = ""  # the package belongs to no tenant, and the daemons may predate tenants
     if options.package is not None:
         return start(cluster, request, options)
     if options.sha256 is not None:

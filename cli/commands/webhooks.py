@@ -1,4 +1,4 @@
-"""`fairway alert test`."""
+"""Implements `fairway alert test`."""
 
 from __future__ import annotations
 
@@ -12,18 +12,19 @@ from proto import webhooks_pb2
 from proto.rules.levels import MONITORING_LEVEL
 from spec.webhooks import TYPES
 
-TIMEOUT_S = 60.0  # more than the leader gives a mail server
+TIMEOUT_S = 60.0  # longer than the leader's timeout for a mail server
 
 
 def send_test(options: argparse.Namespace) -> int:
-    cluster, operation = connect(options), "test the receivers of alerts"
+    cluster = connect(options)
+    operation = "test the receivers of alerts"
     require_level(cluster, operation, MONITORING_LEVEL, "alerts")
     request = webhooks_pb2.TestWebhooksRequest(names=options.names)
     results = cluster.call(operation, lambda control: control.TestWebhooks(request, timeout=TIMEOUT_S)).results
     if options.output == "json":
         output.print_items(results)
     else:
-        for each in results:  # no table, which would shorten the answer
-            outcome = "delivered" if each.delivered else "FAILED"
-            print(f"{each.name} ({TYPES.words(each.type)}): {outcome}, {each.answer}")
-    return EXIT_OK if all(each.delivered for each in results) else EXIT_FAILED
+        for result in results:  # a table would truncate the answer
+            outcome = "delivered" if result.delivered else "FAILED"
+            print(f"{result.name} ({TYPES.words(result.type)}): {outcome}, {result.answer}")
+    return EXIT_OK if all(result.delivered for result in results) else EXIT_FAILED

@@ -1,4 +1,4 @@
-"""`why`: the problems of an object with their causes, and what keeps its tasks from running."""
+"""Implements `why`, which explains an object's problems, their causes, and why its tasks are not running."""
 
 from __future__ import annotations
 
@@ -22,11 +22,12 @@ from spec.volumes.storage import slot_stem
 from spec.volumes.trash import undo_command
 
 _NAMES_SHOWN_MAX = 5
-_STOPS_SAID_MAX = 3  # in the reason, by name
+_STOPS_SAID_MAX = 3  # the reason itself names up to this many stopped tasks
 
 
 def why(options: argparse.Namespace) -> int:
-    cluster, reply = connect(options), why_pb2.WhyReply()
+    cluster = connect(options)
+    reply = why_pb2.WhyReply()
     options.target = resolve(cluster, "why", options.target, apps_first=True)
     known = read_problems(cluster, options.target)
     if has_tasks := known is None or known.target_kind == "service":
@@ -35,7 +36,11 @@ def why(options: argparse.Namespace) -> int:
     stopped = [*known.stopped_services] if known is not None else []
     if options.output == "json":
         output.print_json(
-            {**output.plain(reply), "problems": [output.plain(each) for each in problems], "stopped_services": stopped}
+            {
+                **output.plain(reply),
+                "problems": [output.plain(problem) for problem in problems],
+                "stopped_services": stopped,
+            }
         )
         return EXIT_OK
     for name in stopped:
@@ -54,13 +59,13 @@ def why(options: argparse.Namespace) -> int:
 
 
 def _print_left_behind(cluster: Cluster, target: str) -> None:
-    """Says where the data are that a task had in an anonymous volume before it started with an empty one."""
+    """Prints where the old data is for tasks that restarted with an empty anonymous volume."""
     found: list[TrashEntry] = []
     with contextlib.suppress(CommandFailed):  # an older cluster has no trash
         for entry in list_trash(cluster) if target else ():
             task = entry.volume.partition("@")[0]
             names = {task, slot_stem(task)}
-            is_meant = target in {entry.app, *names, *(f"{entry.app}/{each}" for each in names)}
+            is_meant = target in {entry.app, *names, *(f"{entry.app}/{name}" for name in names)}
             if is_meant and entry.cause == Trashed.CAUSE_LEFT_BEHIND and not entry.reviewed:
                 found.append(entry)
     for entry in reversed(found[:_NAMES_SHOWN_MAX]):
@@ -97,7 +102,7 @@ def _print_task(task: why_pb2.WhyTask) -> None:
     if task.hosts_left_out_count:
         print(f"... and {words.plural(task.hosts_left_out_count, 'host')} with as much or more against it")
     nearest = task.hosts[0]
-    remedies = [each.remedy for each in nearest.against]
+    remedies = [obstacle.remedy for obstacle in nearest.against]
     if remedies and all(remedies):
         print(f"\nNearest is {nearest.node}: {'; and '.join(remedies)}.")
 
@@ -105,7 +110,10 @@ def _print_task(task: why_pb2.WhyTask) -> None:
 def _rows(host: why_pb2.WhyHost) -> list[tuple[str, str, str]]:
     if not host.against:
         return [(host.node, "fits", "")]
-    return [(host.node if number == 0 else "", each.reason, each.remedy) for number, each in enumerate(host.against)]
+    return [
+        (host.node if number == 0 else "", obstacle.reason, obstacle.remedy)
+        for number, obstacle in enumerate(host.against)
+    ]
 
 
 def _names(names: Sequence[str]) -> str:

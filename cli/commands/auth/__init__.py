@@ -1,1 +1,1 @@
-"""`fairway auth`."""
+"""Implements `fairway auth`."""

@@ -1,4 +1,4 @@
-"""`auth invite`, `token create`, `token renew`, `ls`, `show`, `revoke` and `rm`."""
+"""Implements `auth invite`, `token create`, `token renew`, `ls`, `show`, `revoke` and `rm`."""
 
 from __future__ import annotations
 
@@ -56,7 +56,8 @@ def renew_token(options: argparse.Namespace) -> int:
     reply = connect(options, all_tenants=True).ask(f"renew the token {request.name}").RenewToken(request)
     for warning in reply.warnings:
         output.warn(warning)
-    account, until = reply.account, _minute(reply.overlap_ends_unix_ms, "")
+    account = reply.account
+    until = _minute(reply.overlap_ends_unix_ms, "")
     note = (
         f"Renewed {account.meta.name} as {grants_text(account.grants)}; expires: {_minute(account.expires_unix_ms)}. "
         f"The old secret {f'works until {until}' if until else 'no longer works'}. "
@@ -91,10 +92,13 @@ def _print_created(
 
 def ls(options: argparse.Namespace) -> int:
     reply = connect(options).read("list accounts").ListAccounts(api.ListAccountsRequest())
-    now, tenant = reply.now_unix_ms, "" if options.tenant == ALL_TENANTS else options.tenant
-    accounts = [each for each in reply.accounts if not tenant or any(grant.tenant == tenant for grant in each.grants)]
+    now = reply.now_unix_ms
+    tenant = "" if options.tenant == ALL_TENANTS else options.tenant
+    accounts = [
+        account for account in reply.accounts if not tenant or any(grant.tenant == tenant for grant in account.grants)
+    ]
     if options.output == "json" and not options.quiet:
-        output.print_json([_plain(each, now) for each in accounts])
+        output.print_json([_plain(account, now) for account in accounts])
         return EXIT_OK
     return output.print_list(
         options,

@@ -1,4 +1,4 @@
-"""Which method of the API decides whether somebody may run a command, for `auth can-i`."""
+"""Maps each command to the API method that decides who may run it, for `auth can-i`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cli.failure import EXIT_USAGE, CommandFailed
 from cli.suggestions import meant
 from proto.rules.roles import SHARED_KINDS, Verb
 
-# The methods of families, and of commands that are generated. A family stands for its commands without a `method`.
+# Methods for command families and generated commands. A command without its own `method` uses its family's.
 _COMMANDS_OF = {
     "ListApps": "secret ls, secret show, config ls, config show, webhook ls, webhook show, chaos fault ls, "
     "chaos fault show",
@@ -28,7 +28,7 @@ _COMMANDS_OF = {
     "admin": "host, host token, cluster, quota, allow, tenant, network encryption, maintenance, raft, "
     "backup, signer, issuer, auth, network address, region",
 }
-# Methods whose objects belong to no app, and the word for them where the command does not begin with it.
+# Methods whose objects belong to no app, with the object's kind where that is not the command's first word.
 _OF_TENANTS = {
     "CreateFile": "",
     "CreatePart": "",
@@ -38,7 +38,7 @@ _OF_TENANTS = {
 }
 _WITH_KIND = ("secret", "config", "volume", "network")
 _NOT_OF_A_NETWORK = {f"network {word}" for word in ("address", "encryption", "grow", "policy", "trace")}
-_LOCAL = ("host check", "cluster restore", "raft recover")  # they need root on the host, and no right
+_LOCAL = ("host check", "cluster restore", "raft recover")  # these need root on the host rather than a grant
 ACTIONS = {
     **{command.strip(): method for method, commands in _COMMANDS_OF.items() for command in commands.split(",")},
     **{command.path: command.method for command in COMMANDS if command.method},
@@ -47,7 +47,7 @@ ACTIONS = {
 
 
 def action_of(given: Sequence[str]) -> tuple[str, str]:
-    """(action, object) of CheckAccessRequest, from the words after `can-i`."""
+    """Parses the arguments of `can-i` into the action and object of a CheckAccessRequest."""
     typed = " ".join(given).split()
     words = aliases.resolve(typed)
     if words[:1] == ["render"]:  # it needs no right, so `config` means the family here
@@ -73,6 +73,6 @@ def action_of(given: Sequence[str]) -> tuple[str, str]:
 
 
 def is_shared(named: str) -> bool:
-    """Whether an object of `action_of` is of a kind that may belong to no app."""
+    """Returns whether an object from `action_of` is of a kind that can exist outside any app."""
     kind, slash, _ = named.partition("/")
     return bool(slash) and kind in SHARED_KINDS

@@ -1,4 +1,4 @@
-"""`auth grant` and `ungrant`, and grants as options and as text."""
+"""Implements `auth grant` and `ungrant`, and parses and formats grants."""
 
 from __future__ import annotations
 
@@ -30,7 +30,11 @@ def ungrant(options: argparse.Namespace) -> int:
 
 
 def account_name(text: str) -> str:
-    """A token or an invitation, as one that has leaked, stands for its account, and is neither sent nor shown."""
+    """Returns the account that `text` identifies.
+
+    A token or invitation (a leaked one, for example) resolves to its account ID, so the secret is neither sent nor
+    printed.
+    """
     kind = tickets.kind_of(text)
     if kind in ("voter", "worker") and len(text) > NAME_CHARACTERS_MAX:
         raise CommandFailed("", "this is a join token for hosts; `fairway host token revoke` takes it", EXIT_USAGE)
@@ -47,14 +51,15 @@ def account_name(text: str) -> str:
 def grant_of(options: argparse.Namespace) -> Grant:
     """Returns the grant to give. Raises CommandFailed if the cluster would ignore its limits."""
     asked = _without_limits(options)
-    asked.previews, asked.domains[:] = options.previews, options.domain
+    asked.previews = options.previews
+    asked.domains[:] = options.domain
     if asked.previews or asked.domains:
         require_level(connect(options, all_tenants=True), "limit a grant", ORDER_LEVEL, "--previews and --domain")
     return asked
 
 
 def _without_limits(options: argparse.Namespace) -> Grant:
-    """FAIRWAY_TENANT does not count: a command grants the same in every shell."""
+    """Builds the grant without its limits. Ignores FAIRWAY_TENANT, so that the grant is the same in every shell."""
     if options.app and not options.tenant:
         raise CommandFailed("--app", "also name the app's tenant, such as --tenant default", EXIT_USAGE)
     if not options.tenant and os.environ.get("FAIRWAY_TENANT"):
@@ -64,20 +69,20 @@ def _without_limits(options: argparse.Namespace) -> Grant:
 
 
 def grants_text(grants: Iterable[Grant]) -> str:
-    """ "viewer in the whole cluster, deployer in app web of tenant shop" """
-    return ", ".join(f"{role_name(each.role)} in {reach_text(each)}" for each in grants) or "no grants"
+    """Formats grants, such as "viewer in the whole cluster, deployer in app web of tenant shop"."""
+    return ", ".join(f"{role_name(grant.role)} in {reach_text(grant)}" for grant in grants) or "no grants"
 
 
 def grants_table(grants: Sequence[Grant]) -> str:
     rows = [
         (
-            role_name(each.role),
-            each.tenant or "*",
-            each.app or "*",
-            ",".join(each.uses) or "-",
-            limits_text(each) or "-",
+            role_name(grant.role),
+            grant.tenant or "*",
+            grant.app or "*",
+            ",".join(grant.uses) or "-",
+            limits_text(grant) or "-",
         )
-        for each in grants
+        for grant in grants
     ]
     return "\n".join(output.table(("ROLE", "TENANT", "APP", "USES", "LIMITS"), rows)) if rows else "No grants."
 

@@ -1,4 +1,4 @@
-"""`auth login` and `logout`."""
+"""Implements `auth login` and `logout`."""
 
 from __future__ import annotations
 
@@ -24,21 +24,25 @@ _LOG_IN = "log in"
 def login(options: argparse.Namespace) -> int:
     known = contexts.read(contexts.folder_of(os.environ))
     link, name = _link(options, known)
-    link, name = exchange.with_addresses(link, "--address", options.address), options.name or name
+    link = exchange.with_addresses(link, "--address", options.address)
+    name = options.name or name
     if name:
         contexts.check_name(name)
     if name in known.known and not _is_login_at(known, name, link):
         raise CommandFailed(_LOG_IN, f"context {name} holds other credentials; choose another --name", EXIT_USAGE)
-    key, is_person = keys.new_private_key(), link.oidc.kind == OidcProvider.KIND_LOGIN
+    key = keys.new_private_key()
+    is_person = link.oidc.kind == OidcProvider.KIND_LOGIN
     if is_person and options.id_token_file:
         raise CommandFailed(_LOG_IN, "--id-token-file is for pipelines, and this link is for people", EXIT_USAGE)
     if is_person:
         result = device_flow.log_in(_LOG_IN, link, key)
     else:
         result = pipelines.log_in(_LOG_IN, link, key, os.environ, options.id_token_file)
-    answer, known = result.answer, contexts.read(known.folder)
-    caller, pem = answer.reply.credential.caller, answer.pem(key)
-    name = name or next((each for each in known.known if _is_login_at(known, each, link)), "")
+    answer = result.answer
+    known = contexts.read(known.folder)
+    caller = answer.reply.credential.caller
+    pem = answer.pem(key)
+    name = name or next((context for context in known.known if _is_login_at(known, context, link)), "")
     name = name or unused_name(known, caller.cluster_name, link.oidc.provider)
     name = contexts.add(known, name, answer.addresses, pem, caller.cluster_id)
     sessions.store(known.folder, name, link, result, pem["key"])
@@ -70,7 +74,7 @@ def _chosen(options: argparse.Namespace, known: contexts.Contexts) -> str:
 
 
 def _link(options: argparse.Namespace, known: contexts.Contexts) -> tuple[Ticket, str]:
-    """The link, and the name of the context to store the login in, if one is given."""
+    """Returns the login link, and the name of the context to store the login in ("" if none was chosen)."""
     if options.link:
         return parse_link(_LOG_IN, "".join(options.link)), options.context or ""
     if not options.context and (given := os.environ.get("FAIRWAY_LOGIN")):

@@ -1,4 +1,4 @@
-"""`auth accept`, `whoami` and `can-i`: what people do about their own account."""
+"""Implements `auth accept`, `whoami` and `can-i`, which act on the caller's own account."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def _pending_key(path: Path) -> keys.PrivateKey:
 
 
 def unused_name(known: contexts.Contexts, wanted: str, account: str) -> str:
-    """Never that of an existing context, which may hold the only admin key of the same cluster."""
+    """Returns a context name that is not taken. An existing context may hold the cluster's only admin key."""
     longer = re.sub(r"[^\w.-]", "-", f"{wanted}-{account}")[:58]
     candidates = (wanted, longer, *(f"{longer}-{number}" for number in range(2, len(known.known) + 2)))
     return next(name for name in candidates if name not in known.known)
@@ -73,7 +73,7 @@ def unused_name(known: contexts.Contexts, wanted: str, account: str) -> str:
 
 def whoami(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    cluster.tenant = ""  # the answer helps most where the chosen tenant is the wrong one
+    cluster.tenant = ""  # this command must work even when the wrong tenant is selected
     caller = cluster.read("ask who you are").GetCaller(GetCallerRequest())
     until = f", until {words.timestamp(caller.expires_unix_ms)}" if caller.expires_unix_ms else ""
     text = f"{caller.actor} in cluster {caller.cluster_name}{until}\n\n{grants_table(caller.grants)}"

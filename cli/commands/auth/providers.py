@@ -1,4 +1,4 @@
-"""`auth provider` and `auth rule`."""
+"""Implements `auth provider` and `auth rule`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ def create(options: argparse.Namespace) -> int:
 
 
 def update(options: argparse.Namespace) -> int:
-    operation, settings = f"update provider {options.name}", _settings(options)
+    operation = f"update provider {options.name}"
+    settings = _settings(options)
     if options.new_link:
         settings["sealed_session_key"] = b""  # the leader chooses it
     if not settings:
@@ -41,15 +42,17 @@ def update(options: argparse.Namespace) -> int:
 
 
 def _set(options: argparse.Namespace, request: api.SetProviderRequest, operation: str) -> int:
-    request.provider.meta.name, request.skip_check = options.name, options.no_check
+    request.provider.meta.name = options.name
+    request.skip_check = options.no_check
     for text in options.address:
         exchange.parse_address("--address", text)
     return _show(options, connect(options).ask(operation).SetProvider(request))
 
 
 def _settings(options: argparse.Namespace) -> dict[str, Any]:
-    """Those that were given, by the name of their field. An empty one restores the default."""
-    secret, ca = _read("--client-secret-file", options.client_secret_file), _read("--ca-file", options.ca_file)
+    """Returns the given provider settings, keyed by field name. An empty value restores the default."""
+    secret = _read("--client-secret-file", options.client_secret_file)
+    ca = _read("--ca-file", options.ca_file)
     given = {
         "audience": options.client_id,
         "sealed_client_secret": None if secret is None else secret.encode(),
@@ -73,7 +76,7 @@ def _read(name: str, path: str | None) -> str | None:
         else:
             with Path(path).open("rb") as file:
                 content = file.read(FILE_BYTES_MAX + 1)
-    except OSError as error:  # without the path, which may be the secret by mistake
+    except OSError as error:  # omit the path: the user may have passed the secret itself by mistake
         raise CommandFailed(name, f"cannot read the file: {error.strerror}", EXIT_USAGE) from None
     text = content.decode("utf-8-sig", errors="replace").strip()
     if not text or len(content) > FILE_BYTES_MAX:
@@ -100,7 +103,8 @@ def show(options: argparse.Namespace) -> int:
 
 
 def _show(options: argparse.Namespace, view: api.ProviderView) -> int:
-    provider, plain = view.provider, _plain(view, options.address)
+    provider = view.provider
+    plain = _plain(view, options.address)
     if options.quiet:
         print(plain["link"])
         return EXIT_OK
@@ -139,7 +143,7 @@ def create_rule(options: argparse.Namespace) -> int:
     for name, value in given.items():
         if value == "":  # an unset shell variable must not widen the rule
             raise CommandFailed(f"--{name}", "the value is empty", EXIT_USAGE)
-    claims = dict(each.partition("=")[::2] for each in options.claim)
+    claims = dict(claim.partition("=")[::2] for claim in options.claim)
     if len(claims) < len(options.claim):
         raise CommandFailed("--claim", "a claim is named twice; create one rule for each value", EXIT_USAGE)
     rule = OidcRule(provider=options.provider, grant=grant_of(options), claims=claims, **given)

@@ -21,7 +21,10 @@ from proto.rules.roles import Verb
 
 
 def for_whole_command(options: argparse.Namespace, failure: CommandFailed) -> CommandFailed:
-    """`options.about`: the object for `auth can-i`, from commands that have it in no argument."""
+    """Returns an error that names the grant the whole command needs, or else `failure` unchanged.
+
+    A command whose arguments do not name the object to check sets `options.about` instead.
+    """
     cause: Any = failure.__cause__
     while isinstance(cause, CommandFailed):
         cause = cause.__cause__
@@ -30,7 +33,7 @@ def for_whole_command(options: argparse.Namespace, failure: CommandFailed) -> Co
     with contextlib.suppress(CommandFailed):
         about = getattr(options, "about", "")
         names = getattr(options, "names", None) or [getattr(options, "volume", "") or getattr(options, "name", "")]
-        of_volume = options.command_words == ["backup", "ls"] and options.volume  # which needs no admin
+        of_volume = options.command_words == ["backup", "ls"] and options.volume  # this form needs no admin
         words = ["volume", "backups"] if of_volume else options.command_words
         action, named = action_of([*words, about or names[0] or ""])
         pulls_first = options.command_words == ["debug"]

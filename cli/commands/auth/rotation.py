@@ -1,4 +1,4 @@
-"""`cluster rotate-ca`, `cluster rotate-key` and `cluster rotation`."""
+"""Implements `cluster rotate-ca`, `cluster rotate-key` and `cluster rotation`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from cli.progress.waiting import Wait, waiting
 from proto.formats import keys
 from proto.rotation_pb2 import GetRotationReply, GetRotationRequest, Rotation, StartRotationRequest
 
-QUIET_SECONDS = 1.5  # hosts that are ready by then are not named
+QUIET_SECONDS = 1.5  # a phase runs this long before the hosts that it waits for are printed
 NAMES_SHOWN_MAX = 20
 AFTER_THEFT = "After a theft, run: fairway cluster rotate-ca --stolen"
 PHASES = {
@@ -52,9 +52,14 @@ def _rotate(options: argparse.Namespace, operation: str, request: StartRotationR
 
 
 def _start(cluster: Cluster, operation: str, request: StartRotationRequest) -> int:
-    """Returns the rotation's number. An operator's context gets a new key, as the old one may have been stolen too."""
+    """Starts a rotation and returns its number.
+
+    When the CA is replaced, an operator's context gets a new key, since the old one may have been stolen too.
+    """
     cluster.open(operation)
-    folder, name, key = cluster.target.folder, cluster.target.context, keys.new_private_key()
+    folder = cluster.target.folder
+    name = cluster.target.context
+    key = keys.new_private_key()
     if request.ca and folder is not None and cluster.target.refresh is None and cluster.target.pem:
         try:
             contexts.require_renewable(folder, name)
@@ -73,18 +78,21 @@ def _start(cluster: Cluster, operation: str, request: StartRotationRequest) -> i
 
 def _wait(wait: Wait, operation: str, number: int) -> None:
     cluster = wait.cluster
-    phase, phase_since_s, said = Rotation.PHASE_UNSPECIFIED, 0.0, ""
+    phase = Rotation.PHASE_UNSPECIFIED
+    phase_since_s = 0.0
+    last_printed = ""
     for reply in wait.poll(lambda: cluster.read(operation).GetRotation(GetRotationRequest())):
         if reply.rotation.number != number or reply.rotation.phase == Rotation.PHASE_DONE:
             return
         if reply.rotation.phase != phase:
-            phase, phase_since_s = reply.rotation.phase, time.monotonic()
+            phase = reply.rotation.phase
+            phase_since_s = time.monotonic()
             _say(f"{_phase(reply.rotation)}.")
-            cluster.reconnect()  # which brings the context up to date
+            cluster.reconnect()  # reconnecting updates the stored context
         awaited = _waiting(reply)
-        if awaited not in ("", said) and time.monotonic() - phase_since_s > QUIET_SECONDS:
+        if awaited not in ("", last_printed) and time.monotonic() - phase_since_s > QUIET_SECONDS:
             _say(f"  {awaited}")
-            said = awaited
+            last_printed = awaited
         hint = f" {awaited} To go on without a host, repeat the command with --skip HOST." if awaited else ""
         wait.unfinished = f"it continues.{hint}"
 
@@ -118,9 +126,9 @@ def _summary(reply: GetRotationReply) -> Iterator[str]:
 def _exposed(reply: GetRotationReply) -> Iterator[str]:
     if reply.exposed:
         yield "\nIf a voter or a backup was stolen, these are exposed:"
-    for each in reply.exposed:
-        yield f"  {each.kind}: {_listed(list(each.names), each.count)}"
-        yield f"    {each.remedy}"
+    for exposure in reply.exposed:
+        yield f"  {exposure.kind}: {_listed(list(exposure.names), exposure.count)}"
+        yield f"    {exposure.remedy}"
 
 
 def _phase(rotation: Rotation) -> str:

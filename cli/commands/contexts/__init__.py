@@ -1,1 +1,1 @@
-"""`fairway context`."""
+"""Implements `fairway context`."""

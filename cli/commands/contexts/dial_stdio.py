@@ -1,4 +1,4 @@
-"""`context dial-stdio`: the host's end of an ssh context."""
+"""Implements `context dial-stdio`, the remote end of an ssh context."""
 
 from __future__ import annotations
 
@@ -45,15 +45,16 @@ def _send_input(daemon: socket.socket) -> None:
 
 
 def _with_sudo(path: str) -> int:
-    program, sudo = shutil.which(REMOTE_COMMAND[0]) or REMOTE_COMMAND[0], shutil.which("sudo")
+    program = shutil.which(REMOTE_COMMAND[0]) or REMOTE_COMMAND[0]
+    sudo = shutil.which("sudo")
     command = [program, *REMOTE_COMMAND[1:], *(("--socket", path) if path != SOCKET_DEFAULT else ())]
-    import pwd  # Windows has none
+    import pwd  # not available on Windows
 
     user = pwd.getpwuid(os.geteuid()).pw_name
     if sudo is None:
         raise CommandFailed("", f"{user} may not use {path}, and sudo is not installed; log in as root")
     status = subprocess.run([sudo, "-n", "--", *command], check=False).returncode
-    if status == EXIT_FAILED:  # sudo's own; the command fails with other ones
+    if status == EXIT_FAILED:  # sudo itself failed; the command uses other exit codes
         raise CommandFailed(
             "",
             f"{user} may not use {path}; log in as root, or add this line to sudoers, which amounts to root access: "

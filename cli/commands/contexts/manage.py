@@ -1,4 +1,4 @@
-"""`context ls`, `create`, `add`, `update`, `use`, `rm`, `export` and `import`."""
+"""Implements `context ls`, `create`, `add`, `update`, `use`, `rm`, `export` and `import`."""
 
 from __future__ import annotations
 
@@ -24,14 +24,15 @@ def _known() -> contexts.Contexts:
 
 
 def ls(options: argparse.Namespace) -> int:
-    from cli.printing import output  # protobuf is not needed by all commands here
+    from cli.printing import output  # imported late: not every command here needs protobuf
 
     known = _known()
     ordered = [known.known[name] for name in sorted(known.known)]
     if options.quiet:
         print("".join(f"{context.name}\n" for context in ordered), end="")
         return EXIT_OK
-    items, rows = [], []
+    items = []
+    rows = []
     for context in ordered:
         validity = expiry.of_context(known, context)
         ends_unix_ms, warning = (validity.ends_unix_ms, validity.warning(context.name)) if validity else (0, "")
@@ -64,14 +65,15 @@ def create(options: argparse.Namespace) -> int:
 
     if options.name:
         contexts.check_name(options.name)
-    given = [_checked(each, by_ssh=False) for each in options.address]
+    given = [_checked(address, by_ssh=False) for address in options.address]
     key = new_private_key()
     request = CreateContextRequest(request_pem=certificate_request_pem(key), label=options.label)
     with contextlib.closing(connect_local(options)) as daemon:
         reply = daemon.ask_local("create a context").CreateContext(request)
     if reply.not_recorded:
         output.warn(f"{reply.admin} works now, but `fairway auth ls` will list it only later: {reply.not_recorded}")
-    name, voters = options.name or reply.cluster_name, list(reply.voter_addresses)
+    name = options.name or reply.cluster_name
+    voters = list(reply.voter_addresses)
     pem = {"certificate": reply.certificate_pem, "key": private_key_pem(key), "ca": reply.ca_pem}
     revoke = f"`fairway auth revoke {reply.admin}` revokes it."
     if options.export:
@@ -80,14 +82,14 @@ def create(options: argparse.Namespace) -> int:
         return EXIT_OK
     known = _known_or_new()
     if (before := known.known.get(name)) is not None and before.cluster_id == reply.cluster_id:
-        given += [each for each in before.addresses if each not in contexts.voters_of(known, before)]
+        given += [address for address in before.addresses if address not in contexts.voters_of(known, before)]
     name = contexts.add(known, name, list(dict.fromkeys(given + voters)), pem, reply.cluster_id, voters)
     text = f"Stored the context {name} for the new admin {reply.admin}; {revoke}{_how_to_use(name)}"
     return output.print_result(options, {"context": name, "admin": reply.admin}, text)
 
 
 def _known_or_new() -> contexts.Contexts:
-    """A damaged contexts.json must not keep root out."""
+    """Reads the contexts. Moves a damaged contexts.json aside, so that it cannot lock root out."""
     from cli.printing import output
 
     try:
@@ -105,7 +107,8 @@ def _known_or_new() -> contexts.Contexts:
 
 
 def add(options: argparse.Namespace) -> int:
-    urls, known = [_checked(each, by_ssh=True) for each in options.urls], _known()
+    urls = [_checked(url, by_ssh=True) for url in options.urls]
+    known = _known()
     if options.name in known.known:
         raise CommandFailed(f"context {options.name}", "it exists already; see: fairway context update --help")
     name = contexts.add(known, options.name, urls, {})
@@ -118,7 +121,7 @@ def update(options: argparse.Namespace) -> int:
         raise CommandFailed("context update", "give --add-address or --remove-address", EXIT_USAGE)
     known = _known()
     context = known.find(options.name)
-    added = [_checked(each, by_ssh=context.is_ssh) for each in options.add_address]
+    added = [_checked(address, by_ssh=context.is_ssh) for address in options.add_address]
     addresses = contexts.change_addresses(known, options.name, added, options.remove_address)
     print(f"The addresses of {options.name} are {', '.join(addresses)}.")
     return EXIT_OK

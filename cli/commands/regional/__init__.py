@@ -1,1 +1,1 @@
-"""Commands with `--regions`."""
+"""Implements the commands that take `--regions`."""

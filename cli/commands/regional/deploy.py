@@ -1,4 +1,4 @@
-"""`deploy --regions` and `plan --regions`: one region after the other, once all are planned."""
+"""Implements `plan --regions` and `deploy --regions`. All regions are planned first, then deployed one at a time."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from cli.regions import chosen_regions, in_region, list_regions, named_failures
 from proto import control_pb2
 from proto.rules.levels import RELEASES_LEVEL
 
-_LEFT_TO_PEOPLE = (EXIT_PAUSED, EXIT_REMOVED, EXIT_OVERTAKEN, EXIT_INTERRUPTED)  # no rollback follows these
+_LEFT_TO_PEOPLE = (EXIT_PAUSED, EXIT_REMOVED, EXIT_OVERTAKEN, EXIT_INTERRUPTED)  # these never trigger a rollback
 
 
 @dataclass
@@ -92,7 +92,8 @@ def deploy(options: argparse.Namespace) -> int:
                 with named_failures(wave.region):
                     _deploy(options, wave, timeout_ms, settle_ms, stream)
             except CommandFailed as failed:
-                failure, wave.problem = failed, failed.message
+                failure = failed
+                wave.problem = failed.message
                 wave.state = "unfinished" if failed.exit_code in _LEFT_TO_PEOPLE else "failed"
                 break
         if failure is not None and options.rollback and failure.exit_code not in _LEFT_TO_PEOPLE:
@@ -111,7 +112,8 @@ def deploy(options: argparse.Namespace) -> int:
 def _waves(options: argparse.Namespace, home: Cluster) -> Iterator[list[Wave]]:
     listed = list_regions(home)
     piped = STANDARD_INPUT in (*options.file, *options.files)
-    stdin, text = sys.stdin, sys.stdin.buffer.read(FILE_BYTES_MAX + 1) if piped else b""
+    stdin = sys.stdin
+    text = sys.stdin.buffer.read(FILE_BYTES_MAX + 1) if piped else b""
     with contextlib.ExitStack() as stack:
         waves = []
         for name in chosen_regions(options.regions, listed):
@@ -137,7 +139,7 @@ def _plan(wave: Wave, stream: TextIO) -> control_pb2.PlanAppReply:
 
 
 def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], stream: TextIO) -> None:
-    """All that can fail or ask before any service changes."""
+    """Runs the checks, confirmations and uploads for all regions before any service changes."""
     for wave in waves:
         planned = _plan(wave, io.StringIO())
         print(f"{_heading(wave)}: {single.counts(planned)}", file=stream)
@@ -152,12 +154,14 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
         wave.warnings.show(planned)
         wave.request.take_over = options.take_over or planned.other_project
     for wave in waves:
-        cluster, project, app = wave.cluster, wave.project, wave.request.app
+        cluster = wave.cluster
+        project = wave.project
+        app = wave.request.app
         with named_failures(wave.region):
             single.ship_files(cluster, f"deploy {wave.app}", project, app, stream, plan_only=False)
             single.prepare_images(options, cluster, project, wave.request, stream)
             ask = partial(single.ask_for_plan, cluster, f"deploy {wave.app}", project, wave.request)
-            if may_stop(options):  # a new image may change more than the first plan knew
+            if may_stop(options):  # a new image may cause changes that the first plan did not include
                 confirm_losses(options, wave.app, ask(), wave.warnings, ask)
     warn_of_differences([(wave.region, wave.cluster, wave.request.app) for wave in waves])
 
@@ -168,37 +172,43 @@ def _deploy(options: argparse.Namespace, wave: Wave, timeout_ms: int, settle_ms:
         if options.rollback:
             rollback = RegionRollback(wave.cluster, wave.region, wave.app, stream)
             if rollback.before and feature_level_of(wave.cluster, operation) >= RELEASES_LEVEL:
-                wave.request.app.roll_back_on_failure = True  # so that the region needs no client for it
+                wave.request.app.roll_back_on_failure = True  # the region then rolls back even without this client
             wave.rollback = rollback
         reply = single.send(wave.cluster, wave.project, wave.request)
     except KeyboardInterrupt:
         raise CommandFailed(operation, "interrupted", EXIT_INTERRUPTED) from None
     if reply.plan.other_project and not wave.request.take_over:
         raise CommandFailed(operation, f"since it was planned, {from_elsewhere(wave.app, reply.plan)}", EXIT_OVERTAKEN)
-    wave.reply, wave.state = reply, "started"
+    wave.reply = reply
+    wave.state = "started"
     heading = f"Deploying {wave.app} in {wave.region}: {single.counts(reply.plan)}"
     print("\n".join([heading, *removed(reply.plan)]), file=stream)
     wave.warnings.show(reply.plan)
     if options.detach:
         return
     following = single.following_of(wave.request, reply, settle_ms)
-    done, rolls_back = f"Deployed {wave.app} in {wave.region}", wave.request.app.roll_back_on_failure
+    done = f"Deployed {wave.app} in {wave.region}"
+    rolls_back = wave.request.app.roll_back_on_failure
     if follow_deploy(wave.cluster, following, reply, timeout_ms, stream, done, rolls_back) != EXIT_OK:
         raise CommandFailed(operation, "interrupted; later regions were not started", EXIT_INTERRUPTED)
     wave.state = "deployed"
 
 
 def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: TextIO) -> int:
-    """Asks all regions, the latest first, before it waits for any, so that the rollback outlasts this command. A
-    region that cannot be rolled back does not hold up the others. Returns the exit code."""
+    """Rolls back the regions, most recent first, and returns the exit code.
+
+    Starts every rollback before waiting for any, so that they finish even if this command is interrupted. A region that
+    cannot be rolled back does not block the others.
+    """
     failed = next(wave for wave in waves if wave.state == "failed")
-    begun, whole = [], True
+    begun = []
+    complete = True
     for wave in reversed(waves):
         if wave.rollback is None:
             continue
         if wave.reply is None:
-            if exit_code != EXIT_FAILED:  # no refusal, so the request may have arrived
-                whole = False
+            if exit_code != EXIT_FAILED:  # not a refusal, so the request may have arrived
+                complete = False
                 output.warn(f"{wave.region}: it is not known whether the deploy began there; it was not rolled back")
             continue
         reason = wave.problem if wave is failed else f"the same deploy failed in region {failed.region}"
@@ -206,13 +216,13 @@ def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: T
         begun.append((wave, wave.rollback))
     for wave, rollback in begun:
         rollback.wait(timeout_ms)
-        left = rollback.left
-        for each in left:
-            output.warn(f"{wave.region}: {each}")
-        wave.state = "not fully rolled back" if left else "rolled back"
-        wave.problem = "; ".join(filter(None, (wave.problem, *left)))
-        whole &= not left
-    if begun and whole:
+        problems = rollback.left
+        for problem in problems:
+            output.warn(f"{wave.region}: {problem}")
+        wave.state = "not fully rolled back" if problems else "rolled back"
+        wave.problem = "; ".join(filter(None, (wave.problem, *problems)))
+        complete &= not problems
+    if begun and complete:
         return EXIT_ROLLED_BACK
     return EXIT_TASKS_FAILED if exit_code == EXIT_ROLLED_BACK else exit_code
 

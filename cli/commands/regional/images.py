@@ -1,4 +1,4 @@
-"""Images that no registry has, in several regions."""
+"""Checks that loaded and built images are present and identical across regions."""
 
 from __future__ import annotations
 
@@ -15,14 +15,17 @@ from proto import control_pb2
 
 def _images_of(app: control_pb2.AppSpec) -> list[str]:
     containers = [spec.container for spec in app.services.values()]
-    of_init_tasks = {init.image for each in containers for init in each.init_tasks}
-    return sorted(({each.image for each in containers} | of_init_tasks) - {""})
+    of_init_tasks = {init.image for container in containers for init in container.init_tasks}
+    return sorted(({container.image for container in containers} | of_init_tasks) - {""})
 
 
 def require_loaded(
     home: Cluster, there: Cluster, region: str, app: control_pb2.AppSpec, plan: control_pb2.PlanAppReply
 ) -> None:
-    """A registry's image of the same name as a loaded one may be somebody else's. Raises CommandFailed."""
+    """Raises CommandFailed if an image that was loaded into the home region is missing from the other region.
+
+    Pulling it instead is unsafe: a registry's image of the same name may belong to somebody else.
+    """
     built = {name for image in plan.images_to_build for name in whole_names(image)}
     for image in _images_of(app) if there is not home else ():
         if not built.isdisjoint(whole_names(image)):
@@ -34,7 +37,7 @@ def require_loaded(
 
 
 def warn_of_differences(apps: Sequence[tuple[str, Cluster, control_pb2.AppSpec]]) -> None:
-    """Of names that stand for different images of one architecture."""
+    """Warns if regions have different images under the same name and architecture."""
     found: dict[tuple[str, str], dict[str, str]] = {}
     for region, cluster, app in apps if len(apps) > 1 else ():
         for image in _images_of(app):

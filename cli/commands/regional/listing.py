@@ -1,4 +1,4 @@
-"""`ps` and `status` of several regions."""
+"""Implements `ps` and `status` across several regions."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def ps(options: argparse.Namespace) -> int:
             print(f"{'' if name == names[0] else chr(10)}Region {name}:")
         apps.show_tasks(options, listing)
 
-    if app := chosen_app():  # it may run only elsewhere
-        options.targets = [each if "/" in each else f"{app}/{each}" for each in options.targets] or [app]
+    if app := chosen_app():  # the app may run only in other regions
+        options.targets = [target if "/" in target else f"{app}/{target}" for target in options.targets] or [app]
     home = apps.connect_for_tasks(options)
     listed = list_regions(home)
     names = chosen_regions(options.regions, listed)
@@ -65,15 +65,18 @@ def _each(
     failures = {}
     for name in names:
         try:
-            with reading_region(home, name, listed) as there:
-                show(name, there)
+            with reading_region(home, name, listed) as cluster:
+                show(name, cluster)
         except CommandFailed as failure:
             failures[name] = failure
     return failures
 
 
 def conclude(operation: str, names: Sequence[str], failures: dict[str, CommandFailed]) -> int:
-    """An app need not be in every region. Raises CommandFailed if a region is missing from the output."""
+    """Returns EXIT_OK, or raises CommandFailed if a failure left a region out of the output.
+
+    An app need not run in every region, so "not found" is ignored unless all regions failed.
+    """
     if len(failures) < len(names):
         failures = {name: failure for name, failure in failures.items() if not is_not_found(failure)}
     if not failures:

@@ -1,4 +1,4 @@
-"""`image load --regions`."""
+"""Implements `image load --regions`."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ def load(options: argparse.Namespace) -> int:
             except OSError as error:
                 raise CommandFailed(operation, f"cannot keep a copy in {tempfile.gettempdir()}: {error}") from error
         for name in names:
-            with in_region(home, name, listed) as there, named_failures(name):
+            with in_region(home, name, listed) as cluster, named_failures(name):
                 reply = image_archives.load(
-                    there, operation, lambda: file_chunks(file), LoadImageRequest(name=options.name)
+                    cluster, operation, lambda: file_chunks(file), LoadImageRequest(name=options.name)
                 )
             for warning in reply.warnings:
                 output.warn(f"{name}: {warning}")

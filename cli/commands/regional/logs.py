@@ -1,4 +1,4 @@
-"""`logs --regions`."""
+"""Implements `logs --regions`."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ QUEUED_CHUNKS_MAX = 16
 
 
 def logs(options: argparse.Namespace) -> int:
-    """Region after region; with --follow, all at once."""
+    """Prints the logs of each region in turn, or of all regions concurrently with --follow."""
     home = connect(options)
     options.targets = resolve_all(home, "logs", options.targets)
-    if not options.targets:  # the folder's app may run only elsewhere
+    if not options.targets:  # the current folder's app may run only in other regions
         options.targets = [app] if (app := app_here()) else or_app_here(home, "logs", [])
     log_request(options)
     listed = list_regions(home)
@@ -33,16 +33,16 @@ def logs(options: argparse.Namespace) -> int:
     arrived: queue.Queue[tuple[str, Lines | Exception | None]] = queue.Queue(QUEUED_CHUNKS_MAX)
 
     def read(name: str, take: Callable[[Lines], None]) -> None:
-        with reading_region(home, name, listed) as there:
-            if there is not home:
-                list_regions(there)  # a stream has no time limit
-            for lines in read_lines(options, there, log_request(options)):
+        with reading_region(home, name, listed) as cluster:
+            if cluster is not home:
+                list_regions(cluster)  # check that the region answers, since the log stream has no timeout
+            for lines in read_lines(options, cluster, log_request(options)):
                 take(lines)
 
     def follow(name: str) -> None:
         try:
             read(name, lambda lines: arrived.put((name, lines)))
-        except Exception as error:  # for the main thread
+        except Exception as error:  # handled by the main thread
             arrived.put((name, error))
         else:
             arrived.put((name, None))
@@ -57,15 +57,15 @@ def logs(options: argparse.Namespace) -> int:
         except CommandFailed as failure:
             failures[name] = failure
     while following:
-        name, what = arrived.get()
-        if isinstance(what, tuple):
-            printers[name].print_all(what)
+        name, result = arrived.get()
+        if isinstance(result, tuple):
+            printers[name].print_all(result)
             continue
         following.remove(name)
-        if isinstance(what, CommandFailed):
-            failures[name] = what
-            if following and not is_not_found(what):
-                output.warn(f"{about_region(name, what)}; it is not followed any further")
-        elif what is not None:
-            raise what
+        if isinstance(result, CommandFailed):
+            failures[name] = result
+            if following and not is_not_found(result):
+                output.warn(f"{about_region(name, result)}; it is not followed any further")
+        elif result is not None:
+            raise result
     return conclude("logs", names, failures)

@@ -36,7 +36,7 @@ def services_of(cluster: Cluster, app: str) -> dict[str, Service]:
 
 @dataclass
 class RegionRollback:
-    """Remembers an app as it is before a deploy, to return to that. `left` says what could not be undone."""
+    """Records an app's state before a deploy, so that it can be restored. `left` lists what could not be undone."""
 
     cluster: Cluster
     region: str
@@ -48,10 +48,10 @@ class RegionRollback:
         self.before = services_of(self.cluster, self.app)
         self._release = fetch(self.cluster, "app", self.app).apps[0].release if self.before else 0
         self._reply: control_pb2.DeployAppReply | None = None
-        self._restored: dict[str, int] = {}  # single services, with the store's revision from which each is back
+        self._restored: dict[str, int] = {}  # service name -> store revision at which it was rolled back
 
     def begin(self, deployed: control_pb2.DeployAppReply, reason: str) -> None:
-        """Asks for all changes, which the region then carries out by itself."""
+        """Requests all changes of the rollback. The region then completes them without this client."""
         try:
             if not self.before or deployed.app.release < 2:
                 self._restore_services(deployed)
@@ -79,56 +79,64 @@ class RegionRollback:
             self.left.append(str(failure))
 
     def _restore_release(self, deployed: control_pb2.DeployAppReply, reason: str) -> None:
-        """Rolls the release back, unless the region has done so. It refuses if another deploy has followed."""
-        number, listing = deployed.app.release, list_releases(self.cluster, self.app)
+        """Rolls the release back, unless the region already has. The region refuses if a newer deploy exists."""
+        number = deployed.app.release
+        listing = list_releases(self.cluster, self.app)
         request = RollBackAppRequest(app=self.app, failed_release=number, failure=reason)
         request.request_id = secrets.token_hex(13)
-        had_failed = any(each.number == number - 1 and each.state == Release.STATE_FAILED for each in listing.releases)
+        had_failed = any(
+            release.number == number - 1 and release.state == Release.STATE_FAILED for release in listing.releases
+        )
         request.to_release = listing.previous if had_failed and listing.previous else number - 1
         self._reply = self.cluster.ask(f"rollback {self.app}", repeatable=True).RollBackApp(request)
         for warning in self._reply.plan.warnings:
             output.warn(f"{self.region}: {warning}")
-        scaled = {each.service for each in deployed.plan.changes if each.replicas_before != each.replicas_after}
+        scaled = {change.service for change in deployed.plan.changes if change.replicas_before != change.replicas_after}
         for name, service in services_of(self.cluster, self.app).items():
             if name in scaled and name in self.before and not (service.skipped or is_job(service)):
-                _restore_scale(self.cluster, self.before[name], service)  # a release does not know of `fairway scale`
+                _restore_scale(self.cluster, self.before[name], service)  # releases do not record `fairway scale`
 
     def _restore_services(self, deployed: control_pb2.DeployAppReply) -> None:
-        """Undoes each change by itself, for a new app or a cluster that is too old for releases."""
-        now = services_of(self.cluster, self.app)
-        if any(service.deployed > deployed.app.generation for service in now.values()):
+        """Undoes each service's change separately, for a new app or a cluster that is too old for releases."""
+        current = services_of(self.cluster, self.app)
+        if any(service.deployed > deployed.app.generation for service in current.values()):
             self.left.append(f"{self.app} has been deployed again since, and stays as it is")
             return
         for change in deployed.plan.changes:
             if change.action == Change.REMOVE:
                 self.left.append(f"{self.app}/{change.service} was removed; deploy the earlier files to have it back")
-            elif change.action != Change.UNCHANGED and change.service in now:
+            elif change.action != Change.UNCHANGED and change.service in current:
                 try:
-                    self._restore_service(now[change.service])
+                    self._restore_service(current[change.service])
                 except CommandFailed as failure:
                     self.left.append(str(failure))
 
     def _restore_service(self, service: Service) -> None:
         name = service.meta.name
-        was, full = self.before.get(name), f"{self.app}/{name}"
-        if was is None:
-            self.cluster.ask(f"remove {full}").RemoveService(control_pb2.RemoveServiceRequest(service=full))
-            print(f"Removing {full} in {self.region}, where it was new; volumes are kept", file=self.stream)
+        previous = self.before.get(name)
+        qualified_name = f"{self.app}/{name}"
+        if previous is None:
+            self.cluster.ask(f"remove {qualified_name}").RemoveService(
+                control_pb2.RemoveServiceRequest(service=qualified_name)
+            )
+            print(f"Removing {qualified_name} in {self.region}, where it was new; volumes are kept", file=self.stream)
         elif service.spec.job.once:
-            self.left.append(f"job {full} stays as it is: a rollback would run its earlier version")
+            self.left.append(f"job {qualified_name} stays as it is: a rollback would run its earlier version")
         else:
-            service, self._restored[name] = _restore(self.cluster, was, service)
-            if kept := _differences(was, service):
-                self.left.append(f"{full} keeps its new {', '.join(kept)}")
+            service, self._restored[name] = _restore(self.cluster, previous, service)
+            if kept := _differences(previous, service):
+                self.left.append(f"{qualified_name} keeps its new {', '.join(kept)}")
 
 
 def _restore(cluster: Cluster, was: Service, service: Service) -> tuple[Service, int]:
-    full, revision = f"{was.app}/{was.meta.name}", 0
+    qualified_name = f"{was.app}/{was.meta.name}"
+    revision = 0
     is_back = service.rollout.generation == service.generation and service.rollout.back_to  # by its failure_action
     if service.generation != was.generation and not is_back:
-        request = Steer(service=full, action=Steer.ROLL_BACK, to_revision=was.generation)
-        reply = cluster.ask(f"roll back {full}").SteerRollout(request)
-        service, revision = reply.service, reply.revision
+        request = Steer(service=qualified_name, action=Steer.ROLL_BACK, to_revision=was.generation)
+        reply = cluster.ask(f"roll back {qualified_name}").SteerRollout(request)
+        service = reply.service
+        revision = reply.revision
     return _restore_scale(cluster, was, service), revision
 
 
@@ -140,6 +148,6 @@ def _restore_scale(cluster: Cluster, was: Service, service: Service) -> Service:
 
 
 def _differences(was: Service, service: Service) -> list[str]:
-    """Settings that need no new tasks are not part of a revision."""
-    names = (each.name for each in was.spec.DESCRIPTOR.fields)
+    """Returns the spec fields that still differ. Revisions omit settings that need no new tasks, so those remain."""
+    names = (field.name for field in was.spec.DESCRIPTOR.fields)
     return [name for name in names if getattr(was.spec, name) != getattr(service.spec, name)]

@@ -1,1 +1,1 @@
-"""Commands that work on running tasks."""
+"""Implements the commands that act on running tasks."""

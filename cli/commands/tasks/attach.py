@@ -1,4 +1,4 @@
-"""`attach`: what the first process of a running task writes, and its input, until one leaves or it ends."""
+"""Implements `attach`, which connects to a task's main process until it exits or the user detaches."""
 
 from __future__ import annotations
 
@@ -19,16 +19,17 @@ def attach(options: argparse.Namespace) -> int:
         raise CommandFailed("--detach-keys", str(error), EXIT_USAGE) from None
     cluster = connect(options)
     task = find_task(cluster, options.target, f"attach to {options.target}")
-    name, container = f"{task.app}/{task.meta.name}", task.spec.container
+    name = f"{task.app}/{task.meta.name}"
+    container = task.spec.container
     start = host_pb2.ExecStart(
         task_id=task.meta.id, attach=True, tty=container.tty, stdin=container.stdin_open and not options.no_stdin
     )
     at_terminal = start.tty and start.stdin and sys.stdin.isatty()
-    leave = f"press {options.detach_keys} to detach" if at_terminal and keys else "press Ctrl-C to detach"
+    detach_hint = f"press {options.detach_keys} to detach" if at_terminal and keys else "press Ctrl-C to detach"
     if options.sig_proxy and not at_terminal:
-        leave = "signals are forwarded; press Ctrl-C three times to detach"
+        detach_hint = "signals are forwarded; press Ctrl-C three times to detach"
     if sys.stderr.isatty():
-        print(f"Attached to {name}; {leave}.", file=sys.stderr)
+        print(f"Attached to {name}; {detach_hint}.", file=sys.stderr)
     session = Session(
         cluster,
         f"attach to {name}",

@@ -1,4 +1,4 @@
-"""`fairway run`: a task of its own whose output, input, signals and exit status are this command's."""
+"""Connects `fairway run` to its one-off task's input, output, signals and exit status."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _EVER_S = 10 * 365 * 86_400.0
 
 
 def check(options: argparse.Namespace) -> None:
-    """Raises CommandFailed where the options do not go together."""
+    """Raises CommandFailed if the options conflict, or if -t is given without a terminal."""
     if not (options.interactive or options.tty):
         return
     for name, given in (("--detach", options.detach), ("--timeout", bool(options.timeout))):
@@ -32,14 +32,19 @@ def check(options: argparse.Namespace) -> None:
 
 
 def attach(options: argparse.Namespace, cluster: Cluster, operation: str, app: str, service: str, revision: int) -> int:
-    """Waits for the task, which waits for this; its exit status. Once this has ended, so does the task."""
+    """Attaches to the task once it is scheduled, and returns its exit status.
+
+    The task does not start until this command attaches, and it ends when this command does.
+    """
     timeout_ms = option_duration_ms("--timeout", options.timeout) if options.timeout else 0
     deadline_s = time.monotonic() + (timeout_ms / 1000 or _EVER_S)
-    late = CommandFailed(operation, f"not done after {words.exact_duration(timeout_ms)}; it is stopped", EXIT_TIMED_OUT)
+    timed_out = CommandFailed(
+        operation, f"not done after {words.exact_duration(timeout_ms)}; it is stopped", EXIT_TIMED_OUT
+    )
     try:
         task = _placed_task(cluster, operation, app, service, revision, deadline_s)
     except WaitedTooLong:
-        raise late from None
+        raise timed_out from None
     if ended(task):
         return _not_started(operation, task)
     start = host_pb2.ExecStart(task_id=task.meta.id, attach=True, tty=options.tty, stdin=options.interactive)
@@ -58,7 +63,7 @@ def attach(options: argparse.Namespace, cluster: Cluster, operation: str, app: s
     except CommandFailed as failure:
         if failure.exit_code != EXIT_FAILED:
             raise
-        # It may have failed before this was attached.
+        # The task may have failed before the session attached.
         latest = _latest(cluster, operation, app, service)
         if latest is None or latest.status.state != objects_pb2.TASK_STATE_FAILED or latest.status.started_unix_ms:
             raise
@@ -66,7 +71,7 @@ def attach(options: argparse.Namespace, cluster: Cluster, operation: str, app: s
     finally:
         timer.cancel()
     if session.left and status == EXIT_TIMED_OUT:
-        raise late
+        raise timed_out
     return status
 
 
@@ -83,10 +88,12 @@ def _latest(cluster: Cluster, operation: str, app: str, service: str) -> objects
 def _placed_task(
     cluster: Cluster, operation: str, app: str, service: str, revision: int, deadline_s: float
 ) -> objects_pb2.Task:
-    """The one task of the service, once it has a host or has ended; says what it waits for. Raises CommandFailed,
-    WaitedTooLong."""
+    """Returns the service's only task once it has a host or has ended, printing why it is pending meanwhile.
+
+    Raises CommandFailed or WaitedTooLong.
+    """
     watched = control_pb2.ListTasksRequest(app=app, service=service, all=True)
-    said = ""
+    last_reason = ""
     for listing in watch_tasks(cluster, operation, watched, deadline_s):
         if listing.revision < revision:
             continue
@@ -97,7 +104,7 @@ def _placed_task(
         task = listing.tasks[0]
         if task.node_id or ended(task):
             return task
-        if task.status.message and reason(task) != said:
-            said = reason(task)
-            print(f"fairway: {said}", file=sys.stderr)
+        if task.status.message and reason(task) != last_reason:
+            last_reason = reason(task)
+            print(f"fairway: {last_reason}", file=sys.stderr)
     raise CommandFailed(operation, "it was never scheduled on a host")

@@ -1,4 +1,4 @@
-"""`chaos kill`, `partition`, `cpu` and `disk`. An experiment ends when its call does."""
+"""Implements `chaos kill`, `partition`, `cpu` and `disk`. An experiment stops when its API call ends."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from spec.values import size_bytes
 
 CHECK_INTERVAL_S = 1.0
 CHECK_S_MAX = 5.0
-OVERTIME_S_MAX = 60.0  # of the call, beyond fault and recovery
+OVERTIME_S_MAX = 60.0  # how long the call may outlast the fault and the recovery
 
 
 def kill(options: argparse.Namespace) -> int:
@@ -64,24 +64,27 @@ def _run(options: argparse.Namespace, fault: TaskFault) -> int:
     )
     if problem := _check(options.check):
         raise CommandFailed(operation, f"{problem} before the experiment; nothing was done")
-    report, code = ChaosReport(service=options.service, fault=fault), EXIT_FOUND_BROKEN
+    report = ChaosReport(service=options.service, fault=fault)
+    code = EXIT_FOUND_BROKEN
     try:
         problem = _follow(options, operation, request, report)
     except KeyboardInterrupt:
-        problem, code = "interrupted", EXIT_INTERRUPTED
+        problem = "interrupted"
+        code = EXIT_INTERRUPTED
     except CommandFailed as failure:
         if not report.tasks:
             raise
         code = failure.exit_code
         problem = "the cluster stopped answering" if code == EXIT_UNREACHABLE else str(failure)
     if problem:
-        report.outcome, report.message = ChaosReport.OUTCOME_ABORTED, problem
+        report.outcome = ChaosReport.OUTCOME_ABORTED
+        report.message = problem
     _print_report(options, report)
     return EXIT_OK if report.outcome == ChaosReport.OUTCOME_PASSED else code
 
 
 def _follow(options: argparse.Namespace, operation: str, request: RunChaosRequest, report: ChaosReport) -> str:
-    """Keeps `report` up to date until the experiment ends, or until the check fails: then says how."""
+    """Updates `report` until the experiment ends or the check fails. Returns the check's failure, or ""."""
     timeout_s = (request.fault.duration_ms + request.recovery_ms_max) / 1000 + OVERTIME_S_MAX
     cluster = connect(options)
     request.service = resolve(cluster, operation, request.service)
@@ -101,12 +104,12 @@ def _follow(options: argparse.Namespace, operation: str, request: RunChaosReques
 
 
 def _check(command: str | None) -> str:
-    """How the operator's command has failed; empty where it has not."""
+    """Runs the --check command. Returns why it failed, or "" if it passed or none was given."""
     if not command:
         return ""
-    nothing = subprocess.DEVNULL
+    devnull = subprocess.DEVNULL
     # The command is the operator's own. Windows has no process groups, and ignores that option.
-    with subprocess.Popen(command, shell=True, stdin=nothing, stdout=nothing, process_group=0) as process:  # noqa: S602
+    with subprocess.Popen(command, shell=True, stdin=devnull, stdout=devnull, process_group=0) as process:  # noqa: S602
         try:
             code = process.wait(CHECK_S_MAX)
         except subprocess.TimeoutExpired:

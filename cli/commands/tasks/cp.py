@@ -1,4 +1,4 @@
-"""`cp`: files between a task and here, as tar archives that are packed and unpacked while they are on their way."""
+"""Implements `cp`, which copies files between a task and this machine as a streamed tar archive."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ STREAM = "-"
 
 @dataclass(frozen=True)
 class Place:
-    """`task` is empty for what is here."""
+    """Names the source or destination of a copy. `task` is empty for a local path."""
 
     task: str
     path: str
 
     @classmethod
     def read(cls, text: str) -> Place:
-        """Docker's rule: TASK:PATH, unless it begins as a path here does."""
+        """Parses an argument as Docker does: it is TASK:PATH if it has a colon and does not start like a local path."""
         task, colon, path = text.partition(":")
         if not colon or text.startswith(("/", ".")) or Path(text).is_absolute():
             return cls("", text.replace(os.sep, "/"))
@@ -51,12 +51,14 @@ def cp(options: argparse.Namespace) -> int:
         raise CommandFailed("cp", message, EXIT_USAGE)
     operation = f"copy {options.source} to {options.destination}"
     cluster = connect(options)
-    source, destination = (Place(resolve(cluster, operation, each.task), each.path) for each in (source, destination))
+    source, destination = (
+        Place(resolve(cluster, operation, place.task), place.path) for place in (source, destination)
+    )
     try:
         if source.task:
-            said = _Download(cluster, operation, options).run(source, destination.path)
+            summary = _Download(cluster, operation, options).run(source, destination.path)
         else:
-            said = _Upload(cluster, operation, options).run(source.path, destination)
+            summary = _Upload(cluster, operation, options).run(source.path, destination)
     except CopyRefused as error:
         raise CommandFailed(operation, str(error)) from error
     except OSError as error:
@@ -65,8 +67,8 @@ def cp(options: argparse.Namespace) -> int:
         raise CommandFailed(operation, f"{error.filename or options.destination}: {error.strerror or error}") from error
     finally:
         cluster.close()
-    if said and not options.quiet:
-        print(said)
+    if summary and not options.quiet:
+        print(summary)
     return EXIT_OK
 
 
@@ -95,7 +97,8 @@ class _Upload:
         folder = stat.S_ISDIR(os.stat(path, follow_symlinks=follows).st_mode)  # noqa: PTH116 - Path drops a final slash
         absolute = Path(path).absolute()
         name = absolute.name if absolute.name != ".." else absolute.resolve().name
-        target.source.name, target.source.folder = name or "root", folder
+        target.source.name = name or "root"
+        target.source.folder = folder
         target.contents = takes_contents(path)
         if not hasattr(os, "O_PATH"):
             return tar_by_path.pack(
@@ -110,8 +113,10 @@ class _Upload:
             yield data
 
     def _messages(self, target: hands_pb2.CopyTarget, chunks: Iterator[bytes]) -> Iterator[hands_pb2.CopyToRequest]:
-        """In a thread of gRPC's. Where something fails here the archive ends without its last message, and the task's
-        host drops the file that it was at."""
+        """Yields the upload's messages, in a gRPC thread.
+
+        After a local error the stream ends without its final message, so the task's host discards the partial file.
+        """
         yield hands_pb2.CopyToRequest(start=target)
         try:
             for data in chunks:
@@ -144,11 +149,11 @@ class _Download:
             if Path(path).is_symlink():
                 path = Path(path).resolve().as_posix()
             goal = goal_of(path, _present(path), first.source.name, first.source.folder, takes_contents(source.path))
-            done = self._unpacking(goal)
-            done.unpack(_Received(replies), first.source.name, goal.name)
-        for name in done.skipped:
+            unpacker = self._unpacking(goal)
+            unpacker.unpack(_Received(replies), first.source.name, goal.name)
+        for name in unpacker.skipped:
             output.warn(f"{name} was skipped: it is a device")
-        return f"Copied {_amount(done.file_count, done.byte_count)} to {path}"
+        return f"Copied {_amount(unpacker.file_count, unpacker.byte_count)} to {path}"
 
     def _unpacking(self, goal: Goal) -> Unpacking | tar_by_path.Unpacking:
         if not hasattr(os, "O_PATH"):
@@ -156,23 +161,25 @@ class _Download:
 
         def open_folder(parts: Sequence[str]) -> int:
             folder = os.open(goal.folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-            for part in parts:  # a link within is not followed: it could be the container's own
-                above = folder
+            for part in parts:  # do not follow symlinks: they may have come from the container
+                parent = folder
                 try:
-                    folder = os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=above)
+                    folder = os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
                 finally:
-                    os.close(above)
+                    os.close(parent)
             return folder
 
-        keeps = self._options.archive and os.geteuid() == 0
+        keep_owner = self._options.archive and os.geteuid() == 0
         os.close(open_folder([]))
         return Unpacking(
-            open_folder, lambda user, group: (user, group) if keeps else None, keep_special_bits=self._options.archive
+            open_folder,
+            lambda user, group: (user, group) if keep_owner else None,
+            keep_special_bits=self._options.archive,
         )
 
 
 class _Received:
-    """The data of replies, as a file."""
+    """Wraps a stream of replies as a readable file."""
 
     def __init__(self, replies: Iterator[hands_pb2.CopyFromReply]) -> None:
         self._replies = replies

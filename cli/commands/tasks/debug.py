@@ -1,4 +1,4 @@
-"""`debug`: a toolbox container beside a task, in its network, among its processes, until it ends or one leaves."""
+"""Implements `debug`, which runs a toolbox container that shares a task's network and process namespaces."""
 
 from __future__ import annotations
 
@@ -17,13 +17,14 @@ IMAGE_DEFAULT = "busybox:latest"
 
 
 def debug(options: argparse.Namespace) -> int:
-    """Ends with the exit status of what ran in it."""
+    """Runs the toolbox until its command exits or the user leaves, and returns the exit status."""
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     image = options.image or os.environ.get(IMAGE_VARIABLE) or IMAGE_DEFAULT
     if options.tty and not sys.stdin.isatty():
         raise CommandFailed("debug", "standard input is not a terminal; remove -t", EXIT_USAGE)
     shell = not command and sys.stdin.isatty() and sys.stdout.isatty()
-    tty, stdin = options.tty or shell, options.interactive or options.tty or shell
+    tty = options.tty or shell
+    stdin = options.interactive or options.tty or shell
     cluster = connect(options)
     task = find_task(cluster, options.target, f"debug {options.target}")
     name = f"{task.app}/{task.meta.name}"

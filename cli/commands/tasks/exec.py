@@ -1,4 +1,4 @@
-"""`exec`: a process in a task, with this terminal, its signals and its exit status."""
+"""Implements `exec`, which runs a process in a task and forwards the terminal, signals and exit status."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from cli.targets import resolve
 from proto import control_pb2, host_pb2, objects_pb2
 from spec.formatting import several_apps_text
 
-ENDED_S_MAX = 10.0  # from a signal that is to end this command until it ends, whatever its process does
-INTERRUPTS_TO_DETACH = 3  # Ctrl-C without a terminal: a process that ignores SIGINT holds nobody up
+ENDED_S_MAX = 10.0  # exit this long after SIGTERM or SIGHUP, even if the remote process keeps running
+INTERRUPTS_TO_DETACH = 3  # Ctrl-C presses that detach without a terminal, in case the process ignores SIGINT
 _STOP = 0  # not a signal: ends the sending side
 _ENDING = system.signals("SIGTERM", "SIGHUP")
 _FORWARDED = (*_ENDING, *system.signals("SIGINT", "SIGQUIT"))
 _RESIZED = system.signals("SIGWINCH")
-RESIZE_POLL_S = 0.25  # where no signal tells of it
+RESIZE_POLL_S = 0.25  # for platforms without SIGWINCH
 
 
 def run(options: argparse.Namespace) -> int:
@@ -57,18 +57,18 @@ def run(options: argparse.Namespace) -> int:
 
 
 def given_environment(operation: str, given: Sequence[str], tty: bool) -> dict[str, str]:
-    """From NAME=VALUE; with a terminal, which one it is."""
-    found = {"TERM": os.environ.get("TERM", "xterm")} if tty else {}
+    """Parses NAME=VALUE options into an environment, adding TERM if there is a terminal."""
+    environment = {"TERM": os.environ.get("TERM", "xterm")} if tty else {}
     for text in given:
         name, equals, value = text.partition("=")
         if not name or not equals:
             raise CommandFailed(operation, f"--env {text!r} is not NAME=VALUE", EXIT_USAGE)
-        found[name] = value
-    return found
+        environment[name] = value
+    return environment
 
 
 def find_task(cluster: Cluster, target: str, operation: str = "") -> objects_pb2.Task:
-    """The task that TARGET names: [APP/]SERVICE.N, [APP/]SERVICE (its first running task), or an id."""
+    """Returns the task that `target` names: [APP/]SERVICE.N, [APP/]SERVICE (one of its running tasks), or an ID."""
     operation = operation or f"exec in {target}"
     app, _, name = resolve(cluster, operation, target).rpartition("/")
     request = control_pb2.ListTasksRequest(app=app)
@@ -80,15 +80,18 @@ def find_task(cluster: Cluster, target: str, operation: str = "") -> objects_pb2
 def choose_task(
     operation: str, name: str, tasks: list[objects_pb2.Task], called: Collection[str] = ()
 ) -> objects_pb2.Task:
-    """Prefers running tasks, ready ones first. `called`: ids of services with this `container_name`, which count where
-    nothing else has the name. Raises CommandFailed where nothing or too much matches."""
+    """Returns a running task that matches `name`, preferring ready tasks, then the primary, then the lowest slot.
+
+    `called` holds the IDs of services with this `container_name`, which apply only if nothing else matches. Raises
+    CommandFailed if no running task matches, or if the name occurs in several apps.
+    """
     matching = [
         task
         for task in tasks
         if name in (task.meta.name, task.service) or (len(name) >= 4 and task.meta.id.startswith(name))
     ] or [task for task in tasks if task.service_id in called]
     if not matching:
-        short = {each for task in tasks for each in (task.meta.name, task.service)}
+        short = {candidate for task in tasks for candidate in (task.meta.name, task.service)}
         full = {f"{task.app}/{task.meta.name}" for task in tasks}  # for "shop-web-1", as Compose names containers
         near = difflib.get_close_matches(name, sorted(short), n=2, cutoff=0.6)
         near = near or difflib.get_close_matches(name, sorted(full), n=1, cutoff=0.6)
@@ -99,15 +102,18 @@ def choose_task(
         raise CommandFailed(operation, several_apps_text(name, apps))
     running = [task for task in matching if task.status.state == objects_pb2.TASK_STATE_RUNNING]
     if not running:
-        going = [task for task in matching if not ended(task)] or matching
-        message = going[0].status.message or "see: fairway ps -a"
-        raise CommandFailed(operation, f"no task of it is running; {going[0].meta.name}: {message}")
+        candidates = [task for task in matching if not ended(task)] or matching
+        message = candidates[0].status.message or "see: fairway ps -a"
+        raise CommandFailed(operation, f"no task of it is running; {candidates[0].meta.name}: {message}")
     return min(running, key=lambda task: (not task.status.ready, not task.status.primary, task.slot))
 
 
 class Session:
-    """One call of Exec. gRPC pulls `_inputs` in a thread of its own, which waits for standard input and for
-    signals in one select; this thread writes the output."""
+    """Runs one Exec call.
+
+    gRPC consumes `_inputs` in its own thread, which waits for standard input and signals in a single select. The
+    calling thread writes the output.
+    """
 
     def __init__(
         self,
@@ -120,9 +126,12 @@ class Session:
         detach_keys: bytes = b"",
         ended_by_signals: bool = False,
     ) -> None:
-        """`at_terminal`: standard input is the terminal that the process has, and each key goes there as it is.
-        `detach_keys`, typed one after the other, end the session, with exit status 0. `ended_by_signals`: a signal ends
-        the session, and is not for the process."""
+        """Prepares the session.
+
+        With `at_terminal`, standard input is the process's terminal, and keystrokes are forwarded unchanged. Typing the
+        sequence `detach_keys` ends the session with exit status 0. With `ended_by_signals`, a signal ends the session
+        instead of being forwarded.
+        """
         self._ended_by_signals = ended_by_signals
         self._at_terminal = at_terminal
         self._pass_signals = pass_signals
@@ -137,11 +146,11 @@ class Session:
 
     @property
     def left(self) -> bool:
-        """Whether the session was ended here, and not by the end of the process."""
+        """Returns whether the client ended the session, rather than the process exiting."""
         return self._detach.is_set()
 
     def run(self) -> int:
-        """The exit status of the process."""
+        """Runs the session, and returns the process's exit status or the one passed to `leave`."""
         if not self._at_terminal:
             return self._run()
         self._start.size.CopyFrom(_size())
@@ -180,8 +189,11 @@ class Session:
         raise CommandFailed(self._asked, "the connection ended before the command did")
 
     def _for_terminal(self, words: bytes) -> bytes:
-        """A process with a terminal writes all to standard output. What comes as standard error is the host's word
-        about it, and a terminal in raw mode does not return to the first column by itself."""
+        """Adds the carriage returns that a terminal in raw mode needs.
+
+        A process with a terminal writes everything to standard output, so standard error carries only the host's
+        messages, which have plain newlines.
+        """
         return words.replace(b"\n", b"\r\n") if self._at_terminal else words
 
     def _inputs(self) -> Iterator[host_pb2.ExecInput]:
@@ -224,7 +236,7 @@ class Session:
         if self._ended_by_signals:
             self.leave(128 + number)
             return
-        if number in _ENDING:  # which the first process of a container may well ignore
+        if number in _ENDING:  # a container's PID 1 often ignores these
             timer = threading.Timer(ENDED_S_MAX, self.leave, [128 + number])
             timer.daemon = True
             timer.start()
@@ -236,13 +248,13 @@ class Session:
         yield host_pb2.ExecInput(signal=signal.Signals(number).name)
 
     def leave(self, status: int) -> None:
-        """Ends the session with this exit status; from any thread."""
+        """Ends the session with this exit status. May be called from any thread."""
         self._detached = status
         self._detach.set()
-        self._cluster.close()  # ends the call: the thread that reads the output goes on
+        self._cluster.close()  # cancels the call, which unblocks the thread that reads the output
 
 
 def _size() -> host_pb2.TerminalSize:
-    asked = sys.stdout if sys.platform == "win32" else sys.stdin  # the console's input has no size
-    columns, rows = terminal.window_size(asked.fileno())
+    stream = sys.stdout if sys.platform == "win32" else sys.stdin  # the console's input has no size
+    columns, rows = terminal.window_size(stream.fileno())
     return host_pb2.TerminalSize(columns=columns, rows=rows)

@@ -1,4 +1,4 @@
-"""`stats --since`: what services, hosts, routes and volumes have used."""
+"""Implements `stats --since`, which shows the past resource usage of services, hosts, routes and volumes."""
 
 from __future__ import annotations
 
@@ -19,11 +19,13 @@ from cli.targets import resolve_all
 from proto import history_pb2 as history
 from proto.rules.history import UNITS
 
-POINTS, JSON_POINTS, LINES_MAX = 150, 300, 1_000
+POINTS = 150
+JSON_POINTS = 300
+LINES_MAX = 1_000
 PIPE_COLUMNS = 110
 SPARKLINE_COLUMNS_MIN, SPARKLINE_COLUMNS_MAX = 8, 60
-_NUMBERS_COLUMNS = 21  # of a metric's mean and maximum, with the gaps
-_SHOWN = ["cpu", "memory"]  # in a table, of the kinds that have more
+_NUMBERS_COLUMNS = 21  # width of a metric's mean and maximum, including padding
+_SHOWN = ["cpu", "memory"]  # default table columns for the kinds that have these and further metrics
 _WRITTEN: dict[str, Callable[[float], str]] = {
     "cores": lambda value: f"{100 * value:.1f}%",
     "bytes": lambda value: words.size(round(value)),
@@ -35,9 +37,10 @@ _WRITTEN: dict[str, Callable[[float], str]] = {
 
 
 def stats(options: argparse.Namespace) -> int:
-    by, as_json = _by(options), options.output == "json"
+    by = _by(options)
+    as_json = options.output == "json"
     kind = history.HistoryKind.Value(f"HISTORY_KIND_{by.upper()}")
-    metrics = [name for each in options.metric or () for name in each.split(",")]
+    metrics = [name for argument in options.metric or () for name in argument.split(",")]
     usual = _SHOWN if "cpu" in UNITS[kind] and not as_json else list(UNITS[kind])
     metrics = list(dict.fromkeys(metrics or usual))
     now_unix_ms = int(time.time() * 1000)
@@ -51,8 +54,9 @@ def stats(options: argparse.Namespace) -> int:
         lines_max=LINES_MAX,
     )
     if not options.until and since_unix_ms(options.since, now_unix_ms + 1) != request.since_unix_ms:
-        # A duration counts by the cluster's clock, which may differ from this machine's.
-        request.last_ms, request.since_unix_ms = now_unix_ms - request.since_unix_ms, 0
+        # Measure a duration on the cluster's clock, which may differ from this machine's.
+        request.last_ms = now_unix_ms - request.since_unix_ms
+        request.since_unix_ms = 0
     cluster = connect(options)
     if by in ("service", "slot"):
         request.targets[:] = resolve_all(cluster, "stats", options.targets, apps_first=True)
@@ -63,10 +67,10 @@ def stats(options: argparse.Namespace) -> int:
         print("\n".join([_range(reply), *_table(by, metrics, reply)]))
     else:
         output.warn(f"no {by} has a history in this range; hosts take a sample every 15 seconds")
-    for each in reply.silent:
-        until = each.summary_until_unix_ms
+    for host in reply.silent:
+        until = host.summary_until_unix_ms
         instead = f"showing its summary up to {_moment(until)}" if until else "whatever it measured is missing"
-        output.warn(f"{each.node} {each.reason}; {instead}")
+        output.warn(f"{host.node} {host.reason}; {instead}")
     if reply.truncated:
         output.warn(f"some {by}s are not shown; name the ones you want, or fewer metrics")
     return EXIT_OK
@@ -75,16 +79,16 @@ def stats(options: argparse.Namespace) -> int:
 def _by(options: argparse.Namespace) -> str:
     if options.http and options.by not in (None, "route"):
         raise CommandFailed("stats", f"--http shows routes, and cannot be used with --by {options.by}", EXIT_USAGE)
-    names_task = any(re.search(r"\.\d+$", each) for each in options.targets)
+    names_task = any(re.search(r"\.\d+$", target) for target in options.targets)
     return str(options.by or ("route" if options.http else "slot" if names_task else "service"))
 
 
 def _plain(reply: history.ReadHistoryReply) -> dict[str, Any]:
-    """JSON has no NaN, and a float has seven digits."""
+    """Converts the reply to JSON values. NaN becomes null, and floats are rounded to their seven significant digits."""
     found = output.plain(reply)
     for series in (series for line in found["lines"] for series in line["series"]):
         for name in ("mean", "max"):
-            series[name] = [float(f"{each:.7g}") if math.isfinite(each) else None for each in series[name]]
+            series[name] = [float(f"{value:.7g}") if math.isfinite(value) else None for value in series[name]]
     return found
 
 
@@ -102,14 +106,16 @@ def _table(by: str, metrics: Sequence[str], reply: history.ReadHistoryReply) -> 
     levels = sparklines.levels_for(sys.stdout.encoding, locale.getencoding())  # Python writes UTF-8 in locale C
     rows = []
     for line in reply.lines:
-        row, by_metric = [line.name], {series.metric: series for series in line.series}
+        row = [line.name]
+        by_metric = {series.metric: series for series in line.series}
         for metric in metrics:
             series = by_metric.get(metric, history.HistorySeries())
             if (mean := sparklines.mean(series.mean)) is None:
                 row += ["", "-", "-"]
                 continue
-            written, peak = _WRITTEN.get(series.unit, _WRITTEN[""]), max(e for e in series.max if not math.isnan(e))
-            row += [sparklines.sparkline(series.mean, columns, levels), written(mean), written(peak)]
+            render = _WRITTEN.get(series.unit, _WRITTEN[""])
+            peak = max(e for e in series.max if not math.isnan(e))
+            row += [sparklines.sparkline(series.mean, columns, levels), render(mean), render(peak)]
         rows.append(row)
-    headings = [each for metric in metrics for each in (metric.upper().replace("_", " "), "MEAN", "MAX")]
+    headings = [heading for metric in metrics for heading in (metric.upper().replace("_", " "), "MEAN", "MAX")]
     return output.table([by.upper(), *headings], rows)

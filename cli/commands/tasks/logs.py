@@ -1,4 +1,4 @@
-"""`logs`: what tasks wrote, each line to the stream it was written to."""
+"""Implements `logs`, which prints each line of the tasks' output to the stream that it was written to."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from proto.rules.log_pattern import LogPattern
 from proto.rules.log_place import LogPlace
 
 _COLOURS = ("cyan", "green", "yellow", "magenta", "blue")
-ID_LENGTH_MIN = 4  # of the beginning of one
+ID_LENGTH_MIN = 4  # shortest prefix that counts as a task ID
 ID_LENGTH_SHOWN = 8
 Lines = tuple[host_pb2.LogChunk, list[host_pb2.LogLine]]  # a chunk, and those of its lines that are new
 
@@ -35,7 +35,8 @@ def logs(options: argparse.Namespace) -> int:
         raise CommandFailed("--run", "name one job or migration", EXIT_USAGE)
     here = None if options.targets else deployed_app_here(cluster, "logs")
     options.targets = [here.name] if here else resolve_all(cluster, "logs", options.targets)
-    printer, request = Printer(options), log_request(options)
+    printer = Printer(options)
+    request = log_request(options)
     if here and here.id:  # a service may have the app's name
         request.target = here.id
     for lines in read_lines(options, cluster, request):
@@ -67,9 +68,10 @@ def read_lines(options: argparse.Namespace, cluster: Cluster, request: control_p
     places: dict[str, LogPlace] = {}  # by task
 
     def invoke(control: control_pb2_grpc.ControlStub) -> Iterator[host_pb2.LogChunk]:
-        again = [found for place in places.values() if (found := place.begin_again()) is not None]
-        if again:
-            request.since_unix_ms, request.tail_lines = max(since, min(again)), -1
+        resume_times = [resume_at for place in places.values() if (resume_at := place.begin_again()) is not None]
+        if resume_times:
+            request.since_unix_ms = max(since, min(resume_times))
+            request.tail_lines = -1
         return control.Logs(request)
 
     operation = f"logs of {' '.join(options.targets)}"
@@ -150,27 +152,28 @@ class Printer:
         sys.stdout.flush()
 
     def print(self, chunk: host_pb2.LogChunk, line: host_pb2.LogLine) -> None:
-        options, found = self._options, None
+        options = self._options
+        fields = None
         filters = [] if chunk.searched else self._filters  # an older build sends all lines
         if filters or self._fields or options.output == "json":
-            found = log_fields.object_of(line.text)
-        if line.unix_ns and not log_fields.matches(found, filters):
+            fields = log_fields.object_of(line.text)
+        if line.unix_ns and not log_fields.matches(fields, filters):
             return
         text = line.text
-        if self._fields and found is not None:
-            found = {name: log_fields.field(found, name.split(".")) for name in self._fields}
-            text = " ".join(f"{name}={log_fields.text_of(value)}" for name, value in found.items()).encode()
+        if self._fields and fields is not None:
+            fields = {name: log_fields.field(fields, name.split(".")) for name in self._fields}
+            text = " ".join(f"{name}={log_fields.text_of(value)}" for name, value in fields.items()).encode()
         if options.output == "json":
-            print(json.dumps(_record(chunk, line, found) | ({"region": self._region} if self._region else {})))
+            print(json.dumps(_record(chunk, line, fields) | ({"region": self._region} if self._region else {})))
             return
-        # Hits are the command's result: a pipe gets them all, whichever stream the task wrote them to.
+        # Search matches always go to standard output, so that a pipe receives all of them.
         is_error = line.standard_error and not (options.grep and line.unix_ns)
         stream = sys.stderr if is_error else sys.stdout
         if self._colours[stream] and line.matches and text == line.text:
             text = _highlighted(line)
-        before = "--\n" if line.begins_group and self._in_group else ""
+        prefix = "--\n" if line.begins_group and self._in_group else ""
         self._in_group |= line.begins_group
-        # Only a terminal gets the label, since scripts split the lines at their names.
+        # Add the "ended" label only on a terminal, since scripts parse the task name prefix.
         labelled = chunk.task_ended and self._terminals[stream] and not _is_named_by_id(options.targets, chunk)
         if line.unix_ns and not self._terminals[stream]:
             self._warn_of_ended(chunk)
@@ -179,12 +182,12 @@ class Printer:
             name = f"{self._region}: {name}" if self._region else name
             colour = _COLOURS[zlib.crc32(name.encode()) % len(_COLOURS)]
             name += f" (ended {chunk.task_id[:ID_LENGTH_SHOWN]})" if labelled else ""
-            before += f"{output.paint(name, colour, self._colours[stream])} {'-' if line.context else '|'} "
+            prefix += f"{output.paint(name, colour, self._colours[stream])} {'-' if line.context else '|'} "
         if options.timestamps and line.unix_ns:
-            before += words.timestamp(line.unix_ns // 1_000_000) + " "
+            prefix += words.timestamp(line.unix_ns // 1_000_000) + " "
         if is_error:
-            sys.stdout.flush()  # keeps the order where both go to one place
-        stream.buffer.write(before.encode() + text + b"\n")
+            sys.stdout.flush()  # preserves the order when both streams share a destination
+        stream.buffer.write(prefix.encode() + text + b"\n")
         if is_error:
             stream.buffer.flush()
 
@@ -201,7 +204,7 @@ class Printer:
 
 
 def _highlighted(line: host_pb2.LogLine) -> bytes:
-    """In reverse video, which leaves the line's own colours as they are."""
+    """Highlights the matches in reverse video, which preserves the line's own colours."""
     edges = [0, *line.matches, len(line.text)]
     parts = (line.text[start:end] for start, end in itertools.pairwise(edges))
     return b"".join(b"\x1b[7m%s\x1b[27m" % part if index % 2 else part for index, part in enumerate(parts))

@@ -1,4 +1,4 @@
-"""`port-forward`: TCP connections to ports here go on to a task, each by a stream of its own."""
+"""Implements `port-forward`, which forwards local TCP ports to a task, with one gRPC stream per connection."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from proto.accounts_api_pb2 import CheckAccessRequest
 from proto.rules.addresses import host_port_text
 from proto.rules.metadata import MISSING_RIGHT, REVOKED
 
-CONNECTIONS_MAX = 128  # at once; further ones wait to be accepted
+CONNECTIONS_MAX = 128  # concurrent connections; further ones wait
 CHUNK_BYTES = 64 << 10
 _BACKLOG = 64
 _POLL_SECONDS = 0.5
@@ -29,7 +29,7 @@ _POLL_SECONDS = 0.5
 
 @dataclass(frozen=True)
 class Forwarded:
-    """`local` 0: any port that is free."""
+    """Maps a local port to a task's port. A `local` of 0 selects any free port."""
 
     local: int
     remote: int
@@ -38,7 +38,7 @@ class Forwarded:
     def read(cls, text: str) -> Forwarded:
         local, colon, remote = text.partition(":")
         numbers = (local or "0", remote) if colon else (local, local)
-        if not all(each.isascii() and each.isdigit() and int(each) < 1 << 16 for each in numbers) or not int(
+        if not all(number.isascii() and number.isdigit() and int(number) < 1 << 16 for number in numbers) or not int(
             numbers[1]
         ):
             raise CommandFailed("port-forward", f"{text!r} is not LOCAL:REMOTE, two TCP ports", EXIT_USAGE)
@@ -63,13 +63,13 @@ def port_forward(options: argparse.Namespace) -> int:
         while connections.refusal is None:
             for key, _ in selector.select(_POLL_SECONDS):
                 assert isinstance(key.fileobj, socket.socket)
-                with contextlib.suppress(ConnectionError):  # it hung up before it was taken
+                with contextlib.suppress(ConnectionError):  # the client disconnected before it was accepted
                     connections.take(key.fileobj.accept()[0], key.data)
         raise connections.refusal
 
 
 def _require_right(cluster: Cluster, operation: str, task_id: str) -> None:
-    """Otherwise the command would seem to work until the first connection."""
+    """Checks the caller's access up front, so that the command does not appear to work until the first connection."""
     request = CheckAccessRequest(action="Forward", tenant=cluster.tenant, object=task_id)
     try:
         reply = cluster.read(operation).CheckAccess(request)
@@ -88,14 +88,15 @@ def _listen(address: str, port: Forwarded) -> socket.socket:
 
 
 class _Connections:
-    """A thread for each; gRPC has another that waits for what the client sends."""
+    """Serves each connection in its own thread. gRPC uses a second thread to read from the client."""
 
     def __init__(self, cluster: Cluster, target: str) -> None:
-        self._cluster, self._target = cluster, target
+        self._cluster = cluster
+        self._target = target
         self._room = threading.BoundedSemaphore(CONNECTIONS_MAX)
         self._lock = threading.Lock()
         self._open: set[socket.socket] = set()
-        self.refusal: CommandFailed | None = None  # that every further connection would get too
+        self.refusal: CommandFailed | None = None  # set when all later connections would be refused too
 
     def take(self, client: socket.socket, port: Forwarded) -> None:
         self._room.acquire()
@@ -113,7 +114,7 @@ class _Connections:
         inputs = _inputs(client, hands_pb2.ForwardStart(target=self._target, port=port.remote))
         try:
             with (
-                self._cluster.for_thread() as cluster,  # when the host that is asked goes away the next one is asked
+                self._cluster.for_thread() as cluster,  # fails over to the next host
                 contextlib.closing(cluster.stream(operation, lambda control: control.Forward(inputs))) as replies,
             ):
                 for reply in replies:
@@ -129,7 +130,7 @@ class _Connections:
         except OSError:
             pass  # the client has hung up
         finally:
-            _end(client)  # wakes the thread that reads of it
+            _end(client)  # wakes the thread that reads from the socket
             with self._lock:
                 self._open.discard(client)
                 client.close()
@@ -137,7 +138,7 @@ class _Connections:
 
 
 def _inputs(client: socket.socket, start: hands_pb2.ForwardStart) -> Iterator[hands_pb2.ForwardInput]:
-    """Ends without `end` where the connection broke: the task's side is then closed at once."""
+    """Yields the client's data. Omits `end` if the connection breaks, which closes the task's side immediately."""
     yield hands_pb2.ForwardInput(start=start)
     try:
         while data := client.recv(CHUNK_BYTES):

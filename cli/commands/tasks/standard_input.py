@@ -14,14 +14,17 @@ from cli.printing import output
 
 ANCESTORS_MAX = 8
 SCRIPT_BYTES_MAX = 1 << 20
-_OWN_DESCRIPTOR_MIN = 10  # from here on, a shell keeps its script and what a redirection has replaced
+_OWN_DESCRIPTOR_MIN = 10  # shells keep their script and saved redirections at this descriptor and above
 _LOOP = re.compile(rb"\|\s*while\s.{0,80}\bread\b")
 
 
 def is_given(with_no_tty: bool) -> bool:
-    """Returns whether a file or pipe is meant for this command. An inherited one may feed a script's loop, which must
-    not lose its lines. Compose's -T decides in case of doubt. Warns if it withholds data that may be missed."""
-    with suppress(OSError, ValueError, AttributeError):  # there is none
+    """Returns whether standard input is a file or pipe that is meant for this command.
+
+    Inherited input may feed a loop in the calling script, whose lines must not be consumed. Compose's -T settles
+    ambiguous cases. Warns when it withholds input that the command may need.
+    """
+    with suppress(OSError, ValueError, AttributeError):  # there is no standard input
         info = os.fstat(descriptor := sys.stdin.fileno())
         is_file = stat.S_ISREG(info.st_mode)
         if not ((is_file and info.st_size) or stat.S_ISFIFO(info.st_mode)):
@@ -42,27 +45,30 @@ def is_given(with_no_tty: bool) -> bool:
 
 
 def _feeds_loop(pipe: os.stat_result) -> bool:
-    """Returns whether a shell above this process takes lines from the pipe; False if /proc does not show that."""
+    """Returns whether an ancestor shell reads lines from the pipe. Returns False if /proc does not show that."""
     with suppress(OSError, ValueError, KeyError):
         process = Path(f"/proc/{os.getppid()}")
         for _ in range(ANCESTORS_MAX):
             if not os.path.samestat(pipe, (process / "fd/0").stat()):
                 break
             if _has_read_lines(process):
-                is_redirected = any(each.is_fifo() for each in _own_inputs(process))
+                is_redirected = any(path.is_fifo() for path in _own_inputs(process))
                 return not is_redirected and (_has_loop(process) or _has_loop(_parent(process)))
             process = _parent(process)
     return False
 
 
 def _has_read_lines(process: Path) -> bool:
-    """Recognises `read`, which takes one byte in each call. The counters of a pipeline's subshell begin at zero."""
+    """Detects the shell's `read`, which reads one byte per system call. A subshell's I/O counters start at zero."""
     counters = dict(line.split(": ") for line in (process / "task" / process.name / "io").read_text().splitlines())
     return counters["rchar"] == counters["syscr"] != "0"
 
 
 def _has_loop(shell: Path) -> bool:
-    """Looks into its script, since a short substitution such as $(id -u) leaves the same counters as `read`."""
+    """Returns whether the shell's script pipes into a `while read` loop.
+
+    The I/O counters are not enough: a short substitution such as $(id -u) looks the same as `read`.
+    """
     for path in filter(Path.is_file, [shell / "cmdline", *_own_inputs(shell)]):
         with path.open("rb") as script:
             if _LOOP.search(script.read(SCRIPT_BYTES_MAX)):
@@ -71,8 +77,8 @@ def _has_loop(shell: Path) -> bool:
 
 
 def _own_inputs(shell: Path) -> list[Path]:
-    own = (each for each in (shell / "fd").iterdir() if int(each.name) >= _OWN_DESCRIPTOR_MIN)
-    return [each for each in own if each.lstat().st_mode & stat.S_IRUSR]
+    own = (path for path in (shell / "fd").iterdir() if int(path.name) >= _OWN_DESCRIPTOR_MIN)
+    return [path for path in own if path.lstat().st_mode & stat.S_IRUSR]
 
 
 def _parent(process: Path) -> Path:

@@ -1,4 +1,4 @@
-"""`stats` and `top`: what tasks and their processes use."""
+"""Implements `stats` and `top`, which show the resource usage of tasks and their processes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def stats(options: argparse.Namespace) -> int:
     if options.since or options.until or options.by or options.metric:
         return history.stats(options)
     if options.http:
-        from cli.commands import routes  # it loads the tables of Compose
+        from cli.commands import routes  # imported late: it loads the Compose field tables
 
         return routes.stats(options)
     cluster = connect(options)
@@ -65,7 +65,7 @@ def _read(cluster: Cluster, request: control_pb2.ReadUsageRequest) -> control_pb
 
 
 def rows(before: Usages, now: Sequence[hands_pb2.TaskUsage]) -> list[Sequence[str]]:
-    """One a task, in the order of `now`."""
+    """Returns one table row per task, in the order of `now`."""
     found: list[Sequence[str]] = []
     for usage in now:
         percent = cpu_percent(before, usage)
@@ -89,7 +89,7 @@ def rows(before: Usages, now: Sequence[hands_pb2.TaskUsage]) -> list[Sequence[st
 
 
 def cpu_percent(before: Usages, usage: hands_pb2.TaskUsage) -> float | None:
-    """100 is one core; None where there is nothing to compare with."""
+    """Returns the CPU usage since the previous sample, where 100 is one core, or None without an earlier sample."""
     earlier = before.get(usage.task_id)
     if earlier is None or usage.sampled_ns <= earlier.sampled_ns:
         return None
@@ -97,7 +97,7 @@ def cpu_percent(before: Usages, usage: hands_pb2.TaskUsage) -> float | None:
 
 
 class _Screen:
-    """On a terminal, what was shown last is replaced; else an empty line is between one time and the next."""
+    """Redraws the table in place on a terminal. Elsewhere, separates successive tables with a blank line."""
 
     def __init__(self) -> None:
         self._redraws = sys.stdout.isatty()
@@ -117,7 +117,8 @@ class _Screen:
 def top(options: argparse.Namespace) -> int:
     if not options.target:
         return _top_of_app(options)
-    cluster, operation = connect(options), f"top of {options.target}"
+    cluster = connect(options)
+    operation = f"top of {options.target}"
     request = control_pb2.ListProcessesRequest(target=resolve(cluster, operation, options.target))
     try:
         reply = cluster.read(operation).ListProcesses(request)
@@ -133,12 +134,13 @@ def top(options: argparse.Namespace) -> int:
 
 
 def _top_of_app(options: argparse.Namespace) -> int:
-    from cli.compose_files import app_here  # it loads the tables of Compose
+    from cli.compose_files import app_here  # imported late: it loads the Compose field tables
 
     if not (app := app_here()):
         message = "name a task or service; `fairway stats` shows what all tasks use, `fairway host ls` the hosts"
         raise CommandFailed("top", message, EXIT_USAGE)
-    cluster, operation = connect(options), f"top of {app}"
+    cluster = connect(options)
+    operation = f"top of {app}"
     if not (names := [full_name(view) for view in list_services(cluster, operation, app) if view.running]):
         raise CommandFailed(operation, "no task of it is running")
     replies = {
@@ -146,7 +148,7 @@ def _top_of_app(options: argparse.Namespace) -> int:
     }
     if options.output == "json":
         output.print_json(
-            [{"service": name, **output.plain(each)} for name in names for each in replies[name].processes]
+            [{"service": name, **output.plain(process)} for name in names for process in replies[name].processes]
         )
         return EXIT_OK
     for number, name in enumerate(names):
@@ -157,7 +159,7 @@ def _top_of_app(options: argparse.Namespace) -> int:
 
 def _print_processes(reply: hands_pb2.ListProcessesReply, wide: bool) -> None:
     headings = ("PID", *(("HOST PID", "PARENT") if wide else ()), "USER", "STATE", "CPU %", "MEMORY", "AGE", "COMMAND")
-    output.print_table(headings, [_process_row(each, wide) for each in reply.processes])
+    output.print_table(headings, [_process_row(process, wide) for process in reply.processes])
     if reply.more:
         output.warn("some processes are not listed")
 

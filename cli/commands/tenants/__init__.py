@@ -1,1 +1,1 @@
-"""Commands about tenants and their quotas."""
+"""Implements the commands for tenants and their quotas."""

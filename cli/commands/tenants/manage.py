@@ -1,4 +1,4 @@
-"""`tenant create`, `update`, `ls`, `show` and `rm`."""
+"""Implements `tenant create`, `update`, `ls`, `show` and `rm`."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def _request(options: argparse.Namespace, operation: str) -> api.SetTenantReques
         if not value or isinstance(field.kind, TextList):
             _read(field, value, request.set, operation)
             continue
-        request.clear.append(field.target)  # a 0 is not sent
+        request.clear.append(field.target)  # clear it first, since protobuf does not send a value of 0
         if value != "none" or key == "description":
             _read(field, value, request.set, operation)
     return request
@@ -119,12 +119,12 @@ def ls(options: argparse.Namespace) -> int:
 
 def show(options: argparse.Namespace) -> int:
     name = options.name or chosen_tenant(options)
-    asked = f"show tenant {name}".rstrip()
-    views = _list(options, asked, name)
+    operation = f"show tenant {name}".rstrip()
+    views = _list(options, operation, name)
     own = views if len(views) == 1 else [view for view in views if view.tenant.meta.name == DEFAULT_TENANT]
     if not own:
         names = ", ".join(view.tenant.meta.name for view in views) or "you have none"
-        raise CommandFailed(asked, f"name one of your tenants ({names})", EXIT_USAGE)
+        raise CommandFailed(operation, f"name one of your tenants ({names})", EXIT_USAGE)
     (view,) = own
     if options.output == "json":
         output.print_json(output.plain(view))

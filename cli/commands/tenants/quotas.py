@@ -1,4 +1,4 @@
-"""`quota set`, `ls`, `show` and `rm`."""
+"""Implements `quota set`, `ls`, `show` and `rm`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ def change(options: argparse.Namespace) -> int:
                 raise CommandFailed("quota set", f"--{field.key}: {error}, nor `none`", EXIT_USAGE) from None
     if not request.unbound and not request.quota.ListFields():
         raise CommandFailed("quota set", "no limit is given; see: fairway quota set --help", EXIT_USAGE)
-    cluster, operation = connect(options, all_tenants=True), f"set the quota of {options.name}"
+    cluster = connect(options, all_tenants=True)
+    operation = f"set the quota of {options.name}"
     require_known_limits(cluster, operation, request.quota)
     if any(_has(request.quota, field) for field in QUOTA.fields if field.key not in _OF_ALL_BUILDS):
         require_level(cluster, operation, ACCESS_LEVEL, "these limits")  # an older leader would store and ignore them
@@ -41,13 +42,13 @@ def change(options: argparse.Namespace) -> int:
 
 
 def require_known_limits(cluster: Cluster, operation: str, quota: objects_pb2.Quota) -> None:
-    """Raises CommandFailed where hosts of an older build would ignore one of them."""
+    """Raises CommandFailed if hosts with an older build would ignore one of the quota's limits."""
     if needs_isolation_level(quota):
         require_level(cluster, operation, ISOLATION_LEVEL, "limits on stored or written bytes")
     if quota.HasField("backup_bytes"):  # an older leader would not refuse it
         nodes = cluster.read(operation).ListNodes(control_pb2.ListNodesRequest()).nodes
         known = objects_pb2.BUILD_FEATURE_BACKUP_QUOTA
-        if old := sorted(each.node.meta.name for each in nodes if known not in each.node.description.build_features):
+        if old := sorted(view.node.meta.name for view in nodes if known not in view.node.description.build_features):
             raise CommandFailed(
                 operation, f"fairway on {names_text(old, 'hosts')} is too old for --backups; upgrade it first"
             )
@@ -56,7 +57,7 @@ def require_known_limits(cluster: Cluster, operation: str, quota: objects_pb2.Qu
 def ls(options: argparse.Namespace) -> int:
     views = list(_list(options, "list quotas", "").quotas)
     listed = [
-        each for each in QUOTA.fields if each.key in _OF_ALL_BUILDS or any(_has(view.quota, each) for view in views)
+        field for field in QUOTA.fields if field.key in _OF_ALL_BUILDS or any(_has(view.quota, field) for view in views)
     ]
     return output.print_list(
         options,
@@ -93,7 +94,10 @@ def _print_one(options: argparse.Namespace, view: control_pb2.QuotaView) -> int:
 
 
 def print_usage(quota: objects_pb2.Quota, used: objects_pb2.Quota) -> None:
-    """Daemons of older builds measure fewer things, and nobody measures the rate of calls."""
+    """Prints usage beside the limits.
+
+    Usage may be missing: older daemons measure less, and none measures call rates.
+    """
     rows = [
         [field.key.upper(), _text(used, field), _text(quota, field), "more than allowed" * _over(quota, used, field)]
         for field in QUOTA.fields
@@ -103,7 +107,7 @@ def print_usage(quota: objects_pb2.Quota, used: objects_pb2.Quota) -> None:
 
 
 def usage_cell(quota: objects_pb2.Quota, used: objects_pb2.Quota, field: Field) -> str:
-    """ "3/10"; "3" where there is no bound."""
+    """Formats usage and limit as "3/10", or as "3" if there is no limit."""
     return f"{_text(used, field)}/{_text(quota, field)}" if _has(quota, field) else _text(used, field)
 
 
@@ -117,4 +121,4 @@ def _over(quota: objects_pb2.Quota, used: objects_pb2.Quota, field: Field) -> bo
 
 
 def _has(quota: objects_pb2.Quota, field: Field) -> bool:
-    return any(each.name == field.target for each, _ in quota.ListFields())
+    return any(descriptor.name == field.target for descriptor, _ in quota.ListFields())

@@ -1,1 +1,1 @@
-"""`fairway ui`: gives the gateway of web/ the connections and credentials of the command line."""
+"""Implements `fairway ui`, which gives the web gateway the CLI's connections and credentials."""

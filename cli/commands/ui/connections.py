@@ -1,4 +1,4 @@
-"""Connections for the gateway: of a context, a token or a login."""
+"""Provides the web gateway with cluster connections for a context, a token or a login."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from web.failure import Failure, unauthenticated
 
 @contextlib.contextmanager
 def as_failures() -> Iterator[None]:
-    """Whatever keeps a reachable cluster from giving a connection is a fault of the credential."""
+    """Converts CommandFailed to a gateway Failure. Unless the cluster is unreachable, it blames the credentials."""
     try:
         yield
     except CommandFailed as failure:
@@ -29,7 +29,7 @@ def as_failures() -> Iterator[None]:
 
 
 class ClusterConnection:
-    """A web.upstream.Connection."""
+    """Implements web.upstream.Connection on top of a Cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -53,7 +53,10 @@ class ClusterConnection:
 
 
 def with_token(voters: Sequence[VoterAddress], text: str) -> ClusterConnection:
-    """The addresses in a token are ignored: whoever sends one must not choose where this process connects."""
+    """Returns a connection to `voters` that authenticates with the token.
+
+    The token's own addresses are ignored, so that its sender cannot choose where this process connects.
+    """
     try:
         ticket = tickets.decode(tickets.TOKEN, text)
     except ValueError as error:
@@ -67,7 +70,7 @@ class _SentToken(TokenSession):
     variable = "token"
 
     def current(self, *, outdated: bool = False) -> tuple[list[str], dict[str, bytes]]:
-        """Strangers may send tokens, so the voters' addresses stay out of the message."""
+        """Returns the addresses and credentials. Errors omit the voters' addresses, since anyone can send a token."""
         try:
             return super().current(outdated=outdated)
         except ExchangeRefused as refused:

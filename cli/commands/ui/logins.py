@@ -1,4 +1,4 @@
-"""A login at an OIDC provider, for a session of the page. Key, certificate and refresh token stay in memory."""
+"""Logs a web session in at an OIDC provider. The key, certificate and refresh token stay in memory."""
 
 from __future__ import annotations
 
@@ -20,14 +20,16 @@ from proto.oidc_pb2 import OidcReply, OidcSession, OidcStep
 
 
 class BrowserLogin:
-    """A web.team.Login, and then the source of its certificates."""
+    """Implements web.team.Login, and supplies the session's certificates once the user has logged in."""
 
     def __init__(self, link: Callable[[], Ticket]) -> None:
-        """`link`: the provider's, with the voters and the CA of the moment. Raises Failure."""
-        self._link, self._key = link, keys.new_private_key()
+        """Starts the login. `link` returns the provider's link with the current voters and CA. Raises Failure."""
+        self._link = link
+        self._key = keys.new_private_key()
         with as_failures():
             device, self._poll = device_flow.begin("", link(), self._key)
-        self.url, self.code = device.verification_uri_complete or device.verification_uri, device.user_code
+        self.url = device.verification_uri_complete or device.verification_uri
+        self.code = device.user_code
         self.interval_s = device.interval_s
         self.addresses: list[str] = []
         self._answer: Answer | None = None
@@ -45,7 +47,10 @@ class BrowserLogin:
         return ClusterConnection(Cluster(session_target(self))) if self._answer is not None else None
 
     def current(self, *, outdated: bool = False) -> tuple[list[str], dict[str, bytes]]:
-        """Refreshed from half of the certificate's lifetime on, as a context is. Raises CommandFailed."""
+        """Returns the addresses and credentials. Raises CommandFailed.
+
+        As with a context, the certificate is refreshed once half of its lifetime has passed.
+        """
         with self._lock:
             assert self._answer is not None
             used_share = (time.time_ns() / 1e9 - self._answered_s) * 1000 / self._answer.reply.credential.valid_ms

@@ -1,4 +1,4 @@
-"""`fairway ui`: serves the page on this machine, as the context's user."""
+"""Implements `fairway ui`, which serves the web page on this machine as the context's user."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def serve(options: argparse.Namespace) -> int:
         voters = [
             VoterAddress(host=host, api_port=port, join_port=about.join_port) for host, port in map(host_port, places)
         ]
-        unused = [cluster]  # the first session spares an SSH context its second login
+        unused = [cluster]  # the first session reuses this connection, which avoids a second SSH login
 
         def upstream() -> Upstream:
             own: Cluster = unused.pop() if unused else cluster.successor(failed=False)
@@ -86,7 +86,7 @@ async def _serve(site: LoopbackSite, listener: socket.socket, caller: str, opens
 def _open_browser(site: LoopbackSite) -> None:
     is_linux = sys.platform == "linux"
     has_screen = not is_linux or any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))
-    runs_here = is_linux and "WSL_DISTRO_NAME" not in os.environ  # the browser, as a process that has a user
+    runs_here = is_linux and "WSL_DISTRO_NAME" not in os.environ  # the browser is a local process with a user ID
     link = site.new_link({os.getuid(), int(os.environ.get("SUDO_UID") or os.getuid())} if runs_here else ())
 
     def start() -> None:
@@ -97,7 +97,7 @@ def _open_browser(site: LoopbackSite) -> None:
 
 
 def _print_links(site: LoopbackSite, token: trio.lowlevel.TrioToken) -> None:
-    # In the background of a shell, reading the terminal then fails instead of stopping the process.
+    # With SIGTTIN blocked, reading the terminal from a background job fails instead of stopping the process.
     if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTIN])
     with contextlib.suppress(OSError, trio.RunFinishedError):

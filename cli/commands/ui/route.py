@@ -1,4 +1,4 @@
-"""`fairway ui enable`, `disable` and `status`: the page behind a route."""
+"""Implements `ui enable`, `disable` and `status`, which manage the route to the web page."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ from spec.http.service import WEB_PAGE_CONDITION
 
 
 def enable(options: argparse.Namespace) -> int:
-    """Options that are left out keep their values, so that a new name does not open the page to all addresses."""
-    cluster, operation = connect(options, all_tenants=True), "enable the web page"
+    """Enables the route. Omitted options keep their values, so a new name does not open the page to all addresses."""
+    cluster = connect(options, all_tenants=True)
+    operation = "enable the web page"
     require_level(cluster, operation, MONITORING_LEVEL, "web pages behind a route")
     before = cluster.read(operation).GetCluster(control.GetClusterRequest()).cluster.web_page
     allowed = [] if options.allow_from == ["all"] else options.allow_from or before.allow_from
@@ -38,7 +39,8 @@ def enable(options: argparse.Namespace) -> int:
 
 
 def disable(options: argparse.Namespace) -> int:
-    cluster, operation = connect(options, all_tenants=True), "disable the web page"
+    cluster = connect(options, all_tenants=True)
+    operation = "disable the web page"
     cluster.ask(operation, repeatable=True).SetWebPage(SetWebPageRequest())
     return _show(options, _state(cluster, operation))
 
@@ -64,12 +66,17 @@ def _show(options: argparse.Namespace, state: dict[str, Any]) -> int:
 
 def _state(cluster: Cluster, operation: str) -> dict[str, Any]:
     page = cluster.read(operation).GetCluster(control.GetClusterRequest()).cluster.web_page
-    voters, problems = [], []
+    voters = []
+    problems = []
     if page.host:
         routes = cluster.read(operation).ListRoutes(ListRoutesRequest()).routes
-        problems += [each.problem for each in routes if each.host == page.host and each.problem]
-        for node in (each.node for each in cluster.read(operation).ListNodes(control.ListNodesRequest()).nodes):
-            own = [f"{node.meta.name}: {each.message}" for each in node.conditions if each.kind == WEB_PAGE_CONDITION]
+        problems += [view.problem for view in routes if view.host == page.host and view.problem]
+        for node in (view.node for view in cluster.read(operation).ListNodes(control.ListNodesRequest()).nodes):
+            own = [
+                f"{node.meta.name}: {condition.message}"
+                for condition in node.conditions
+                if condition.kind == WEB_PAGE_CONDITION
+            ]
             if node.role == objects.NODE_ROLE_VOTER and node.state != objects.NODE_STATE_DOWN:
                 voters += [] if own else [node.meta.name]
                 problems += own

@@ -1,1 +1,1 @@
-"""The commands about volumes."""
+"""Implements the commands for volumes."""

@@ -1,4 +1,4 @@
-"""`volume backup`, `volume restore`, `backup ls` and `backup rm`."""
+"""Implements `volume backup`, `volume restore`, `backup ls` and `backup rm`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from spec.volumes.storage import MEMORY
 
 LIST_SECONDS_MAX = 600.0
 LEADERLESS_SECONDS_MAX = 120.0
-LINE_EVERY_SECONDS = 30.0  # in a pipe
+LINE_EVERY_SECONDS = 30.0  # interval between progress lines without a terminal
 PRUNE_SECONDS_MAX = 86_400.0
 _NAME_ONE = "name a volume with --volume, or a target with --from for the state of the cluster"
 
@@ -40,7 +40,8 @@ def back_up(options: argparse.Namespace) -> int:
     operation = f"back up volume {options.volume}"
     cluster = connected(options, operation)
     request = messages.BackUpVolumeRequest(volume=options.volume, target=options.to, cancel=options.cancel)
-    request.accept_size, request.accept_older = options.accept_size, options.accept_older
+    request.accept_size = options.accept_size
+    request.accept_older = options.accept_older
     return follow(cluster, options, operation, cluster.ask(operation).BackUpVolume(request))
 
 
@@ -88,8 +89,8 @@ def remove(options: argparse.Namespace) -> int:
         raise CommandFailed(operation, _NAME_ONE, EXIT_USAGE)
     cluster = connect(options)
     request = messages.RemoveBackupsRequest(volume=options.volume, target=options.target, snapshots=options.backups)
-    for each in cluster.ask(operation).RemoveBackups(request, timeout=PRUNE_SECONDS_MAX).snapshots:
-        print(each.id[:ID_CHARACTERS])
+    for snapshot in cluster.ask(operation).RemoveBackups(request, timeout=PRUNE_SECONDS_MAX).snapshots:
+        print(snapshot.id[:ID_CHARACTERS])
     return EXIT_OK
 
 
@@ -106,7 +107,8 @@ def ls(options: argparse.Namespace) -> int:
         marks = {"by hand": each.manual, "incomplete": each.incomplete, "shrunk": each.shrunk, "damaged": each.damaged}
         marks |= {"of an earlier volume": each.earlier_volume, "of older data": each.behind}
         kind = ", ".join([KIND_WORDS.get(each.kind, each.kind), *filter(marks.get, marks)])
-        subject, size = each.volume or each.cluster_name, words.size(each.bytes) if each.files else "-"
+        subject = each.volume or each.cluster_name
+        size = words.size(each.bytes) if each.files else "-"
         maker = f"{each.cluster_name}/{each.history or ORIGINAL}{' (another history)' * each.foreign}"
         return (
             each.id[:ID_CHARACTERS],
@@ -120,7 +122,7 @@ def ls(options: argparse.Namespace) -> int:
         )
 
     headings = ("BACKUP", "VOLUME" if volume else "CLUSTER", "TIME", "AGE", "KIND", "TARGET", "SIZE", "MADE BY")
-    code = output.print_list(options, reply.snapshots, lambda each: each.id[:ID_CHARACTERS], headings, row)
+    code = output.print_list(options, reply.snapshots, lambda snapshot: snapshot.id[:ID_CHARACTERS], headings, row)
     if (last := reply.restored).id and options.output != "json" and not options.quiet:
         age = words.age(last.result.finished_unix_ms, now)
         print(f"The last {'drill' if last.drill_of else 'restore'} that worked was {age} ago: {restore_words(last)}.")
@@ -128,7 +130,7 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def _time(snapshot: messages.BackupSnapshot) -> str:
-    """As --at takes it."""
+    """Formats the backup's time in the form that --at accepts."""
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(snapshot.unix_ms / 1000))
 
 
@@ -139,30 +141,30 @@ def follow(
     started: messages.StartedBackups,
     timeout_ms: int | None = None,
 ) -> int:
-    """Until all runs have ended, unless --detach is given."""
+    """Waits for the started runs unless --detach is given, prints their results, and returns the exit code."""
     failed = bool(started.problems)
     for problem in started.problems:
         output.warn(problem)
     continues = "It continues in the cluster."
     with waiting(cluster, operation, timeout_ms, continues, LEADERLESS_SECONDS_MAX) as wait:
-        for each in started.runs:
-            for warning in each.warnings:
+        for entry in started.runs:
+            for warning in entry.warnings:
                 output.warn(warning)
-            if each.run.restore.shrunk:
+            if entry.run.restore.shrunk:
                 output.warn(
-                    f"this backup has shrunk; `fairway backup ls --volume {each.run.restore.volume}` lists larger ones"
+                    f"this backup has shrunk; `fairway backup ls --volume {entry.run.restore.volume}` lists larger ones"
                 )
             if not options.detach:
-                each.run.result.CopyFrom(_wait(wait, operation, each))
-            result = each.run.result
+                entry.run.result.CopyFrom(_wait(wait, operation, entry))
+            result = entry.run.result
             for warning in result.warnings:
                 output.warn(warning)
             if result.error and not (getattr(options, "cancel", False) and result.postponed):
                 failed = True
                 if options.output != "json":
-                    print(f"fairway: {_doing(each)} failed: {result.error}", file=sys.stderr)
+                    print(f"fairway: {_doing(entry)} failed: {result.error}", file=sys.stderr)
             elif options.output != "json":
-                print(f"Started {_doing(each)}." if options.detach else _summary(each))
+                print(f"Started {_doing(entry)}." if options.detach else _summary(entry))
                 print_undo(result.trash_id)
     if options.output == "json":
         output.print_json(output.plain(started))
@@ -177,38 +179,41 @@ def _doing(started: messages.StartedBackups.Started) -> str:
 
 
 def _summary(started: messages.StartedBackups.Started) -> str:
-    run, result = started.run, started.run.result
+    run = started.run
+    result = started.run.result
     if result.error:
         return f"Cancelled {_doing(started)}."
     took = words.duration(result.finished_unix_ms - run.started_unix_ms)
     if run.HasField("restore"):
-        made = run.restore
-        source = f"{made.id[:ID_CHARACTERS]} ({KIND_WORDS.get(made.kind, made.kind)} of {_time(made)})"
+        backup = run.restore
+        source = f"{backup.id[:ID_CHARACTERS]} ({KIND_WORDS.get(backup.kind, backup.kind)} of {_time(backup)})"
         return f"Restored {f'{run.path} in ' * bool(run.path)}{started.name} from backup {source} in {took}."
-    made = result.snapshot
+    backup = result.snapshot
     amount = f"{words.size(result.bytes)}, {words.size(result.added_bytes)} new"
-    line = f"Backed up {started.name} to {run.target} as {made.id[:ID_CHARACTERS]} in {took}: {amount}."
-    if made.files_id:
-        line += f"\nIt has a dump of {words.size(made.dump_bytes)} and {plural(made.files - 1, 'other file')}."
-    if made.kind == LIVE:
+    line = f"Backed up {started.name} to {run.target} as {backup.id[:ID_CHARACTERS]} in {took}: {amount}."
+    if backup.files_id:
+        line += f"\nIt has a dump of {words.size(backup.dump_bytes)} and {plural(backup.files - 1, 'other file')}."
+    if backup.kind == LIVE:
         line += "\nThis is a live copy: tasks could change its files meanwhile. A database needs a dump or a snapshot."
     return line
 
 
 def _wait(wait: Wait, operation: str, started: messages.StartedBackups.Started) -> messages.BackupResult:
     request = messages.WaitBackupRequest(volume=started.subject_id, run_id=started.run.id)
-    ways = f"`fairway volume why {started.name}` shows it, and `volume backup --cancel` stops it"
-    wait.unfinished = f"it continues: {ways}"
-    redraws, shown_s = sys.stderr.isatty(), time.monotonic()
+    hint = f"`fairway volume why {started.name}` shows it, and `volume backup --cancel` stops it"
+    wait.unfinished = f"it continues: {hint}"
+    redraws = sys.stderr.isatty()
+    shown_s = time.monotonic()
     try:
         for state in wait.poll(lambda: wait.cluster.read(operation).WaitBackup(request), 0):  # the call itself waits
             if state.HasField("result"):
                 break
-            heard_s, line = time.monotonic(), f"{started.name}: {_progress(state.progress)}"
+            now_s = time.monotonic()
+            line = f"{started.name}: {_progress(state.progress)}"
             if redraws:
                 print(f"\r\x1b[K{line}", end="", file=sys.stderr, flush=True)
-            elif heard_s > shown_s + LINE_EVERY_SECONDS:
-                shown_s = heard_s
+            elif now_s > shown_s + LINE_EVERY_SECONDS:
+                shown_s = now_s
                 print(line, file=sys.stderr, flush=True)
     finally:
         if redraws:

@@ -1,4 +1,4 @@
-"""`volume create`, `grow`, `snapshot`, `restore`, `clone`, `move`, `convert`, `reset` and `rm`."""
+"""Implements `volume create`, `grow`, `snapshot`, `restore`, `clone`, `move`, `convert`, `reset` and `rm`."""
 
 from __future__ import annotations
 
@@ -41,12 +41,13 @@ Done = Callable[[Volume], bool]
 
 
 def _asked_storage(options: argparse.Namespace, operation: str, driver_options: Sequence[str] = ()) -> Storage:
-    storage, findings = Storage(driver=options.driver), Diagnostics()
+    storage = Storage(driver=options.driver)
+    findings = Diagnostics()
     given = {field.key: getattr(options, field.key) for field in STORAGE.fields}
     STORAGE.read({key: value for key, value in given.items() if value}, storage, KeyPath(findings))
-    said = dict(each.partition("=")[::2] for each in driver_options)
-    take_driver_options(said, storage, KeyPath(findings))
-    if said:
+    remaining_options = dict(option.partition("=")[::2] for option in driver_options)
+    take_driver_options(remaining_options, storage, KeyPath(findings))
+    if remaining_options:
         KeyPath(findings)["opt"].refuse("needs the driver image, memory, block or csi; define others in a Compose file")
     if problems := findings.problems or standalone_problems(storage):
         raise CommandFailed(operation, "; ".join(map(str, problems)), EXIT_USAGE)
@@ -67,7 +68,7 @@ def create(options: argparse.Namespace) -> int:
     more.node = options.node
     standalone.create(options, more)
     for name in options.names if options.node else ():
-        volume_id = next(each.meta.id for each in fetch(cluster, "volume", name).volumes if not each.app)
+        volume_id = next(volume.meta.id for volume in fetch(cluster, "volume", name).volumes if not volume.app)
         wait_for_volume(cluster, options, f"create volume {name}", volume_id, _is_settled)
     return EXIT_OK
 
@@ -76,7 +77,7 @@ def remove(options: argparse.Namespace) -> int:
     cluster = connect(options)
     found: list[Volume] = []
     for name in options.names:
-        with contextlib.suppress(CommandFailed):  # its removal says what is wrong
+        with contextlib.suppress(CommandFailed):  # the removal itself reports the error
             found += fetch(cluster, "volume", name).volumes
     announce_removal(options, cluster, "remove volumes", found)
     if feature_level_of(cluster, "remove volumes") < STORAGE_LEVEL:
@@ -92,9 +93,9 @@ def remove(options: argparse.Namespace) -> int:
 
 
 def _warn_of_slots(cluster: Cluster, names: Sequence[str]) -> None:
-    """Names the volumes that single tasks have of the removed ones, since those hold the data."""
+    """Warns that the removed volumes' per-task volumes remain, since those hold the data."""
     try:
-        left = [full_name(each) for each in fetch(cluster, "volume", "").volumes if not each.removing]
+        left = [full_name(volume) for volume in fetch(cluster, "volume", "").volumes if not volume.removing]
     except CommandFailed:  # the removal has succeeded all the same
         return
     if slots := sorted(name for name in left if slot_stem(name) in names):
@@ -135,7 +136,8 @@ def restore(options: argparse.Namespace) -> int:
 
 
 def clone(options: argparse.Namespace) -> int:
-    cluster, operation = connect(options), f"clone volume {options.volume}"
+    cluster = connect(options)
+    operation = f"clone volume {options.volume}"
     if options.snapshot:
         volume = _change(options, "clone", _is_settled, clone=options.name, from_snapshot=options.snapshot)
     elif feature_level_of(cluster, operation) >= ORDER_LEVEL:
@@ -147,26 +149,26 @@ def clone(options: argparse.Namespace) -> int:
 
 def _clone_present_data(cluster: Cluster, options: argparse.Namespace, operation: str) -> Volume:
     """Waits while the cluster takes a temporary snapshot, makes the clone and removes the snapshot."""
-    option_duration_ms("--timeout", options.timeout)  # a wrong one changes nothing
+    option_duration_ms("--timeout", options.timeout)  # validate it before changing anything
     reply = cluster.ask(operation).ChangeVolume(ChangeVolumeRequest(volume=options.volume, clone=options.name))
 
     def is_taken(source: Volume) -> bool:
-        return all(each.handle for each in source.snapshots if each.clone_id == reply.volume_id)
+        return all(snapshot.handle for snapshot in source.snapshots if snapshot.clone_id == reply.volume_id)
 
     def is_removed(source: Volume) -> bool:
-        return all(each.id != made.source.snapshot.id for each in source.snapshots)
+        return all(snapshot.id != cloned.source.snapshot.id for snapshot in source.snapshots)
 
     wait_for_volume(cluster, options, operation, reply.source_id, is_taken)
-    made = wait_for_volume(cluster, options, operation, reply.volume_id, _is_settled)
+    cloned = wait_for_volume(cluster, options, operation, reply.volume_id, _is_settled)
     try:
         wait_for_volume(cluster, options, operation, reply.source_id, is_removed)
     except CommandFailed as failure:
-        output.warn(f"the temporary snapshot {made.source.snapshot.name} may be left: {failure.message}")
-    return made
+        output.warn(f"the temporary snapshot {cloned.source.snapshot.name} may be left: {failure.message}")
+    return cloned
 
 
 def _clone_step_by_step(options: argparse.Namespace) -> Volume:
-    """Takes and removes the temporary snapshot itself, for an older cluster."""
+    """Clones a volume on an older cluster, where the client must take and remove the temporary snapshot."""
     name = f"clone-{time.time_ns()}"
     _take_snapshot(options, name)
     try:
@@ -185,7 +187,8 @@ def move(options: argparse.Namespace) -> int:
 
 def convert(options: argparse.Namespace) -> int:
     operation = f"convert volume {options.volume}"
-    storage, cluster = _asked_storage(options, operation), connect(options)
+    storage = _asked_storage(options, operation)
+    cluster = connect(options)
     require_level(cluster, operation, DATA_LEVEL, "conversions")
 
     def converted(volume: Volume) -> bool:
@@ -198,7 +201,8 @@ def convert(options: argparse.Namespace) -> int:
 
 
 def reset(options: argparse.Namespace) -> int:
-    cluster, request = connect(options), ChangeVolumeRequest(volume=options.volume, reset=True)
+    cluster = connect(options)
+    request = ChangeVolumeRequest(volume=options.volume, reset=True)
     volume_id = cluster.ask(f"reset volume {options.volume}").ChangeVolume(request).volume_id
     return _tell(options, fetch(cluster, "volume", volume_id).volumes[0], f"Volume {options.volume} starts empty")
 
@@ -210,12 +214,14 @@ def adopt(options: argparse.Namespace) -> int:
 
 
 def _take_snapshot(options: argparse.Namespace, name: str) -> Volume:
-    return _change(options, "snapshot", lambda volume: all(each.handle for each in volume.snapshots), snapshot=name)
+    return _change(
+        options, "snapshot", lambda volume: all(snapshot.handle for snapshot in volume.snapshots), snapshot=name
+    )
 
 
 def _remove_snapshot(options: argparse.Namespace, name: str, for_good: bool = False) -> Volume:
     def gone(volume: Volume) -> bool:
-        return all(each.name != name for each in volume.snapshots)
+        return all(snapshot.name != name for snapshot in volume.snapshots)
 
     return _change(options, "remove a snapshot of", gone, remove_snapshot=name, force=for_good)
 
@@ -225,8 +231,9 @@ def _is_settled(volume: Volume) -> bool:
 
 
 def _change(options: argparse.Namespace, verb: str, done: Done, **change: Any) -> Volume:
-    cluster, operation = connect(options), f"{verb} volume {options.volume}"
-    option_duration_ms("--timeout", options.timeout)  # a wrong one changes nothing
+    cluster = connect(options)
+    operation = f"{verb} volume {options.volume}"
+    option_duration_ms("--timeout", options.timeout)  # validate it before changing anything
     reply = cluster.ask(operation).ChangeVolume(ChangeVolumeRequest(volume=options.volume, **change))
     volume = wait_for_volume(cluster, options, operation, reply.volume_id, done)
     print_undo(reply.trash_id)

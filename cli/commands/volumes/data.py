@@ -1,4 +1,4 @@
-"""`volume import` and `volume export`."""
+"""Implements `volume import` and `volume export`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,8 @@ def import_volume(options: argparse.Namespace) -> int:
     with _opened(operation, options.file) as file:
         with contextlib.suppress(OSError):
             target.archive_bytes = os.fstat(file.fileno()).st_size
-        sending, cluster = _Sending(target, file), connect(options)
+        sending = _Sending(target, file)
+        cluster = connect(options)
         if options.replace:
             warn_unless_kept(cluster, options.volume, MEMORY, "its present data are replaced")
         try:
@@ -76,7 +77,7 @@ def export_volume(options: argparse.Namespace) -> int:
 
 @contextlib.contextmanager
 def _written(name: str) -> Iterator[BinaryIO]:
-    """A file is replaced only by a whole archive."""
+    """Opens the export's destination. A regular file is replaced only once the archive is complete."""
     path = Path(name)
     if name == "-" or (path.exists() and not path.is_file()):
         with contextlib.nullcontext(sys.stdout.buffer) if name == "-" else path.open("wb") as file:
@@ -93,8 +94,10 @@ def _written(name: str) -> Iterator[BinaryIO]:
 
 
 class _Sending:
-    """The archive as messages, made in a thread of gRPC's. Where reading fails they end without the last one, and the
-    host drops what it has."""
+    """Yields the archive as messages, in a gRPC thread.
+
+    After a read error the stream ends without its final message, so the host discards what it received.
+    """
 
     def __init__(self, target: messages.VolumeTarget, file: BinaryIO) -> None:
         self._target = target

@@ -13,11 +13,12 @@ NEEDS_LEVEL = "schedules of volumes outside Compose files"
 
 
 def asked_policy(options: argparse.Namespace, operation: str) -> BackupPolicy:
-    """With only the fields that the options give."""
-    policy, at = BackupPolicy(), KeyPath(Diagnostics())
-    keep = dict(each.strip().partition("=")[::2] for each in options.keep.split(",")) if options.keep else None
+    """Builds a backup policy with only the fields that the options set."""
+    policy = BackupPolicy()
+    key_path = KeyPath(Diagnostics())
+    keep = dict(rule.strip().partition("=")[::2] for rule in options.keep.split(",")) if options.keep else None
     given = {"to": options.to, "schedule": options.schedule, "time_zone": options.time_zone, "keep": keep}
-    POLICY.read({key: value for key, value in given.items() if value}, policy, at)
-    if at.findings.problems:
-        raise CommandFailed(operation, "; ".join(map(str, at.findings.problems)), EXIT_USAGE)
+    POLICY.read({key: value for key, value in given.items() if value}, policy, key_path)
+    if key_path.findings.problems:
+        raise CommandFailed(operation, "; ".join(map(str, key_path.findings.problems)), EXIT_USAGE)
     return policy

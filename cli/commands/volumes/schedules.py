@@ -1,4 +1,4 @@
-"""`volume backup` with options that change the schedule."""
+"""Implements the options of `volume backup` that change the schedule."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from spec.volumes.backups import retention_words
 
 
 def back_up(options: argparse.Namespace) -> int:
-    """Backs up now, unless an option is about the schedule."""
+    """Changes the volume's schedule if a schedule option is given, and otherwise backs it up now."""
     changes = options.schedule or options.time_zone or options.keep
     if not (changes or options.stop):
         return backups.back_up(options)

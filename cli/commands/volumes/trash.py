@@ -1,4 +1,4 @@
-"""`trash ls`, `trash restore`, `trash rm` and `volume rename`."""
+"""Implements `trash ls`, `trash restore`, `trash rm` and `volume rename`."""
 
 from __future__ import annotations
 
@@ -47,12 +47,13 @@ def ls(options: argparse.Namespace) -> int:
 
     headings = ("ID", "ORIGIN", "CAUSE", "HOST", "SIZE", "AGE", "EXPIRES")
     entries = list_trash(connect(options), options.app)
-    return output.print_list(options, entries, lambda each: each.id, headings, row, lambda each: each.tenant)
+    return output.print_list(options, entries, lambda entry: entry.id, headings, row, lambda entry: entry.tenant)
 
 
 def restore(options: argparse.Namespace) -> int:
-    cluster, operation = connect(options), "restore from the trash"
-    option_duration_ms("--timeout", options.timeout)  # a wrong one changes nothing
+    cluster = connect(options)
+    operation = "restore from the trash"
+    option_duration_ms("--timeout", options.timeout)  # validate it before changing anything
     request = RestoreTrashRequest(
         ids=options.ids, into=options.into, into_app=options.into_app, secrets=_SECRETS[options.secrets]
     )
@@ -63,7 +64,8 @@ def restore(options: argparse.Namespace) -> int:
 
 
 def rename(options: argparse.Namespace) -> int:
-    cluster, operation = connect(options), f"rename {options.old}"
+    cluster = connect(options)
+    operation = f"rename {options.old}"
     option_duration_ms("--timeout", options.timeout)
     request = RenameVolumeRequest(
         old_name=options.old,
@@ -82,10 +84,11 @@ def rename(options: argparse.Namespace) -> int:
 
 
 def remove(options: argparse.Namespace) -> int:
-    cluster, operation = connect(options), "delete from the trash"
+    cluster = connect(options)
+    operation = "delete from the trash"
     if asks_first(options):
-        named = [each for each in list_trash(cluster) if any(is_meant(each.id, text) for text in options.ids)]
-        lines = [harmless(f"{each.id}  {origin_of(each)}") for each in named]
+        named = [entry for entry in list_trash(cluster) if any(is_meant(entry.id, text) for text in options.ids)]
+        lines = [harmless(f"{entry.id}  {origin_of(entry)}") for entry in named]
         if lines and not agrees("\n  ".join(["This cannot be undone:", *lines]) + "\nDelete?"):
             raise CommandFailed(operation, "nothing was deleted")
     reply = cluster.ask(operation).RemoveTrash(RemoveTrashRequest(ids=options.ids))
@@ -97,20 +100,20 @@ def remove(options: argparse.Namespace) -> int:
 
 
 def _follow(cluster: Cluster, options: argparse.Namespace, operation: str, reply: RestoredVolumes, line: str) -> bool:
-    """Waits for the volumes, and prints the result. Returns whether to say how to get replaced data back."""
+    """Waits for the volumes and prints the result. Returns whether to print how to recover the replaced data."""
 
     def is_done(volume: Volume) -> bool:
         return not (volume.HasField("refill") or volume.HasField("restore"))
 
     for warning in reply.warnings:
         output.warn(warning)
-    for each in reply.restored:
-        wait_for_volume(cluster, options, operation, each.volume_id, is_done)
+    for restored in reply.restored:
+        wait_for_volume(cluster, options, operation, restored.volume_id, is_done)
         if options.output != "json":
-            print(line.format(volume=each.volume, source=each.source))
+            print(line.format(volume=restored.volume, source=restored.source))
     if options.output == "json":
         output.print_json(output.plain(reply))
         return False
     if reply.secrets:
         print(f"Generated secrets that came along: {', '.join(reply.secrets)}")
-    return bool(reply.trash_id) and any(is_meant(each.id, reply.trash_id) for each in list_trash(cluster))
+    return bool(reply.trash_id) and any(is_meant(entry.id, reply.trash_id) for entry in list_trash(cluster))

@@ -1,4 +1,4 @@
-"""`volume why` and `volume pools`."""
+"""Implements `volume why` and `volume pools`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ def why(options: argparse.Namespace) -> int:
 
 
 def pools(options: argparse.Namespace) -> int:
-    cluster, reserved = connect(options, all_tenants=True), Counter[tuple[str, str]]()
+    cluster = connect(options, all_tenants=True)
+    reserved = Counter[tuple[str, str]]()
     for volume in fetch(cluster, "volume", "").volumes:
         reserved.update(dict.fromkeys(reservations(volume), volume.storage.size_bytes))
     found = [
