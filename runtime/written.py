@@ -35,26 +35,26 @@ def classify(entries: Iterable[LayerEntry], up_unix_ms: int) -> Written:
     """Counts a file as data if it has content, is not temporary, and changed after the container's start. Pure."""
     found = TaskStatus.WRITTEN_NOTHING
     for count, entry in enumerate(entries):
-        if count >= ENTRIES_MAX or entry.path.count("/") >= DEPTH_MAX:  # the rest is not seen
+        if count >= ENTRIES_MAX or entry.path.count("/") >= DEPTH_MAX:  # the remaining entries are not examined
             return TaskStatus.WRITTEN_DATA
         if not stat.S_ISREG(entry.mode) or _MOUNT_POINT.search(entry.path):
             continue
-        lasts = not _TEMPORARY.search(entry.path)
-        if lasts and entry.size_bytes and entry.changed_unix_ms > up_unix_ms:
+        is_persistent = not _TEMPORARY.search(entry.path)
+        if is_persistent and entry.size_bytes and entry.changed_unix_ms > up_unix_ms:
             return TaskStatus.WRITTEN_DATA
-        if lasts or entry.size_bytes:
+        if is_persistent or entry.size_bytes:
             found = TaskStatus.WRITTEN_SCRATCH
     return found
 
 
 def entries_of(layer: Path) -> Iterator[LayerEntry]:
-    """Yields all that is in a layer's folder, except what vanishes meanwhile. Links are not followed. Blocks."""
+    """Yields a layer's entries, skipping those deleted during the walk. Does not follow links. Blocks."""
     for path, info in walk(layer):
         yield LayerEntry(path, info.st_mode, info.st_size, info.st_ctime_ns // 1_000_000)
 
 
 def remove_stale_files(layer: Path) -> None:
-    """Removes what says that an ended process runs or is ready. Nothing may run on the layer. Blocks."""
+    """Removes leftover sockets, PID files and readiness markers. The layer must not be in use. Blocks."""
     for entry in filter(_is_stale, islice(entries_of(layer), ENTRIES_MAX)):
         with suppress(OSError):
             Path(f"{layer}{entry.path}").unlink()

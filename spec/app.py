@@ -1,4 +1,4 @@
-"""A whole app: from a Compose file in its long form to an `AppSpec`, and the rules for one wherever it comes from."""
+"""Converts a long-form Compose project into an `AppSpec`, and validates an `AppSpec` from any source."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from spec.volumes.users import check_volume_users
 DEFAULT_TENANT = "default"
 BRIDGE_NETWORK = "bridge"
 SERVICES_MAX = 500
-# One change of the cluster's state takes all services of an app, and what they were before.
+# A single change to the cluster's state must hold all of an app's services, and their previous versions.
 APP_BYTES_MAX = 960 << 10
 SERVICE_BYTES_MAX = 512 << 10  # each task has a copy
 _TOP_KEYS = frozenset({"name", "services", "networks", "volumes", "configs", "secrets", EXTENSION})
@@ -36,12 +36,12 @@ SHARED_NAME = Text(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,126}", what="a name (letters, 
 
 
 def app_name_problem(name: str) -> str:
-    """Why `name` cannot be that of an app or a tenant; empty where it can."""
+    """Returns why `name` is not a valid app or tenant name, or "" if it is valid."""
     return "" if _APP_NAME.fullmatch(name) else NAME_RULE
 
 
 def part_name_problem(name: str) -> str:
-    """Why `name` cannot be that of a network or a volume of an app; empty where it can."""
+    """Returns why `name` is not a valid network or volume name, or "" if it is valid."""
     return "" if _PART_NAME.fullmatch(name) else f"{name!r} is not a name (letters, digits, _, . and -, at most 127)"
 
 
@@ -81,7 +81,8 @@ def _volume_driver(value: Any, volume: Any, at: KeyPath) -> None:
 
 def _check_storage(volume: Any, at: KeyPath) -> None:
     storage.check_together(volume.storage, at)
-    whole, shared = KeyPath(at.findings, at.path[:-1]), volume.storage.driver == storage.SHARED
+    whole = KeyPath(at.findings, at.path[:-1])
+    shared = volume.storage.driver == storage.SHARED
     if volume.external:
         at.refuse("has no effect together with external; set it where the volume is defined")
     elif shared and volume.driver_options.get("type") not in REMOTE_FILE_SYSTEMS:
@@ -173,8 +174,10 @@ APP = Table(
 
 
 def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Path, str]) -> control.AppSpec:
-    """The app of a project in the long form of Compose; what is wrong with it lands in `findings`.
-    `values`: what `environment` of secrets and configs stands for, by ("secrets", "password")."""
+    """Converts a long-form Compose project into an app, reporting errors to `findings`.
+
+    `values` holds the content of secrets and configs that use `environment`, keyed like ("secrets", "password").
+    """
     top = KeyPath(findings)
     for key in data.keys() - _TOP_KEYS:
         if why := why_unknown(key, _TOP_KEYS):
@@ -183,27 +186,27 @@ def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Pat
     app = control.AppSpec(name=text_of(data.get("name")))
     APP.read({EXTENSION: data.get(EXTENSION)}, app, top)
     for section, table, parts in (("networks", NETWORK, app.networks), ("volumes", VOLUME, app.volumes)):
-        for name, each in entries(data.get(section), top[section]).items():
+        for name, definition in entries(data.get(section), top[section]).items():
             part: Any = parts[name]
             part.SetInParent()
             place = top[section][name]
-            table.read(each, part, place)
+            table.read(definition, part, place)
             if table is VOLUME:
                 storage.take_driver_options(part.driver_options, part.storage, place["driver_opts"])
-            for key in _said(each) - {"name", "external"} if part.external else ():
+            for key in _said(definition) - {"name", "external"} if part.external else ():
                 place[key].refuse("has no effect together with external; set it in the app that defines it")
             if not part.external and part.shared_name == f"{app.name}_{name}":
-                part.ClearField("shared_name")  # what others call it anyway
+                part.ClearField("shared_name")  # this is the default name
     services = entries(data.get("services"), top["services"])
-    for name, each in services.items():
+    for name, definition in services.items():
         place = top["services"][name]
-        read_service(each, app.services[name], place)
-        if not app.services[name].container.image and "build" in _said(each):
+        read_service(definition, app.services[name], place)
+        if not app.services[name].container.image and "build" in _said(definition):
             app.services[name].container.image = f"{app.name}-{name}"
-        labels = entries(entries(each, place).get("deploy"), place["deploy"]).get("labels")
+        labels = entries(entries(definition, place).get("deploy"), place["deploy"]).get("labels")
         if labels:
             Pairs().fill(labels, app.service_labels[name], "values", place["deploy"]["labels"])
-        if _is_bridged(each) and not app.services[name].networks:
+        if _is_bridged(definition) and not app.services[name].networks:
             join_bridge(app, app.services[name])
         if DEFAULT_NETWORK in app.services[name].networks and DEFAULT_NETWORK not in app.networks:
             app.networks[DEFAULT_NETWORK].SetInParent()
@@ -219,29 +222,35 @@ def _is_bridged(service: Any) -> bool:
 
 
 def join_bridge(app: control.AppSpec, spec: objects.ServiceSpec) -> None:
-    """Gives a service what Docker's network `bridge` does: an interface, outside access and published ports. That is
-    the app's default network, unless the file restricts it or takes it from another app."""
+    """Attaches a service to the equivalent of Docker's `bridge` network.
+
+    That provides an interface, outside access and published ports. The app's default network is used, unless it is
+    restricted or belongs to another app.
+    """
     name = DEFAULT_NETWORK
-    while (network := app.networks[name]).internal or network.external or network.closed:  # which adds a missing one
+    # The lookup creates the network if it is missing.
+    while (network := app.networks[name]).internal or network.external or network.closed:
         name = BRIDGE_NETWORK if name == DEFAULT_NETWORK else f"{name}_"
     if name not in spec.networks:
         spec.networks.append(name)
 
 
 def _said(value: Any) -> set[str]:
-    """The keys that say something: others are what reading Compose files adds."""
-    return {key for key, below in value.items() if below and not key.startswith("x-")} if value else set()
+    """Returns the non-empty keys, except x- keys. Empty values are defaults added by the Compose loader."""
+    return {key for key, child in value.items() if child and not key.startswith("x-")} if value else set()
 
 
 def _settle_dependencies(app: control.AppSpec, services: Mapping[str, Any], at: KeyPath) -> None:
-    """What others wait for must be able to end: where the file says nothing of restarts it runs once, as in Compose.
-    A dependency that is not required is left out where the file has no such service."""
+    """Drops optional dependencies on undefined services, and ensures that awaited services can complete.
+
+    A service whose completion is awaited runs once if it has no restart policy, as in Compose.
+    """
     for name, spec in app.services.items():
-        said = services[name].get("depends_on")
+        declared = services[name].get("depends_on")
         for dependency in list(spec.depends_on):
             other = dependency.service
             if other not in app.services:
-                options = said.get(other) if isinstance(said, dict) else None
+                options = declared.get(other) if isinstance(declared, dict) else None
                 if isinstance(options, dict) and options.get("required") is False:
                     spec.depends_on.remove(dependency)
             elif dependency.condition == objects.Dependency.CONDITION_COMPLETED:
@@ -260,7 +269,7 @@ def _settle_completion(spec: objects.ServiceSpec, said: Mapping[str, Any], at: K
 
 
 def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> list[Problem]:
-    """Everything that can be said of an app without looking at the cluster. Adds to `warnings`."""
+    """Returns all errors that can be found without the cluster's state, and appends warnings to `warnings`."""
     findings = Diagnostics(warnings=[] if warnings is None else warnings)
     top = KeyPath(findings)
     for what, name in (("name", app.name), ("tenant", app.tenant or DEFAULT_TENANT)):
@@ -302,8 +311,10 @@ def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> li
 
 
 def _check_ports(app: control.AppSpec, at: KeyPath) -> None:
-    """A published port belongs to one service; ports of host mode may meet, since the scheduler keeps their tasks
-    on different hosts."""
+    """Checks that no two services publish the same port.
+
+    Host-mode ports may overlap, because the scheduler keeps their tasks on different hosts.
+    """
     published: dict[tuple[str, int], list[tuple[str, objects.PortSpec]]] = {}
     for name in sorted(app.services):
         for index, port in enumerate(app.services[name].ports):
@@ -321,7 +332,7 @@ def _check_ports(app: control.AppSpec, at: KeyPath) -> None:
 
 
 def needed_services(spec: objects.ServiceSpec) -> Iterator[tuple[str, str]]:
-    """(key, name) of the services that must be there first."""
+    """Yields (Compose key, service name) for each service that this one depends on."""
     for dependency in spec.depends_on:
         yield "depends_on", dependency.service
     key, owner = owner_of_tasks(spec)

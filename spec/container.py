@@ -1,4 +1,4 @@
-"""Fields of a service's containers: what runs in them, as whom, and with which rights and limits of the kernel."""
+"""Defines a service's container fields: the process, its user, its privileges and its kernel limits."""
 
 from __future__ import annotations
 
@@ -63,8 +63,8 @@ HINTS = {
 }
 STOP_GRACE_MS = 10_000
 SHM_BYTES_MIN = 4096
-ENTRIES_MAX = 256  # of each list and mapping but environment and labels
-ENVIRONMENT_BYTES_MAX = 128 << 10  # of one variable: execve(2) takes no longer text
+ENTRIES_MAX = 256  # per list or mapping, except environment and labels
+ENVIRONMENT_BYTES_MAX = 128 << 10  # per variable; the limit of execve(2)
 PULL_POLICIES = {
     "missing": objects.PULL_POLICY_MISSING,
     "if_not_present": objects.PULL_POLICY_MISSING,
@@ -78,7 +78,7 @@ _URL_WITH_PASSWORD = re.compile(r"://[^/\s:]*:[^/\s]*@")
 
 
 def looks_secret(name: str, value: str) -> bool:
-    """By its name, or as a URL with a password: plans do not show it."""
+    """Returns whether plans should hide a variable, because of its name or a password in a URL."""
     return _SECRET.search(name) is not None or _URL_WITH_PASSWORD.search(value) is not None
 
 
@@ -95,7 +95,7 @@ def variable_value_problem(value: str) -> str:
 
 
 class Environment(Pairs):
-    """Variables; one without a value has that of whoever deploys, if there is one."""
+    """Parses `environment`. A name without a value takes it from the deploying user's variables, if it is set."""
 
     def __init__(self) -> None:
         super().__init__(rule=variable_problem, value_rule=variable_value_problem, secret=looks_secret)
@@ -139,7 +139,7 @@ def absolute_problem(path: str) -> str:
 
 
 def _grace(value: Any, container: Any, at: KeyPath) -> None:
-    # 0 means that nothing is set; a millisecond is as good as none.
+    # 0 means unset, so a grace period of zero is stored as one millisecond.
     container.stop_grace_ms = max(1, values.duration_ms(text_of(value)))
 
 
@@ -147,8 +147,8 @@ _LIMIT = Integer(-1, (1 << 63) - 1)
 
 
 def _ulimits(value: Any, container: Any, at: KeyPath) -> None:
-    for name, each in entries(value, at).items():
-        limits = each if isinstance(each, dict) else {"soft": each, "hard": each}
+    for name, entry in entries(value, at).items():
+        limits = entry if isinstance(entry, dict) else {"soft": entry, "hard": entry}
         try:
             soft, hard = (_LIMIT.parse(limits.get(side) or 0) for side in ("soft", "hard"))  # Compose leaves out a 0
         except ValueError as error:
@@ -161,9 +161,9 @@ def _check_ulimits(value: Any, at: KeyPath) -> None:
     if len(value) > ENTRIES_MAX:
         at.refuse(f"has {len(value)} entries; the limit is {ENTRIES_MAX}")
         return
-    for each in value:
-        if problem := ulimit_problem(each.name, each.soft, each.hard):
-            at[each.name].refuse(problem)
+    for limit in value:
+        if problem := ulimit_problem(limit.name, limit.soft, limit.hard):
+            at[limit.name].refuse(problem)
 
 
 class Ulimits(Own):
@@ -179,10 +179,11 @@ class Ulimits(Own):
 
 
 def _security_opt(value: Any, container: Any, at: KeyPath) -> None:
-    for place, each in elements(value, at):
-        text = text_of(each)
+    for place, entry in elements(value, at):
+        text = text_of(entry)
         separator = min((text.index(sign) for sign in "=:" if sign in text), default=len(text))
-        name, option = text[:separator], text[separator + 1 :]
+        name = text[:separator]
+        option = text[separator + 1 :]
         if name == "no-new-privileges" and option in ("", "true", "false"):
             container.no_new_privileges = option != "false"
         elif name == "seccomp" and option:
@@ -199,7 +200,7 @@ def _security_opt(value: Any, container: Any, at: KeyPath) -> None:
 
 
 def _seccomp(name: str, at: KeyPath) -> str:
-    """The profile in the file, without its white space: it travels with every task."""
+    """Reads a seccomp profile and strips its whitespace, because every task carries a copy."""
     if name == UNCONFINED:
         return name
     try:
@@ -213,23 +214,23 @@ def _seccomp(name: str, at: KeyPath) -> str:
 
 
 def _devices(value: Any, spec: Any, at: KeyPath) -> None:
-    from spec.devices import add_named, is_cdi_name  # which has tables of its own
+    from spec.devices import add_named, is_cdi_name  # that module has its own field tables
 
-    for place, each in elements(value, at):
-        source = text_of(each.get("source") if isinstance(each, dict) else each)
+    for place, entry in elements(value, at):
+        source = text_of(entry.get("source") if isinstance(entry, dict) else entry)
         if is_cdi_name(source):
-            target = text_of(each.get("target")) if isinstance(each, dict) else ""
-            # Compose takes a colon within the name for one before a path.
+            target = text_of(entry.get("target")) if isinstance(entry, dict) else ""
+            # Compose treats a colon in a CDI name as the start of the target path.
             add_named(source if target in ("", source) else f"{source}:{target}", spec.resources, place)
             continue
-        spec.container.devices.append(_device(each, place))
+        spec.container.devices.append(_device(entry, place))
 
 
 def _device(value: Any, at: KeyPath) -> objects.DeviceMapping:
-    said = value if isinstance(value, dict) else {"source": value}
-    for key in said.keys() - {"source", "target", "permissions"}:
+    fields = value if isinstance(value, dict) else {"source": value}
+    for key in fields.keys() - {"source", "target", "permissions"}:
         at[key].refuse("is not supported by Fairway")
-    source, target, permissions = (text_of(said.get(key)) for key in ("source", "target", "permissions"))
+    source, target, permissions = (text_of(fields.get(key)) for key in ("source", "target", "permissions"))
     if target and not target.startswith("/"):  # /dev/fuse:rw: Docker takes SOURCE:PERMISSIONS as well
         target, permissions = source, target
     return objects.DeviceMapping(source=source, target=target or source, permissions=permissions or "rwm")
@@ -258,12 +259,12 @@ _DEVICE_RULE = re.compile(r"([acb]) ([0-9]{1,9}|\*):([0-9]{1,9}|\*) ([rwm]{1,3})
 
 
 def device_rule(text: str) -> dict[str, Any]:
-    """ "c 188:* rwm" as the OCI runtime specification has it. Raises ValueError with a sentence."""
+    """Converts a rule like "c 188:* rwm" to its OCI runtime form. Raises ValueError with a user-facing message."""
     match = _DEVICE_RULE.fullmatch(text)
     if match is None:
         raise ValueError(f'{text!r} is not a rule for devices; write it like "c 188:* rwm"')
     kind, major, minor, access = match.groups()
-    numbers = {name: int(each) for name, each in (("major", major), ("minor", minor)) if each != "*"}
+    numbers = {name: int(number) for name, number in (("major", major), ("minor", minor)) if number != "*"}
     return {"allow": True, "type": kind, **numbers, "access": access}
 
 
@@ -301,7 +302,7 @@ def _cgroup(value: Any, container: Any, at: KeyPath) -> None:
 
 
 def _platform(value: Any, spec: Any, at: KeyPath) -> None:
-    """OS[/ARCHITECTURE[/VARIANT]]: a constraint; hosts do not report their variant."""
+    """Converts OS[/ARCHITECTURE[/VARIANT]] to a constraint. The variant is ignored, as hosts do not report it."""
     text = text_of(value).lower()
     system, *rest = text.split("/")
     if text and (system != "linux" or len(rest) > 2 or not all(re.fullmatch(r"[a-z0-9_.-]+", part) for part in rest)):
@@ -545,7 +546,7 @@ KERNEL = (
     ),
 )
 
-# `devices` names paths and devices by CDI: it fills both the container and the resources.
+# `devices` accepts both paths and CDI names, so it fills both the container and the resources.
 DEVICES = Field(
     "devices",
     "",

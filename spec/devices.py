@@ -1,6 +1,7 @@
-"""Devices by CDI: `gpus`, `deploy.resources.reservations.devices`, names in `devices`, and `x-fairway.devices`.
+"""Parses requests for Container Device Interface (CDI) devices, such as GPUs.
 
-Compose names a driver; KINDS has the kind of CDI device that it stands for.
+They come from `gpus`, `deploy.resources.reservations.devices`, names in `devices`, and `x-fairway.devices`. KINDS maps
+Compose's driver names to CDI device kinds.
 """
 
 from __future__ import annotations
@@ -22,17 +23,17 @@ from spec.problems import KeyPath
 from spec.table import Field
 
 KINDS = {"nvidia": "nvidia.com/gpu", "amd": "amd.com/gpu", "intel": "intel.com/gpu"}
-KIND_DEFAULT = KINDS["nvidia"]  # as Docker's
+KIND_DEFAULT = KINDS["nvidia"]  # as in Docker
 ALL = ("all", "-1")
 
 
 def is_cdi_name(text: str) -> bool:
-    """Of an entry of `devices`: vendor.com/class=name, rather than a path."""
+    """Returns whether a `devices` entry is a CDI name (vendor.com/class=name) rather than a path."""
     return "=" in text and not text.startswith("/")
 
 
 def add_named(text: str, resources: Any, at: KeyPath) -> None:
-    """An entry of `devices` for which `is_cdi_name` holds."""
+    """Adds a request for a `devices` entry that is a CDI name."""
     found = split_name(text)
     if found is None:
         at.refuse(f"{text!r} is neither a path below /dev nor a device by CDI such as nvidia.com/gpu=0")
@@ -41,8 +42,13 @@ def add_named(text: str, resources: Any, at: KeyPath) -> None:
 
 
 def _add(request: objects.DeviceRequest, resources: Any, at: KeyPath) -> None:
-    """Names of one kind are one request. Beyond the limits, which `_check` holds, nothing is searched."""
-    known = next((each for each in resources.devices[:REQUESTS_MAX] if each.names and each.kind == request.kind), None)
+    """Adds a request, merging named devices of the same kind into one.
+
+    The search for duplicates stops at the limits that `_check` enforces.
+    """
+    known = next(
+        (other for other in resources.devices[:REQUESTS_MAX] if other.names and other.kind == request.kind), None
+    )
     if request.names and known is not None:
         for name in request.names:
             if len(known.names) > DEVICES_MAX or name not in known.names:
@@ -52,33 +58,33 @@ def _add(request: objects.DeviceRequest, resources: Any, at: KeyPath) -> None:
 
 
 def _gpus(value: Any, spec: Any, at: KeyPath) -> None:
-    """`gpus`: all, a number, or a list as of `reservations.devices`."""
+    """Parses `gpus`: "all", a number, or a list in the format of `reservations.devices`."""
     if isinstance(value, list):
-        for place, each in elements(value, at):
-            _reserved(each, spec.resources, place, gpus=True)
+        for place, entry in elements(value, at):
+            _reserved(entry, spec.resources, place, gpus=True)
         return
     _add(objects.DeviceRequest(kind=KIND_DEFAULT, count=_count(value, at)), spec.resources, at)
 
 
 def _reservations(value: Any, spec: Any, at: KeyPath) -> None:
-    for place, each in elements(value, at):
-        _reserved(each, spec.resources, place, gpus=False)
+    for place, entry in elements(value, at):
+        _reserved(entry, spec.resources, place, gpus=False)
 
 
 def _reserved(value: Any, resources: Any, at: KeyPath, *, gpus: bool) -> None:
-    said = entries(value, at)
-    if said.get("options"):
+    fields = entries(value, at)
+    if fields.get("options"):
         at["options"].refuse("is not supported by Fairway (a CDI specification defines how a device is passed on)")
-    for key in said.keys() - {"driver", "count", "capabilities", "device_ids", "options"}:
+    for key in fields.keys() - {"driver", "count", "capabilities", "device_ids", "options"}:
         at[key].refuse("is not supported by Fairway")
-    capabilities = [text_of(each) for _, each in elements(said.get("capabilities"), at["capabilities"])]
-    names = [text_of(each) for _, each in elements(said.get("device_ids"), at["device_ids"])]
-    driver = text_of(said.get("driver"))
+    capabilities = [text_of(item) for _, item in elements(fields.get("capabilities"), at["capabilities"])]
+    names = [text_of(item) for _, item in elements(fields.get("device_ids"), at["device_ids"])]
+    driver = text_of(fields.get("driver"))
     if not gpus and not capabilities:
         at.refuse("needs capabilities, such as [gpu]")
         return
-    kind = _kind(driver, gpus or any(each == "gpu" or each.startswith("nvidia") for each in capabilities), at)
-    if names and said.get("count") not in (None, 0, -1):
+    kind = _kind(driver, gpus or any(item == "gpu" or item.startswith("nvidia") for item in capabilities), at)
+    if names and fields.get("count") not in (None, 0, -1):
         at["count"].refuse("cannot be combined with device_ids")
     elif names:
         for name in names:
@@ -90,25 +96,25 @@ def _reserved(value: Any, resources: Any, at: KeyPath, *, gpus: bool) -> None:
     elif driver == "cdi":
         at.refuse("needs device_ids with the driver cdi")
     elif kind:
-        count = _count(said["count"], at["count"]) if said.get("count") is not None else 0
+        count = _count(fields["count"], at["count"]) if fields.get("count") is not None else 0
         _add(objects.DeviceRequest(kind=kind, count=count), resources, at)
 
 
 def _kind(driver: str, gpus: bool, at: KeyPath) -> str:
-    """Empty where there is none: then it was refused, or each device is named with its kind."""
+    """Returns the driver's CDI kind, or "" if the driver is invalid or is `cdi`, whose ids include their kind."""
     if driver == "cdi":
         return ""
     if not driver and gpus:
         return KIND_DEFAULT
     if driver in KINDS or is_kind(driver):
         return KINDS.get(driver, driver)
-    said = f"has an unknown driver, {driver!r}" if driver else "needs a driver"
-    at.refuse(f"{said}; write {', '.join(KINDS)}, cdi, or a kind of CDI device such as vendor.com/class")
+    problem = f"has an unknown driver, {driver!r}" if driver else "needs a driver"
+    at.refuse(f"{problem}; write {', '.join(KINDS)}, cdi, or a kind of CDI device such as vendor.com/class")
     return ""
 
 
 def _count(value: Any, at: KeyPath) -> int:
-    """0: all."""
+    """Parses a device count. Returns 0 for all devices."""
     if text_of(value).strip() in ALL:
         return 0
     try:
@@ -119,29 +125,29 @@ def _count(value: Any, at: KeyPath) -> int:
 
 
 def _asked(value: Any, spec: Any, at: KeyPath) -> None:
-    """`x-fairway.devices`."""
-    for place, each in elements(value, at):
-        said = entries(each, place)
-        for key in said.keys() - {"kind", "count", "names", "properties"}:
+    """Parses `x-fairway.devices`."""
+    for place, entry in elements(value, at):
+        fields = entries(entry, place)
+        for key in fields.keys() - {"kind", "count", "names", "properties"}:
             place[key].refuse("is not supported by Fairway")
-        request = objects.DeviceRequest(kind=text_of(said.get("kind")))
+        request = objects.DeviceRequest(kind=text_of(fields.get("kind")))
         if not request.kind:
             place.refuse("needs a kind, such as nvidia.com/gpu")
             continue
-        if "names" in said:
-            request.names.extend(text_of(name) for _, name in elements(said["names"], place["names"], single=True))
+        if "names" in fields:
+            request.names.extend(text_of(name) for _, name in elements(fields["names"], place["names"], single=True))
             for key in ("count", "properties"):
-                if key in said:
+                if key in fields:
                     place[key].refuse("has no effect together with names")
         else:
-            request.count = _count(said["count"], place["count"]) if "count" in said else 1
-            request.properties.extend(_properties(said.get("properties"), place["properties"]))
+            request.count = _count(fields["count"], place["count"]) if "count" in fields else 1
+            request.properties.extend(_properties(fields.get("properties"), place["properties"]))
         _add(request, spec.resources, place)
 
 
 def _properties(value: Any, at: KeyPath) -> list[str]:
     found = []
-    texts = [f"{name} == {text_of(each)}" for name, each in value.items()] if isinstance(value, dict) else value
+    texts = [f"{name} == {text_of(wanted)}" for name, wanted in value.items()] if isinstance(value, dict) else value
     for place, text in elements(texts, at):
         if (parsed := parse_property(text_of(text))) is None:
             place.refuse(f'{text!r} is not a condition; write it like "model == A100"')

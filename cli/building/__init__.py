@@ -1,1 +1,1 @@
-"""Images that a Compose file says how to build: made by a builder of this machine, and loaded into the cluster."""
+"""Builds a Compose project's images with a local builder and loads them into the cluster."""

@@ -1,4 +1,4 @@
-"""Which program builds images here: Docker, Podman or Buildah."""
+"""Finds the local image builder: Docker, Podman or Buildah."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ INSTALL = "install Buildah (`apt install buildah`), Podman or Docker"
 
 
 class Kind(enum.Enum):
-    """By the options that it takes; the value is how messages call it."""
+    """Distinguishes builders by the options they accept. The value is the name used in messages."""
 
     BUILDX = "docker buildx"
     DOCKER = "docker build"  # without BuildKit
@@ -40,8 +40,10 @@ class Builder:
 
 
 def find(operation: str, environment: Mapping[str, str], named: str = "") -> Builder | None:
-    """The builder that a person names (`named`, else FAIRWAY_BUILDER), or else the first that works. None where there
-    is none. Raises CommandFailed, which begins with `operation`, where the one that is named is of no use."""
+    """Returns the builder chosen by `named` or FAIRWAY_BUILDER, or else the first that works, or None.
+
+    Raises CommandFailed for `operation` if the chosen builder is unsupported or not installed.
+    """
     if wanted := named or environment.get(VARIABLE, ""):
         kind = PROGRAMS.get(Path(wanted).name)
         if kind is None:
@@ -57,14 +59,14 @@ def find(operation: str, environment: Mapping[str, str], named: str = "") -> Bui
         if program is None:
             continue
         builder = _checked(kind, program)
-        # Docker's command line is of no use without its daemon, and may be there alone.
+        # The Docker CLI may be installed without the daemon that it needs.
         if not builder.is_docker or _succeeds(program, "version", "--format", "{{.Server.Version}}"):
             return builder
     return None
 
 
 def _checked(kind: Kind, program: str) -> Builder:
-    """What the program really is: podman-docker calls Podman `docker`, and BuildKit is a plugin."""
+    """Detects the actual builder: podman-docker installs Podman as `docker`, and buildx is an optional plugin."""
     if kind is not Kind.BUILDX:
         return _with_pull_option(kind, program)
     if "podman" in _said(program, "--version").lower():
@@ -73,7 +75,7 @@ def _checked(kind: Kind, program: str) -> Builder:
 
 
 def _with_pull_option(kind: Kind, program: str) -> Builder:
-    """Old versions take only a boolean, and new ones read false as never."""
+    """Picks the form of --pull: old versions accept only a boolean, and new ones treat false as "never"."""
     if _succeeds(program, "build", Builder.pull_if_missing, "--help"):
         return Builder(kind, program)
     return Builder(kind, program, "--pull=false")

@@ -1,4 +1,4 @@
-"""Chooses the image for a service with `build`, so that it gets no code from other sources unasked. Pure."""
+"""Chooses the image for a service with `build`, so that it never silently runs code from other sources. Pure."""
 
 from __future__ import annotations
 
@@ -12,45 +12,49 @@ from proto.objects_pb2 import Image, ImageBuild
 class Known:
     """Holds what the cluster has for one image name of an app."""
 
-    named: Image | None  # what the name stands for
-    running: Image | None  # what the app's services of this name run
-    earlier: Sequence[Image] = ()  # all that have or had the name
+    named: Image | None  # the image that currently has the name
+    running: Image | None  # the image that the app's services currently run under this name
+    earlier: Sequence[Image] = ()  # all images that have or had the name
     is_of_preview: bool = False  # `named` was built for another app, which is a preview
 
 
 @dataclass(frozen=True)
 class Choice:
-    """Without an image, it must be built, or else be pulled if `Known.named` is None."""
+    """Holds the chosen image. If there is none, it must be built, or may be pulled if `Known.named` is None."""
 
     image: Image | None = None
     warning: str = ""
 
 
 def choose(name: str, known: Known, here: ImageBuild, may_build: Callable[[], bool], no_build: bool) -> Choice:
-    """`here` describes the sources at hand. `may_build`: whether this machine has a builder. `no_build`: the user has
-    asked for what the cluster has."""
-    named, running = known.named, known.running
-    is_on_offer = named is not None and not named.build.by_deploy and not known.is_of_preview
-    if named is not None and _is_asked_for(named.build, here, no_build, is_on_offer):
+    """Decides whether an existing image can be used, and which.
+
+    `here` describes the local sources. `may_build` returns whether this machine has a builder. `no_build` means that
+    the user asked for the cluster's image.
+    """
+    named = known.named
+    running = known.running
+    is_prebuilt = named is not None and not named.build.by_deploy and not known.is_of_preview
+    if named is not None and _is_asked_for(named.build, here, no_build, is_prebuilt):
         return Choice(named, _difference(name, named.build, here))
     if named is not None and not here.sources:
         if named.build.app == here.app or _same(named, running):
             return Choice(named)
-        if running is None or is_on_offer or (no_build and not known.is_of_preview):
+        if running is None or is_prebuilt or (no_build and not known.is_of_preview):
             return Choice(named, f"image {name} was built for app {named.build.app}, and its sources are not here")
-        way = f"`--from-release {named.build.app}` takes that one"
-        return Choice(running, f"the app keeps its image {name}, since the newer one is another app's; {way}")
+        hint = f"`--from-release {named.build.app}` takes that one"
+        return Choice(running, f"the app keeps its image {name}, since the newer one is another app's; {hint}")
     for image in filter(None, (running, *known.earlier)):
         if here.sources and image.build.sources == here.sources:
             return Choice(image)
     if named is None:
         return Choice()
-    if is_on_offer and not _same(named, running):
-        other = f"image {name} was built by `fairway build` from other files than those here"
+    if is_prebuilt and not _same(named, running):
+        mismatch = f"image {name} was built by `fairway build` from other files than those here"
         if may_build():
-            return Choice(None, f"{other}, so it is built again; `fairway deploy --no-build` takes it as it is")
+            return Choice(None, f"{mismatch}, so it is built again; `fairway deploy --no-build` takes it as it is")
         if not (named.build.commit and here.commit):  # a job that only deploys may lack files that the build had
-            return Choice(named, other)
+            return Choice(named, mismatch)
     if running is None:
         return Choice()
     what = "have changed since it was built" if running.build.sources else "may have changed"
@@ -58,9 +62,9 @@ def choose(name: str, known: Known, here: ImageBuild, may_build: Callable[[], bo
 
 
 def is_from_other_sources(build: ImageBuild, here: ImageBuild) -> bool:
-    """Returns False where that is not known."""
+    """Returns whether the image is known to have been built from sources other than the local ones."""
     known = [pair for pair in ((build.sources, here.sources), (build.commit, here.commit)) if all(pair)]
-    return bool(known) and all(built != at_hand for built, at_hand in known)
+    return bool(known) and all(built != local for built, local in known)
 
 
 def _difference(name: str, build: ImageBuild, here: ImageBuild) -> str:
@@ -72,8 +76,11 @@ def _difference(name: str, build: ImageBuild, here: ImageBuild) -> str:
 
 
 def _is_asked_for(build: ImageBuild, here: ImageBuild, no_build: bool, is_on_offer: bool) -> bool:
-    """An image that was loaded, pulled or tagged has its name on purpose. `is_on_offer`: `fairway build` made it for a
-    later deploy."""
+    """Returns whether the image that has the name is the one the user intends.
+
+    An image that was loaded, pulled or tagged was named deliberately. `is_on_offer` means that `fairway build` built it
+    for a later deploy.
+    """
     if not build.app or (here.sources and build.sources == here.sources):
         return True
     return is_on_offer and (no_build or not build.sources or (bool(here.commit) and build.commit == here.commit))

@@ -27,7 +27,7 @@ from proto.objects_pb2 import Image
 
 
 class When(enum.Enum):
-    """What a deploy builds."""
+    """Selects which images a deploy builds."""
 
     MISSING = "missing"  # what the cluster lacks
     ALWAYS = "always"
@@ -41,7 +41,7 @@ class _Needs:
     images: dict[str, str]  # by service
     forced: list[str] = field(default_factory=list)
     missing: list[str] = field(default_factory=list)  # the cluster has no image of the name
-    foreign: list[str] = field(default_factory=list)  # it has one only from other sources
+    foreign: list[str] = field(default_factory=list)  # the cluster's image was built from other sources
 
 
 def built_images(model: Model, app: control_pb2.AppSpec) -> dict[str, str]:
@@ -58,12 +58,15 @@ def provide_images(
     builder_name: str = "",
     pulls: bool = False,
 ) -> frozenset[str]:
-    """Builds what is needed, and sets the digests in the request. An `image` beside `build` comes from its registry if
-    that has it, and if nothing can be built. Returns the images that no registry is to be asked for. `pulls`: the user
-    has asked for `--pull always`.
+    """Builds the required images, sets their digests in the request, and returns those that must not be pulled.
 
-    Raises CommandFailed if an image can come from nowhere, or the builder does not know what a section asks for."""
-    app, operation = request.app.name, f"deploy {request.app.name}"
+    A service with both `image` and `build` uses the registry if that has the image, or if nothing can be built. `pulls`
+    stands for `--pull always`.
+
+    Raises CommandFailed if an image is unavailable, or the builder does not support a `build` key.
+    """
+    app = request.app.name
+    operation = f"deploy {request.app.name}"
     pulled_from_registry = partial(_pulled, cluster, app, stream)
     needs = _needs(model, request, cluster, when, builder_name, pulls, partial(pulled_from_registry, True))
     own = {name for name in needs.images if not model.data["services"][name].get("image")}
@@ -91,25 +94,28 @@ def provide_images(
 
 
 def plan_images(model: Model, request: control_pb2.DeployAppRequest, cluster: Cluster) -> None:
-    """Adds to a plan's request what `provide_images` would find, and what it would build or else pull."""
+    """Adds to a plan request the images that `provide_images` would reuse, build or pull."""
     needs = _needs(model, request, cluster, When.MISSING, "", False, lambda _: True)
     request.images_to_build.extend(needs.images[name] for name in (*needs.forced, *needs.missing, *needs.foreign))
 
 
 def warn_of_other_options(model: Model, request: control_pb2.DeployAppRequest, cluster: Cluster) -> None:
     """Names the services whose `args` or `target` have no effect, since their images come from another app."""
-    source, services = request.from_release, built_images(model, request.app)
+    source = request.from_release
+    services = built_images(model, request.app)
     if not services:
         return
     try:
         listing = list_releases(cluster, source.app)
     except CommandFailed:
-        return  # the deploy itself says what is wrong
+        return  # the deploy itself reports the error
     images = cluster.read(f"look for the images of {source.app}").ListImages(control_pb2.ListImagesRequest()).images
-    for release in (each for each in listing.releases if each.number == (source.number or listing.app.release)):
+    for release in (
+        release for release in listing.releases if release.number == (source.number or listing.app.release)
+    ):
         for name in sorted(services.keys() & set(release.services)):
             digest = release.services[name].image_digest
-            options = {each.build.options for each in images if each.manifest_digest == digest} - {""}
+            options = {image.build.options for image in images if image.manifest_digest == digest} - {""}
             if options and options_fingerprint(sections(model)[name]) not in options:
                 output.warn(
                     f"{name} gets the image of {source.app}, which was built with other `args` or another `target` "
@@ -126,9 +132,14 @@ def _needs(
     pulls: bool,
     refresh: Callable[[str], bool],
 ) -> _Needs:
-    """`refresh` pulls an image anew, and returns whether a registry has it."""
-    app, needs = request.app, _Needs(built_images(model, request.app))
-    operation, never = f"look for the images of {app.name}", when is When.NEVER
+    """Determines which images must be built or pulled, and sets the digests of reusable ones in the request.
+
+    `refresh` pulls an image again and returns whether a registry has it.
+    """
+    app = request.app
+    needs = _Needs(built_images(model, request.app))
+    operation = f"look for the images of {app.name}"
+    never = when is When.NEVER
     may_build = cache(lambda: not never and builders.find(operation, os.environ, named) is not None)
     holdings = cache(lambda: _Holdings(cluster, operation, app.name))
     choices: dict[str, Choice] = {}
@@ -160,7 +171,8 @@ class _Holdings:
     """Reads the cluster's images, and the digests that an app runs."""
 
     def __init__(self, cluster: Cluster, operation: str, app: str) -> None:
-        self._cluster, self._app = cluster, app
+        self._cluster = cluster
+        self._app = app
         self._images = list(cluster.read(operation).ListImages(control_pb2.ListImagesRequest()).images)
         try:
             services = [view.service for view in list_services(cluster, operation, app)]
@@ -168,25 +180,25 @@ class _Holdings:
             if not is_not_found(failure):
                 raise
             services = []
-        self._services = [each for each in services if not each.removing and not each.spec.job.once]
+        self._services = [service for service in services if not service.removing and not service.spec.job.once]
 
     def known(self, reference: str) -> Known:
         names = whole_names(reference)
         repositories = {name.rpartition(":")[0] for name in names}
         # In the order in which the cluster looks a name up: the app's own, its tenant's, the shared ones.
         usable = sorted(
-            (each for each in self._images if each.app in ("", self._app)),
-            key=lambda each: (not each.app, not each.meta.tenant),
+            (image for image in self._images if image.app in ("", self._app)),
+            key=lambda image: (not image.app, not image.meta.tenant),
         )
-        digests = [each.image_digest for each in self._services if each.spec.container.image == reference]
+        digests = [image.image_digest for image in self._services if image.spec.container.image == reference]
         running: Image | None = None
         for digest in digests[:1]:
-            same = [each for each in usable if each.manifest_digest == digest]
-            running = next((each for each in same if each.HasField("build")), next(iter(same), None))
+            same = [image for image in usable if image.manifest_digest == digest]
+            running = next((image for image in same if image.HasField("build")), next(iter(same), None))
         earlier = [
-            each for each in usable if each.meta.name in names or each.meta.name.partition("@")[0] in repositories
+            image for image in usable if image.meta.name in names or image.meta.name.partition("@")[0] in repositories
         ]
-        named = next((each for each in usable if each.meta.name in names), None)
+        named = next((image for image in usable if image.meta.name in names), None)
         return Known(named, running, earlier, named is not None and self._is_other_preview(named.build.app))
 
     def _is_other_preview(self, app: str) -> bool:
@@ -200,7 +212,7 @@ class _Holdings:
 
 
 def _pulled(cluster: Cluster, app: str, stream: TextIO, refresh: bool, image: str) -> bool:
-    """Whether a registry has it, which Compose asks before it builds."""
+    """Tries to pull the image, as Compose does before building, and returns whether that succeeded."""
     try:
         reply = pulling.pull(cluster, image, refresh, stream, app)
     except CommandFailed:

@@ -26,23 +26,23 @@ from proto.control_pb2 import LoadImageRequest
 from proto.objects_pb2 import ImageBuild
 
 CHUNK_BYTES = 512 << 10
-_WORDS_MAX = 2000  # characters of a failed program's own
+_WORDS_MAX = 2000  # characters of a failed program's error output
 
 
 @dataclass(frozen=True)
 class Order:
-    """What is to be built. `options` are those of the section; `variables` are added to the builder's environment."""
+    """Describes one build. `options` come from the `build` section; `variables` extend the builder's environment."""
 
     image: str
     context: str
     options: Sequence[str]
-    dockerfile: str = ""  # its text, where the Compose file has it
+    dockerfile: str = ""  # the content of an inline Dockerfile
     further_names: Sequence[str] = ()
     variables: Mapping[str, str] | None = None
 
 
 def build(builder: Builder, order: Order, stream: TextIO) -> str:
-    """Returns what the builder calls the image. `stream` gets what the builder says. Raises CommandFailed."""
+    """Builds the image and returns the builder's reference to it. Output goes to `stream`. Raises CommandFailed."""
     with tempfile.TemporaryDirectory(prefix="fairway-build-") as folder:
         id_file = Path(folder, "id")
         command = [builder.program, *(["buildx"] if builder.kind.value.endswith("buildx") else []), "build"]
@@ -56,7 +56,7 @@ def build(builder: Builder, order: Order, stream: TextIO) -> str:
 
 
 def _shown(command: Sequence[str], order: Order, stream: TextIO) -> int:
-    """Runs the builder; what it says goes to `stream`, at once where that is a file."""
+    """Runs the builder and returns its exit code. Output goes to `stream`, live if that has a file descriptor."""
     try:
         target: int | None = stream.fileno()
     except (io.UnsupportedOperation, AttributeError):
@@ -79,14 +79,15 @@ def _shown(command: Sequence[str], order: Order, stream: TextIO) -> int:
 
 
 def load(builder: Builder, order: Order, built: str, described: ImageBuild, cluster: Cluster, stream: TextIO) -> str:
-    """Loads what was built, unless the cluster has the same already, and returns its digest. Raises CommandFailed."""
+    """Loads the built image, unless the cluster already has it, and returns its digest. Raises CommandFailed."""
     found = inspected(cluster, order.image, described.app)
     if found is not None and _image_id(builder, built) == hashlib.sha256(found.config).hexdigest():
         print(f"{order.image} has not changed", file=stream)
         digest = found.image.manifest_digest
         _tag(cluster, digest, order.image, described)  # it may have been built for another app
     else:
-        operation, first = f"load the image {order.image}", LoadImageRequest(name=order.image, build=described)
+        operation = f"load the image {order.image}"
+        first = LoadImageRequest(name=order.image, build=described)
         first.app = described.app
         (image, *_) = image_archives.load(cluster, operation, lambda: _archive(builder, built, operation), first).images
         print(f"Loaded {image.meta.name} ({words.size(image.size_bytes)}, {image.manifest_digest})", file=stream)
@@ -101,7 +102,7 @@ def _tag(cluster: Cluster, digest: str, name: str, described: ImageBuild) -> Non
 
 
 def _archive(builder: Builder, built: str, operation: str) -> Iterator[bytes]:
-    """The image in the format of `docker save`, which all of them write."""
+    """Yields the image in `docker save` format, which every builder can write."""
     command = [builder.program, "save", built]
     if builder.kind.value == "buildah":
         command = [builder.program, "push", "--quiet", built, "docker-archive:/dev/stdout"]
@@ -116,12 +117,12 @@ def _archive(builder: Builder, built: str, operation: str) -> Iterator[bytes]:
             code = process.wait()
         if code != 0:
             errors.seek(0)
-            said = errors.read().decode(errors="replace").strip()[-_WORDS_MAX:]
-            raise CommandFailed(operation, f"{builder.kind.value} cannot export it: {said}")
+            error_output = errors.read().decode(errors="replace").strip()[-_WORDS_MAX:]
+            raise CommandFailed(operation, f"{builder.kind.value} cannot export it: {error_output}")
 
 
 def _image_id(builder: Builder, built: str) -> str:
-    """The digest of its configuration; something else where Docker keeps images in containerd."""
+    """Returns the image id. It is the digest of the image's config, unless Docker stores images in containerd."""
     if not builder.is_docker:
         return built.removeprefix("sha256:")
     command = [builder.program, "image", "inspect", "--format", "{{.Id}}", built]
@@ -130,16 +131,16 @@ def _image_id(builder: Builder, built: str) -> str:
 
 
 def inspected(cluster: Cluster, image: str, app: str) -> control_pb2.InspectImageReply | None:
-    """What the cluster says of an image; None where it has none of this name for `app`."""
+    """Inspects an image in the cluster. Returns None if `app` has no image with this name."""
     request = control_pb2.InspectImageRequest(image=image, app=app)
     try:
         reply = cluster.read(f"look for the image {image}").InspectImage(request)
     except CommandFailed as failure:
-        cause: Any = failure.__cause__  # grpcio's errors are calls as well, which its types do not say
+        cause: Any = failure.__cause__  # grpcio's errors are also Call objects, which its type stubs omit
         if hasattr(cause, "code") and cause.code() is grpc.StatusCode.NOT_FOUND:
             return None
         raise
     if reply.image.app not in ("", app):
         return None
-    # What is asked for may also be the beginning of another one's digest.
+    # The name may have matched a prefix of another image's digest.
     return reply if reply.image.meta.name in whole_names(image) else None

@@ -15,7 +15,10 @@ _INSTRUCTION = re.compile(r"^[ \t]*(FROM|ARG|RUN)[ \t]+(.*)$", re.IGNORECASE | r
 
 
 def cache_options(dockerfile: str | None, has_arguments: bool, fingerprint: str) -> list[str]:
-    """`dockerfile` is None if it is not at hand. `fingerprint` differs with the arguments."""
+    """Returns the builder options that prevent stale build arguments.
+
+    `dockerfile` is None if it is unavailable. `fingerprint` changes whenever the arguments do.
+    """
     exposed, bases = ({""}, {""}) if dockerfile is None else _stages(dockerfile)
     if has_arguments and exposed & bases:
         return ["--layers=false"]
@@ -24,7 +27,7 @@ def cache_options(dockerfile: str | None, has_arguments: bool, fingerprint: str)
 
 
 def _stages(dockerfile: str) -> tuple[set[str], set[str]]:
-    """Returns the names of the stages that have an ARG after their last RUN, and all that follows a FROM."""
+    """Returns the names of the stages that have an ARG after their last RUN, and the bases named by FROM."""
     exposed: set[str] = set()
     bases: set[str] = set()
     stage = None

@@ -1,6 +1,7 @@
-"""A `build` section as options of a builder. Pure.
+"""Translates a `build` section into a builder's command-line options. Pure.
 
-https://docs.docker.com/reference/compose-file/build/ has the keys, in the shape of `docker compose config`.
+The input has the form that `docker compose config` prints. The keys are documented at
+https://docs.docker.com/reference/compose-file/build/.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _SERVICE = "service:"
 
 
 class NotSupported(Exception):
-    """The builder has nothing for the key `key` of the section."""
+    """Reports a key of the `build` section that the builder does not support."""
 
     def __init__(self, key: str, message: str) -> None:
         super().__init__(message)
@@ -30,26 +31,29 @@ class NotSupported(Exception):
 
 @dataclass(frozen=True)
 class Surroundings:
-    """What a section refers to. `secrets`: name -> ("src", file) or ("env", variable); `images`: service -> image."""
+    """Holds the secrets and images that a `build` section can refer to.
+
+    `secrets` maps names to ("src", file) or ("env", variable). `images` maps services to image names.
+    """
 
     secrets: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     images: Mapping[str, str] = field(default_factory=dict)
 
 
 def is_remote(context: str) -> bool:
-    """A URL or repository that the builder fetches itself."""
+    """Returns whether the context is a URL or repository that the builder fetches itself."""
     return "://" in context or context.startswith(("git@", "github.com/"))
 
 
 def needed_services(section: Mapping[str, Any]) -> Iterator[str]:
-    """Services whose images the section builds upon."""
+    """Yields the services whose images this build depends on."""
     for context in (section.get("additional_contexts") or {}).values():
         if str(context).startswith(_SERVICE):
             yield str(context).removeprefix(_SERVICE)
 
 
 def local_paths(context: str, options: Sequence[str]) -> Iterator[str]:
-    """What may be files or folders of this machine in a builder's arguments; URLs among them exist as no path."""
+    """Yields the builder arguments that may be local paths. URLs may be included, but match no existing path."""
     values = [context]
     for flag, value in itertools.pairwise(options):
         if flag == "--file":
@@ -67,8 +71,8 @@ def local_paths(context: str, options: Sequence[str]) -> Iterator[str]:
 
 
 def options_of(builder: Builder, section: Mapping[str, Any], around: Surroundings) -> list[str]:
-    """Without the names of the image and the context. Raises NotSupported."""
-    found: list[str] = []
+    """Returns the builder's options, without the image name and the context. Raises NotSupported."""
+    options: list[str] = []
     for key, value in section.items():
         if key in _OWN or value in (None, "", [], {}, False):
             continue
@@ -79,17 +83,17 @@ def options_of(builder: Builder, section: Mapping[str, Any], around: Surrounding
             others = " or ".join(kind.value for kind in builders)
             hint = f"use {others}" if builders else "leave it out"
             raise NotSupported(key, f"is not supported by {builder.kind.value} ({hint})")
-        found += write(value, builder, around)
+        options += write(value, builder, around)
     context = str(section.get("context", "."))
     if section.get("dockerfile_inline"):
-        found += ["--file", "-"]
+        options += ["--file", "-"]
     elif name := section.get("dockerfile"):
-        found += ["--file", name if is_remote(context) else posixpath.join(context, name)]
+        options += ["--file", name if is_remote(context) else posixpath.join(context, name)]
     if builder.kind in _CONTAINERS:  # as in Docker, earlier layers are used, and only missing images are pulled
-        found += ["--layers", "--pull=always" if section.get("pull") else builder.pull_if_missing]
+        options += ["--layers", "--pull=always" if section.get("pull") else builder.pull_if_missing]
     elif section.get("pull"):
-        found.append("--pull")
-    return found
+        options.append("--pull")
+    return options
 
 
 Write = Callable[[Any, Builder, Surroundings], list[str]]
@@ -100,7 +104,7 @@ def _each(flag: str, text: Callable[[str], str] = str) -> Write:
 
 
 def _pairs(flag: str) -> Write:
-    """A name without a value takes it from the environment, as the builders do."""
+    """Returns a writer of NAME=VALUE options. For a bare NAME, builders take the value from the environment."""
 
     def write(value: Any, _builder: Builder, _around: Surroundings) -> list[str]:
         texts = (name if given is None else f"{name}={given}" for name, given in value.items())
@@ -157,20 +161,20 @@ def _secrets(value: Any, _builder: Builder, around: Surroundings) -> list[str]:
 
 
 def _cache(flag: str) -> Write:
-    """Podman and Buildah know repositories alone."""
+    """Returns a writer of cache options. Builders other than buildx support only registry caches."""
 
     def write(value: Any, builder: Builder, _around: Surroundings) -> list[str]:
-        found = []
+        options = []
         for entry in map(str, value):
-            said = dict(part.partition("=")[::2] for part in entry.split(",")) if "=" in entry else {}
+            settings = dict(part.partition("=")[::2] for part in entry.split(",")) if "=" in entry else {}
             text = entry
-            if said and builder.kind is not Kind.BUILDX:
-                if said.get("type") != "registry" or "ref" not in said:
+            if settings and builder.kind is not Kind.BUILDX:
+                if settings.get("type") != "registry" or "ref" not in settings:
                     key = flag.strip("-").replace("-", "_")
                     raise NotSupported(key, f"{entry} is not supported by {builder.kind.value} (use docker buildx)")
-                text = said["ref"]
-            found += [flag, text]
-        return found
+                text = settings["ref"]
+            options += [flag, text]
+        return options
 
     return write
 

@@ -1,4 +1,4 @@
-"""Builds what the services of a Compose project say how to build."""
+"""Builds the images of a Compose project's services."""
 
 from __future__ import annotations
 
@@ -29,29 +29,30 @@ ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
 
 @dataclass(frozen=True)
 class Wishes:
-    """What a person says beside the files."""
+    """Holds the build options that come from the command line."""
 
     builder: str = ""
     no_cache: bool = False
-    pull: bool = False  # newer versions of the images that are built upon
-    arguments: Sequence[str] = ()  # NAME=VALUE; NAME alone takes the environment's
+    pull: bool = False  # pull newer versions of the base images
+    arguments: Sequence[str] = ()  # NAME=VALUE; a bare NAME takes its value from the environment
     by_deploy: bool = False
     for_preview: bool = False
 
 
 def sections(model: Model) -> dict[str, Mapping[str, Any]]:
-    """Service -> its `build` section."""
+    """Returns the `build` sections by service name."""
     return {name: service["build"] for name, service in model.data["services"].items() if service.get("build")}
 
 
 def image_of(model: Model, service: str, app: str = "") -> str:
-    """The name of the image that is built for a service, as Compose makes it."""
+    """Returns the name of the image built for a service, following Compose's naming."""
     return str(model.data["services"][service].get("image") or f"{app or model.name}-{service}")
 
 
 def describe_build(model: Model, service: str, app: str) -> ImageBuild:
-    """Describes the sources at hand, as the cluster keeps that with an image."""
-    check, commit = _read_check(model, service), commit_of(Path(model.folder)) or GitCommit()
+    """Returns the description of the local sources that the cluster stores with an image."""
+    check = _read_check(model, service)
+    commit = commit_of(Path(model.folder)) or GitCommit()
     sources = fingerprint(sections(model), service, check, [Path(file.name) for file in model.files])
     options = options_fingerprint(sections(model)[service])
     return ImageBuild(app=app, sources=sources, options=options, commit="" if commit.modified else commit.id)
@@ -76,18 +77,20 @@ def build(
     wishes: Wishes,
     app: str = "",
 ) -> dict[str, str]:
-    """Builds the images of services, and first those that they are built upon, and loads them into the cluster. Returns
-    their digests by name. Raises CommandFailed."""
-    found = sections(model)
+    """Builds the services' images, dependencies first, and loads them into the cluster.
+
+    Returns the digests by image name. Raises CommandFailed.
+    """
+    build_sections = sections(model)
     names = {name: image_of(model, name, app) for name in model.data["services"]}
-    around = Surroundings(_secrets(model), names)
-    ordered = list(dict.fromkeys(_ordered(found, services)))
-    hosts = _architectures(cluster) if ordered else frozenset()
+    surroundings = Surroundings(_secrets(model), names)
+    ordered = list(dict.fromkeys(_ordered(build_sections, services)))
+    architectures = _architectures(cluster) if ordered else frozenset()
     orders: dict[str, images.Order] = {}
-    fingerprints: dict[str, str] = {}  # of the options, with those of the command line
+    fingerprints: dict[str, str] = {}  # of the build options, including those from the command line
     problems: list[tuple[tuple[str, ...], str]] = []
     for name in ordered:
-        section = dict(found[name])
+        section = dict(build_sections[name])
         section["no_cache"] = section.get("no_cache") or wishes.no_cache
         section["pull"] = section.get("pull") or wishes.pull
         section["args"] = {**(section.get("args") or {}), **_arguments(wishes.arguments)}
@@ -96,8 +99,8 @@ def build(
         if not is_remote(context) and not Path(context).is_dir():
             problems.append(((*path, "context"), f"there is no folder {context}"))
         try:
-            options = options_of(builder, section, around)
-            options += platform_options(model.data["services"][name], section, hosts)
+            options = options_of(builder, section, surroundings)
+            options += platform_options(model.data["services"][name], section, architectures)
         except NotSupported as error:
             problems.append(((*path, error.key), str(error)))
             continue
@@ -116,7 +119,7 @@ def build(
             options,
             section.get("dockerfile_inline") or "",
             section.get("tags") or (),
-            _variables(model, around.secrets),
+            _variables(model, surroundings.secrets),
         )
     try:
         model.refuse(problems)
@@ -126,10 +129,11 @@ def build(
     done: list[images.Order] = []
     digests: dict[str, str] = {}
     for name, order in orders.items():
-        if order not in done:  # several services may be built alike
+        if order not in done:  # several services may have identical builds
             print(f"Building {order.image} with {builder.kind.value}", file=stream)
             described = describe_build(model, name, app or model.name)
-            described.by_deploy, described.for_preview = wishes.by_deploy, wishes.for_preview
+            described.by_deploy = wishes.by_deploy
+            described.for_preview = wishes.for_preview
             described.options = fingerprints[name]
             built = images.build(builder, order, stream)
             digests[order.image] = images.load(builder, order, built, described, cluster, stream)
@@ -140,7 +144,7 @@ def build(
 def _ordered(
     found: Mapping[str, Mapping[str, Any]], services: Iterable[str], above: Collection[str] = ()
 ) -> Iterator[str]:
-    """Each after those that it is built upon."""
+    """Yields each service after the services that its build depends on."""
     for name in services:
         if name in found and name not in above:
             yield from _ordered(found, needed_services(found[name]), {*above, name})
@@ -153,7 +157,7 @@ def _arguments(given: Sequence[str]) -> dict[str, str | None]:
 
 
 def _secrets(model: Model) -> dict[str, tuple[str, str]]:
-    """Those of the file that a build may have: its file, or the variable that it is in."""
+    """Returns the file or environment variable of each secret that a build can use."""
     found = {}
     for name, secret in (model.data.get("secrets") or {}).items():
         if secret.get("file"):
@@ -164,27 +168,30 @@ def _secrets(model: Model) -> dict[str, tuple[str, str]]:
 
 
 def _variables(model: Model, secrets: Mapping[str, tuple[str, str]]) -> dict[str, str]:
-    """What the files' own variables say of secrets, for the environment of the builder."""
+    """Returns the environment variables that pass secret values to the builder."""
     found = {place: model.values.get(("secrets", name)) for name, (kind, place) in secrets.items() if kind == "env"}
     return {place: value for place, value in found.items() if value is not None}
 
 
 def _architectures(cluster: Cluster) -> frozenset[str]:
-    """Of the hosts that are part of the cluster."""
+    """Returns the CPU architectures of the cluster's hosts."""
     reply = cluster.read("look at the hosts").ListNodes(control_pb2.ListNodesRequest())
     return frozenset(view.node.description.architecture for view in reply.nodes) - {""}
 
 
 def platform_options(service: Mapping[str, Any], section: Mapping[str, Any], hosts: Collection[str]) -> list[str]:
-    """The one platform that the hosts need; the cluster holds an image for one. Raises NotSupported."""
-    possible = [str(each) for each in section.get("platforms") or ()]
+    """Returns the --platform option that the hosts need, if any.
+
+    The cluster stores an image for only one platform. Raises NotSupported.
+    """
+    possible = [str(name) for name in section.get("platforms") or ()]
     wanted = str(service.get("platform") or "")
     if not wanted and possible:
-        wanted = next((each for each in possible if each.split("/")[1:2] and each.split("/")[1] in hosts), "")
+        wanted = next((name for name in possible if name.split("/")[1:2] and name.split("/")[1] in hosts), "")
         if not wanted:
             have = ", ".join(sorted(hosts))
             raise NotSupported("platforms", f"no host is one of {', '.join(possible)}; the hosts are linux/{have}")
-    here = ARCHITECTURES.get(platform.machine(), platform.machine())
-    if not wanted and hosts and here not in hosts:
+    local_architecture = ARCHITECTURES.get(platform.machine(), platform.machine())
+    if not wanted and hosts and local_architecture not in hosts:
         wanted = f"linux/{min(hosts)}"
     return ["--platform", wanted] if wanted else []

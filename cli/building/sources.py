@@ -18,7 +18,7 @@ from cli.building.options import is_remote, needed_services
 FILES_MAX = 500_000
 BYTES_MAX = 8 << 30
 TEXT_BYTES_MAX = 1 << 20  # of a Dockerfile or an ignore file
-_OPTIONS = ("target", "labels", "platforms")  # but for args, the others do not change what is in the image
+_OPTIONS = ("target", "labels", "platforms")  # apart from args, no other option changes the image's content
 _COPY = re.compile(r"^[ \t]*(?:COPY|ADD)[ \t]+(.*)$", re.IGNORECASE | re.MULTILINE)
 _READS_ANYTHING = re.compile(r"--mount|^\s*#\s*escape\s*=|^\s*ONBUILD\b", re.IGNORECASE | re.MULTILINE)
 _WILDCARD = re.compile(r"\*\*/|\*\*|\*|\?|\[[^]]+\]|\\.|.", re.DOTALL)
@@ -26,27 +26,30 @@ _AS_PATTERN = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
 
 
 class _Unknown(Exception):
-    """The sources are not all here, or are too many to read at each deploy."""
+    """Signals that some sources are missing, or that there are too many to read on every deploy."""
 
 
 def fingerprint(
     sections: Mapping[str, Mapping[str, Any]], service: str, check: Callable[[Path], None], left_out: Collection[Path]
 ) -> str:
-    """Returns an empty string if the sources are not at hand. `check` raises OSError for a path that may not be read.
-    `left_out`: the Compose files, whose other changes need no build."""
+    """Returns the fingerprint of a service's sources, or "" if they are unavailable.
+
+    `check` raises OSError for a path that may not be read. `left_out` lists the Compose files, since changes outside
+    their `build` sections need no rebuild.
+    """
     try:
-        return _Sources(sections, check, {Path(os.path.realpath(each)) for each in left_out}).of(service, ())
+        return _Sources(sections, check, {Path(os.path.realpath(path)) for path in left_out}).of(service, ())
     except (_Unknown, OSError, re.error):
         return ""
 
 
 def options_fingerprint(section: Mapping[str, Any]) -> str:
-    """Covers the options in which the builds of two environments usually differ."""
+    """Hashes `args` and `target`, the options that usually differ between environments."""
     return _digest([_arguments(section), section.get("target")])
 
 
 def dockerfile_of(section: Mapping[str, Any], check: Callable[[Path], None]) -> str | None:
-    """Returns None if it is not at hand. `check` is as for `fingerprint`."""
+    """Returns the Dockerfile's text, or None if it is unavailable. `check` is as for `fingerprint`."""
     context = str(section.get("context", "."))
     if section.get("dockerfile_inline"):
         return str(section["dockerfile_inline"])
@@ -85,8 +88,11 @@ class _Sources:
     def __init__(
         self, sections: Mapping[str, Mapping[str, Any]], check: Callable[[Path], None], left_out: Collection[Path]
     ) -> None:
-        self._sections, self._check, self._left_out = sections, check, left_out
-        self._files, self._bytes = 0, 0
+        self._sections = sections
+        self._check = check
+        self._left_out = left_out
+        self._files = 0
+        self._bytes = 0
 
     def of(self, service: str, above: Sequence[str]) -> str:
         section = self._sections[service]
@@ -100,9 +106,9 @@ class _Sources:
             folder = Path(os.path.realpath(other)) if Path(other).is_absolute() else None
             parts += [name, self._tree(folder, _Ignored(""), None) if folder else other]
         parts += [
-            self.of(each, (*above, service))
-            for each in needed_services(section)
-            if each in self._sections.keys() - {*above, service}
+            self.of(dependency, (*above, service))
+            for dependency in needed_services(section)
+            if dependency in self._sections.keys() - {*above, service}
         ]
         return _digest(parts)
 
@@ -111,12 +117,12 @@ class _Sources:
         if file is None and not section.get("dockerfile_inline"):
             raise _Unknown
         dockerfile = str(section.get("dockerfile_inline") or self._text(file))
-        lists = [
+        ignore_files = [
             *([Path(f"{file}.dockerignore")] if file else []),
             context / ".dockerignore",
             context / ".containerignore",
         ]
-        ignored = _Ignored(self._text(next((each for each in lists if each.is_file()), None)))
+        ignored = _Ignored(self._text(next((path for path in ignore_files if path.is_file()), None)))
         return [dockerfile, self._tree(context, ignored, copied_paths(dockerfile))]
 
     def _text(self, path: Path | None) -> str:
@@ -127,34 +133,35 @@ class _Sources:
 
     def _tree(self, top: Path, ignored: _Ignored, copied: Collection[str] | None) -> str:
         self._check(top)
-        if not all(os.path.lexists(top / each) for each in copied or ()):
-            raise _Unknown  # such as what an earlier job of a pipeline has compiled
-        if any(os.path.realpath(top / each) != str(top / each) for each in copied or ()):
-            copied = None  # it leads elsewhere in the context
+        if not all(os.path.lexists(top / path) for path in copied or ()):
+            raise _Unknown  # for example, the output of an earlier CI job is missing
+        if any(os.path.realpath(top / path) != str(top / path) for path in copied or ()):
+            copied = None  # a symlink points elsewhere in the context
         digest = hashlib.sha256()
         for name, entry in self._walk(top, "", ignored, copied):
-            found = entry.stat(follow_symlinks=False)
-            self._files, self._bytes = self._files + 1, self._bytes + found.st_size
+            info = entry.stat(follow_symlinks=False)
+            self._files = self._files + 1
+            self._bytes = self._bytes + info.st_size
             if self._files > FILES_MAX or self._bytes > BYTES_MAX:
                 raise _Unknown
-            if stat.S_ISREG(found.st_mode):
+            if stat.S_ISREG(info.st_mode):
                 with Path(entry.path).open("rb") as file:
-                    content = f"{bool(found.st_mode & stat.S_IXUSR)} {hashlib.file_digest(file, 'sha256').hexdigest()}"
+                    content = f"{bool(info.st_mode & stat.S_IXUSR)} {hashlib.file_digest(file, 'sha256').hexdigest()}"
             else:
-                content = str(Path(entry.path).readlink()) if stat.S_ISLNK(found.st_mode) else ""
+                content = str(Path(entry.path).readlink()) if stat.S_ISLNK(info.st_mode) else ""
             digest.update(json.dumps([name, content]).encode())
         return digest.hexdigest()
 
     def _walk(
         self, top: Path, within: str, ignored: _Ignored, copied: Collection[str] | None
     ) -> Iterator[tuple[str, os.DirEntry[str]]]:
-        """Yields no folders, since Git does not keep empty ones."""
+        """Yields the files that the build may read. Folders are omitted because Git does not keep empty ones."""
         with os.scandir(top / within) as listing:
             entries = sorted(listing, key=lambda entry: entry.name)
         for entry in entries:
             name = posixpath.join(within, entry.name)
             related = (
-                each for each in copied or () if f"{name}/".startswith(f"{each}/") or each.startswith(f"{name}/")
+                path for path in copied or () if f"{name}/".startswith(f"{path}/") or path.startswith(f"{name}/")
             )
             if entry.name == ".git" or Path(entry.path) in self._left_out or not (copied is None or any(related)):
                 continue
@@ -196,7 +203,7 @@ class _Ignored:
 
 
 def _pattern(line: str) -> re.Pattern[str]:
-    """A rule also matches all that is in a folder."""
+    """Compiles a .dockerignore rule. A rule that matches a folder also matches its contents."""
 
     def translated(part: str) -> str:
         return _AS_PATTERN.get(part) or (part if part.startswith("[") and len(part) > 1 else re.escape(part[-1]))

@@ -1,1 +1,1 @@
-"""Reading Compose files into `AppSpec`: `project.load` is the way in."""
+"""Reads Compose files into an `AppSpec`. The entry point is `project.load`."""

@@ -1,4 +1,4 @@
-"""A command in one text to its words, as Compose splits it (Go's go-shellwords, with nothing expanded)."""
+"""Splits a command string into arguments as Compose does (go-shellwords, without expansion)."""
 
 from __future__ import annotations
 
@@ -7,42 +7,46 @@ _SPACES = frozenset(" \t\r\n")
 
 
 def split(text: str) -> tuple[list[str], str]:
-    """(words, what is left out): Compose ends the command at an operator of the shell outside of quotes. Raises
-    ValueError."""
+    """Returns the arguments and the ignored remainder of the text.
+
+    Compose ends the command at the first unquoted shell operator. Raises ValueError.
+    """
     words: list[str] = []
     word: list[str] = []
-    begun = escaped = False
-    quote = ""  # the one that is open; "(" for that of $(...)
+    in_word = escaped = False
+    quote = ""  # the open quote character, or "(" inside $(...)
     for index, character in enumerate(text):
         if escaped:
             word.append(character)
-            begun, escaped = True, False
+            in_word = True
+            escaped = False
         elif character == "\\" and quote != "'":
             escaped = True
         elif character in _SPACES:
             if quote:
                 word.append(character)
-            elif begun:
+            elif in_word:
                 words.append("".join(word))
-                word, begun = [], False
+                word = []
+                in_word = False
         elif character in "\"'" and quote in ("", character):
             quote = "" if quote else character
-            begun = True
+            in_word = True
         elif character in _OPERATORS and not quote:
             if character == ">" and word and word[0][0].isdigit():
-                begun = False  # "2>": the number is part of the operator
-            return [*words, *(["".join(word)] if begun else [])], text[index:]
+                in_word = False  # "2>": the number is part of the operator
+            return [*words, *(["".join(word)] if in_word else [])], text[index:]
         else:
             quote = _after(quote, character, word, text)
             word.append(character)
-            begun = True
+            in_word = True
     if quote or escaped:
         raise ValueError(f"{text[:60]!r}: {'a backslash ends it' if escaped else f'{quote} is never closed'}")
-    return [*words, *(["".join(word)] if begun else [])], ""
+    return [*words, *(["".join(word)] if in_word else [])], ""
 
 
 def _after(quote: str, character: str, word: list[str], text: str) -> str:
-    """The open quote after `character`: backticks and $(...) keep what is in them together."""
+    """Returns the quote that is open after `character`. Backticks and $(...) group their content like quotes."""
     if character == "`" and quote in ("", "`"):
         return "" if quote else "`"
     if character == "(" and quote == "":

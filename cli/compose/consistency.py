@@ -1,4 +1,4 @@
-"""What the parts of a project say of each other: what is named must be there."""
+"""Checks that the parts of a Compose project agree with each other, and that every reference is defined."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ UNMOUNTED = "has no effect: no service mounts this volume"
 
 
 def check(root: Node, hidden: Mapping[str, tuple[str, ...]], findings: Findings) -> None:
-    """`root` has the services that run; `hidden`: those left out, with their profiles."""
+    """Reports inconsistencies. `root` has the enabled services; `hidden` maps the disabled ones to their profiles."""
     services = root.entries("services")
     for name, service in services.items():
         path: Path = ("services", name)
         if path in findings.refused:
-            continue  # what is wrong with it has been said
+            continue  # its errors have already been reported
         _check_form(service, path, findings)
         _check_parts(root, service, path, findings)
         for other, dependency in service.entries("depends_on").items():
@@ -40,14 +40,17 @@ def _check_form(service: Node, path: Path, findings: Findings) -> None:
     image = service.get("image")
     if (image is None or not image.value) and not any(key in service.value for key in ("build", "provider")):
         findings.refuse(service.place, path, "has neither an image nor a build section")
-    mode, networks = service.get("network_mode"), service.get("networks")
+    mode = service.get("network_mode")
+    networks = service.get("networks")
     if mode is not None and mode.value and networks is not None and networks.value:
         message = "cannot stand beside networks; remove one of them"
         findings.refuse(mode.place, (*path, "network_mode"), message)
-    scale, replicas = service.get("scale"), service.at("deploy", "replicas")
+    scale = service.get("scale")
+    replicas = service.at("deploy", "replicas")
     if scale is not None and replicas is not None and scale.value != replicas.value:
         findings.refuse(scale.place, (*path, "scale"), "differs from deploy.replicas; remove one of them")
-    name, count = service.get("container_name"), scale or replicas
+    name = service.get("container_name")
+    count = scale or replicas
     if name is not None and name.value and count is not None and isinstance(count.value, int) and count.value > 1:
         message = f"cannot be the name of {count.value} containers; leave it out, or have one"
         findings.refuse(name.place, (*path, "container_name"), message)
@@ -58,10 +61,11 @@ def _check_form(service: Node, path: Path, findings: Findings) -> None:
 
 
 def _check_definitions(root: Node, findings: Findings) -> None:
-    """What is external is described where it belongs; configs and secrets come from one source."""
+    """Checks that external volumes have no settings, and that each config and secret has exactly one source."""
     for kind in ("volumes", "secrets", "configs"):
         for name, part in root.entries(kind).items():
-            external, path = part.get("external"), (kind, name)
+            external = part.get("external")
+            path = (kind, name)
             is_external = external is not None and external.value is True
             if path in findings.refused:
                 continue
@@ -84,27 +88,28 @@ def _check_definitions(root: Node, findings: Findings) -> None:
 def _check_container_names(services: Mapping[str, Node], findings: Findings) -> None:
     known: dict[str, str] = {}
     for name, service in services.items():
-        said = service.get("container_name")
-        if said is not None and said.value and known.setdefault(str(said.value), name) != name:
-            message = f"{said.value!r} is the name of services.{known[said.value]} too"
-            findings.refuse(said.place, ("services", name, "container_name"), message)
+        declared = service.get("container_name")
+        if declared is not None and declared.value and known.setdefault(str(declared.value), name) != name:
+            message = f"{declared.value!r} is the name of services.{known[declared.value]} too"
+            findings.refuse(declared.place, ("services", name, "container_name"), message)
 
 
 def _check_parts(root: Node, service: Node, path: Path, findings: Findings) -> None:
-    named: list[tuple[str, Node, Path]] = []  # of each kind: what is named, and where
-    for name, each in service.entries("networks").items():
-        named.append(("networks", Node(name, each.place), (*path, "networks", name)))
+    references: list[tuple[str, Node, Path]] = []  # (kind, referenced name, path of the reference)
+    for name, entry in service.entries("networks").items():
+        references.append(("networks", Node(name, entry.place), (*path, "networks", name)))
     for kind in ("volumes", "configs", "secrets"):
         listed = service.get(kind)
-        for index, each in enumerate(listed.value if listed is not None else ()):
-            source, form = each.get("source"), each.get("type")
+        for index, entry in enumerate(listed.value if listed is not None else ()):
+            source = entry.get("source")
+            form = entry.get("type")
             if source is not None and source.value and (kind != "volumes" or form is None or form.value == "volume"):
-                named.append((kind, source, (*path, kind, index)))
+                references.append((kind, source, (*path, kind, index)))
     secrets = service.at("build", "secrets")
-    for index, each in enumerate(secrets.value if secrets is not None else ()):
-        if (source := each.get("source")) is not None:
-            named.append(("secrets", source, (*path, "build", "secrets", index)))
-    for kind, node, below in named:
+    for index, entry in enumerate(secrets.value if secrets is not None else ()):
+        if (source := entry.get("source")) is not None:
+            references.append(("secrets", source, (*path, "build", "secrets", index)))
+    for kind, node, below in references:
         if node.value not in root.entries(kind):
             message = f"names the {kind[:-1]} {node.value!r}, which the file does not define under {kind}"
             findings.refuse(node.place, below, message)
@@ -123,48 +128,51 @@ def _check_cycles(services: Mapping[str, Node], findings: Findings) -> None:
             elif name in trail:
                 names = list(trail)
                 loop = [*names[names.index(name) :], name]
-                said = services[loop[-2]].entries("depends_on")[name]
+                dependency = services[loop[-2]].entries("depends_on")[name]
                 message = f"depends on itself: {' -> '.join(loop)}"
-                findings.refuse(said.place, ("services", loop[-2], "depends_on", name), message)
+                findings.refuse(dependency.place, ("services", loop[-2], "depends_on", name), message)
             elif name in services and name not in finished:
                 trail[name] = None
                 stack.append((name, True))
-                stack.extend((each, False) for each in services[name].entries("depends_on"))
+                stack.extend((other, False) for other in services[name].entries("depends_on"))
 
 
 def used_parts(root: Node) -> Node:
-    """`root` without the networks, volumes, configs and secrets that no service uses. A volume that may stand for
-    a path stays if it has a schedule: only a deploy knows what becomes of the path."""
+    """Returns `root` without the networks, volumes, configs and secrets that no service uses.
+
+    A volume that may replace a local path is kept if it has a backup schedule, because only a deploy knows how the path
+    is mounted.
+    """
     used: dict[str, set[str]] = {kind: set() for kind in ("networks", "volumes", "configs", "secrets")}
     for service in root.entries("services").values():
         used["networks"].update(service.entries("networks"))
         for kind in ("volumes", "configs", "secrets"):
             listed = service.get(kind)
-            for each in listed.value if listed is not None else ():
-                source = each.get("source")
+            for entry in listed.value if listed is not None else ():
+                source = entry.get("source")
                 used[kind].add(str(source.value) if source is not None else "")
         secrets = service.at("build", "secrets")
-        for each in secrets.value if secrets is not None else ():
-            used["secrets"].add(str(each.value["source"].value) if "source" in each.value else "")
+        for entry in secrets.value if secrets is not None else ():
+            used["secrets"].add(str(entry.value["source"].value) if "source" in entry.value else "")
         if (variables := service.at("x-fairway", "secret_environment")) is not None:
             for text in _texts(variables):
                 used["secrets"].update(PLACEHOLDER.findall(text) or [text.rpartition("=")[2]])  # also NAME=SECRET
         if (http := service.at("x-fairway", "http")) is not None:
             for kind in ("configs", "secrets"):
                 used[kind].update(_texts(http))  # spec/ knows which of them are names, and reads no other file
-            if http.get("from_gateway") is not None:  # its listeners may name any
+            if http.get("from_gateway") is not None:  # the Gateway's listeners may refer to any secret
                 used["secrets"].update(root.entries("secrets"))
     used["volumes"].update(filter(may_be_of_path, _backed_up(root)))
     found = root.without(*used, "models")
     for kind, names in used.items():
-        parts = {name: each for name, each in root.entries(kind).items() if name in names}
+        parts = {name: entry for name, entry in root.entries(kind).items() if name in names}
         if parts:
             found = found.with_entries({kind: Node(parts, root.value[kind].place)})
     return found
 
 
 def warn_of_unused_backups(root: Node, findings: Findings) -> None:
-    """`root` has the services of all profiles."""
+    """Warns about backups of volumes that no service mounts. `root` must include the services of all profiles."""
     used = used_parts(root).entries("volumes")
     for name, key in _backed_up(root).items():
         if name not in used:
@@ -172,8 +180,8 @@ def warn_of_unused_backups(root: Node, findings: Findings) -> None:
 
 
 def _backed_up(root: Node) -> dict[str, Node]:
-    """The key `backup` of each volume that has one."""
-    keys = {name: each.at("x-fairway", "backup") for name, each in root.entries("volumes").items()}
+    """Returns the `x-fairway.backup` node of each volume that has one."""
+    keys = {name: volume.at("x-fairway", "backup") for name, volume in root.entries("volumes").items()}
     return {name: key for name, key in keys.items() if key is not None}
 
 
@@ -181,5 +189,5 @@ def _texts(node: Node) -> Iterator[str]:
     if node.is_scalar:
         yield str(node.value)
         return
-    for each in node.value.values() if node.is_mapping else node.value:
-        yield from _texts(each)
+    for child in node.value.values() if node.is_mapping else node.value:
+        yield from _texts(child)

@@ -1,4 +1,4 @@
-"""Files of NAME=value lines: `.env`, and what `env_file` and `label_file` name. They are UTF-8, whatever the locale."""
+"""Parses files of NAME=value lines: `.env`, `env_file` and `label_file`. They are UTF-8 in every locale."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _ESCAPED = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v
 
 
 class EnvFileError(ValueError):
-    """A file cannot be read; `line` counts from 1, and is 0 for the file as a whole."""
+    """Reports an invalid env file. `line` counts from 1, and is 0 for the file as a whole."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)
@@ -29,7 +29,7 @@ class EnvFileError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A value, and the line that gives it."""
+    """Holds a value and the number of the line that sets it."""
 
     value: str
     line: int
@@ -43,9 +43,12 @@ def read(
     *,
     raw: bool = False,
 ) -> dict[str, Entry]:
-    """Names to values. Variables in them come from `above`, the lines before, and `below`. `unset` is called with each
-    that has no value, and its line. `raw`: lines are taken as they are, as `docker run --env-file` does. Raises
-    EnvFileError and OSError."""
+    """Returns the file's entries by name.
+
+    Variables are looked up in `above`, then in earlier lines, then in `below`. `unset` is called with the name and line
+    of each unset variable. With `raw`, lines are taken literally, as by `docker run --env-file`. Raises EnvFileError
+    and OSError.
+    """
     try:
         text = encodings.read_text(path, FILE_BYTES_MAX)
     except encodings.NotText as error:
@@ -57,7 +60,7 @@ def read(
 
 
 def size_of(entries: Mapping[str, Entry]) -> Size:
-    return Size(len(entries), sum(len(name) + len(each.value) for name, each in entries.items()))
+    return Size(len(entries), sum(len(name) + len(entry.value) for name, entry in entries.items()))
 
 
 def _raw(text: str, above: Mapping[str, str]) -> dict[str, Entry]:
@@ -84,13 +87,15 @@ class _Parser:
         self._text = text.replace("\r", "\n")
         self._above = above
         self._unset = unset
-        self._known = {**below, **above}  # what variables stand for: the lines read so far are added
+        self._known = {**below, **above}  # values for interpolation; grows as lines are read
         self._found: dict[str, Entry] = {}
-        self._line, self._counted = 1, 0
+        self._line = 1
+        self._counted = 0
         self._size = Size()
 
     def entries(self) -> dict[str, Entry]:
-        text, position = self._text, 0
+        text = self._text
+        position = 0
         while position < len(text):
             if text[position].isspace():
                 position += 1
@@ -110,8 +115,9 @@ class _Parser:
         return self._line
 
     def _entry(self, position: int) -> int:
-        """Reads the entry that begins at `position`, and returns where the next may."""
-        text, line = self._text, self._line_at(position)
+        """Parses the entry at `position` and returns the position after it."""
+        text = self._text
+        line = self._line_at(position)
         export = _EXPORT.match(text, position)
         position = export.end() if export else position
         end = position
@@ -139,7 +145,9 @@ class _Parser:
         return end
 
     def _quoted(self, name: str, position: int, line: int) -> int:
-        text, quote, parts = self._written, self._text[position], []
+        text = self._written
+        quote = self._text[position]
+        parts = []
         start = position = position + 1
         while match := _SPECIAL[quote].search(text, position):
             parts.append(text[position : match.start()])

@@ -1,4 +1,4 @@
-"""Bounds what a project grows to through aliases, variables, `extends` and `include`.
+"""Limits how far a project expands through aliases, variables, `extends` and `include`.
 
 A few lines can name a billion values, so the size of the files says little about the cost of reading them.
 """
@@ -26,13 +26,13 @@ class Size:
 
     @property
     def excess(self) -> str:
-        """Names the limit that it exceeds, or is empty."""
+        """Describes the exceeded limit, or returns "" if there is none."""
         if self.nodes > NODES_MAX:
             return f"more than {NODES_MAX} values"
         return f"more than {CHARACTERS_MAX >> 20} MiB of text" if self.characters > CHARACTERS_MAX else ""
 
 
 def size_of(root: Node) -> Size:
-    """Counts a shared node each time that it occurs."""
-    lengths = [sum(map(len, each.value)) if each.is_mapping else len(each.text) for each in all_nodes(root)]
+    """Returns the size of a tree, counting a shared node each time it occurs."""
+    lengths = [sum(map(len, node.value)) if node.is_mapping else len(node.text) for node in all_nodes(root)]
     return Size(len(lengths), sum(lengths))

@@ -1,4 +1,4 @@
-"""What each key of a Compose project means on a cluster, from the tables of `spec/`."""
+"""Explains what each key of a Compose project means on a cluster, using the tables in `spec/`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from spec.table import Table
 
 _TABLES = {"services": SERVICE, "networks": NETWORK, "volumes": VOLUME}
 _LINK = re.compile(r"\[([^]]*)\]\([^)]*\)")
-_IMPLIED: tuple[Any, ...] = (None, {}, [], {"default": None})  # what reading a file adds where it says nothing
+_IMPLIED: tuple[Any, ...] = (None, {}, [], {"default": None})  # defaults that loading adds for absent keys
 
 
 @dataclass(frozen=True)
@@ -26,26 +26,26 @@ class Explained:
 
 
 def explained(model: Model) -> list[Explained]:
-    """Every key that the files say, in the order of the files' lines."""
+    """Explains every key written in the files, in line order."""
     found = []
     for kind, table in _TABLES.items():
         known = _known(table)
         for name, part in model.data.get(kind, {}).items():
             path = (kind, name)
             found += [
-                Explained(model.place(below), spelled(below), meaning)
-                for below, meaning in _meanings(part, path, "", known, table)
-                if model.place(below) != model.place(path)  # what nobody said has the place of the part around it
+                Explained(model.place(key_path), spelled(key_path), meaning)
+                for key_path, meaning in _meanings(part, path, "", known, table)
+                if model.place(key_path) != model.place(path)  # an implied key has its parent's location
             ]
-    return sorted(found, key=lambda each: (each.place.file, each.place.line, each.place.column))
+    return sorted(found, key=lambda entry: (entry.place.file, entry.place.line, entry.place.column))
 
 
 def _known(table: Table) -> dict[str, str]:
-    """Meanings by key; the first row of a key describes it."""
+    """Returns the description of each key, taken from the first row that has one."""
     found: dict[str, str] = {}
     for key, field in table.rows():
-        for each in (key, *field.also):
-            found[each] = found.get(each) or _plain(field.about)
+        for name in (key, *field.also):
+            found[name] = found.get(name) or _plain(field.about)
     return found
 
 
@@ -56,15 +56,15 @@ def _plain(text: str) -> str:
 def _meanings(value: Any, path: Path, key: str, known: Mapping[str, str], table: Table) -> Iterator[tuple[Path, str]]:
     if not isinstance(value, dict):
         return
-    for step, below in value.items():
+    for step, child in value.items():
         inner = f"{key}.{step}" if key else step
         place = (*path, step)
-        if below in _IMPLIED:
+        if child in _IMPLIED:
             continue
         if known.get(inner):
             yield place, known[inner]
-        if any(each.startswith(f"{inner}.") for each in known):
-            yield from _meanings(below, place, inner, known, table)
+        if any(name.startswith(f"{inner}.") for name in known):
+            yield from _meanings(child, place, inner, known, table)
         elif inner in table.hints:
             yield place, f"Not supported: {table.hints[inner]}"
         elif inner not in known and not step.startswith("x-"):

@@ -1,4 +1,4 @@
-"""Which files a project is made of, where its folder is, and which variables they may use: all as Compose finds it."""
+"""Finds a project's files, folder and variables the way Compose does."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _TRUE = frozenset({"1", "t", "T", "true", "True", "TRUE"})
 
 @dataclass(frozen=True)
 class Found:
-    """`paths`: as they were given or found; none where there is no Compose file. `folder` is absolute."""
+    """Holds the search result. `paths` are as given or found, and may be empty. `folder` is absolute."""
 
     paths: Sequence[str]
     folder: str
@@ -35,34 +35,37 @@ def find(
     project_directory: str,
     findings: Findings,
 ) -> Found:
-    """Files that are given come before COMPOSE_FILE, and that before the usual names, here or in a folder above. Raises
-    OSError where a file of variables cannot be read."""
+    """Finds the project's Compose files and reads its env files.
+
+    Explicit paths take precedence, then COMPOSE_FILE, then the default names in this folder or a parent. Raises OSError
+    if an env file cannot be read.
+    """
     here = working_folder(environment)
     if not env_files and environment.get("COMPOSE_ENV_FILES"):
         env_files = environment["COMPOSE_ENV_FILES"].split(",")
     variables = without_tokens(environment)
 
     def read(folder: str) -> None:
-        """Adds what the env files say below what is known."""
+        """Adds the variables from the env files, without overriding those already set."""
         files = list(env_files)
-        beside = joined(folder, ".env")
-        if not files and environment.get("COMPOSE_DISABLE_ENV_FILE", "") not in _TRUE and Path(beside).is_file():
-            files = [beside] if findings.may_read(beside, Place(".env", 0), ()) else []
-        said: dict[str, str] = {}
-        for each in files:
-            path = joined(here, each)
-            said |= read_variables(findings, path, path.removeprefix(here + "/"), variables, said)
-        for name, value in said.items():
+        default_file = joined(folder, ".env")
+        if not files and environment.get("COMPOSE_DISABLE_ENV_FILE", "") not in _TRUE and Path(default_file).is_file():
+            files = [default_file] if findings.may_read(default_file, Place(".env", 0), ()) else []
+        from_files: dict[str, str] = {}
+        for file in files:
+            path = joined(here, file)
+            from_files |= read_variables(findings, path, path.removeprefix(here + "/"), variables, from_files)
+        for name, value in from_files.items():
             variables.setdefault(name, value)
 
     folder = joined(here, project_directory) if project_directory else _folder_of(paths, here)
     findings.boundary.set_project(folder)
     read(folder)
-    chosen = bool(paths or environment.get("COMPOSE_FILE"))  # by the person, not by the project's own files
+    chosen = bool(paths or environment.get("COMPOSE_FILE"))  # by the user, not by the project's own files
     from_variable = not paths and bool(variables.get("COMPOSE_FILE"))
     if from_variable:
         separator = variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep
-        paths = [joined(here, each) for each in variables["COMPOSE_FILE"].split(separator) if each]
+        paths = [joined(here, file) for file in variables["COMPOSE_FILE"].split(separator) if file]
     if not paths:
         paths = _usual(folder, findings)
     if not project_directory and (own := _folder_of(paths, here)) != folder:
@@ -70,19 +73,19 @@ def find(
         if chosen or not from_variable:
             findings.boundary.set_project(folder)
         read(folder)
-    for each in () if chosen else paths:
-        findings.may_read(each, Place(each.removeprefix(here + "/"), 0), ())
+    for file in () if chosen else paths:
+        findings.may_read(file, Place(file.removeprefix(here + "/"), 0), ())
     return Found(paths, folder, variables)
 
 
 def region_overrides(paths: Sequence[str], region: str, here: str, findings: Findings) -> list[str]:
-    """NAME.REGION.yaml or .yml beside each NAME.yaml, in the order of `paths`."""
-    given = [joined(here, each) for each in paths if each != STANDARD_INPUT]
+    """Returns the NAME.REGION.yaml or .yml next to each NAME.yaml, in the order of `paths`."""
+    given = [joined(here, file) for file in paths if file != STANDARD_INPUT]
     found: list[str] = []
     for path in map(Path, given if region else ()):
         endings = dict.fromkeys((path.suffix, ".yaml", ".yml"))
-        beside = (path.with_name(f"{path.stem}.{region}{ending}") for ending in endings)
-        names = [str(each) for each in beside if os.path.lexists(each)]
+        candidates = (path.with_name(f"{path.stem}.{region}{ending}") for ending in endings)
+        names = [str(file) for file in candidates if os.path.lexists(file)]
         for other in names[1:]:
             findings.warn(Place(other, 0), (), f"is not read: {Path(names[0]).name} is beside it")
         if names and names[0] not in (*given, *found):
@@ -92,7 +95,7 @@ def region_overrides(paths: Sequence[str], region: str, here: str, findings: Fin
 
 
 def _folder_of(paths: Sequence[str], here: str) -> str:
-    first = next((each for each in paths if each != STANDARD_INPUT), "")
+    first = next((path for path in paths if path != STANDARD_INPUT), "")
     return folder_of(joined(here, first)) if first else here
 
 
@@ -101,11 +104,11 @@ def _usual(folder: str, findings: Findings) -> list[str]:
         names = [name for name in NAMES if Path(folder, name).is_file()]
         if names:
             overrides = [name for name in OVERRIDES if Path(folder, name).is_file()]
-            for each in (names, overrides):
-                if len(each) > 1:
-                    message = f"is not read: {each[0]} is beside it"
-                    findings.warn(Place(joined(folder, each[1]), 0), (), message)
-            return [joined(folder, each) for each in (*names[:1], *overrides[:1])]
+            for candidates in (names, overrides):
+                if len(candidates) > 1:
+                    message = f"is not read: {candidates[0]} is beside it"
+                    findings.warn(Place(joined(folder, candidates[1]), 0), (), message)
+            return [joined(folder, name) for name in (*names[:1], *overrides[:1])]
         parent = folder_of(folder)
         if parent == folder:
             return []

@@ -1,4 +1,4 @@
-"""What is wrong with a project's files, by the place that said it: collected, and reported all at once."""
+"""Collects the errors and warnings in a project's files with their locations, to report them all at once."""
 
 from __future__ import annotations
 
@@ -9,17 +9,19 @@ from cli.compose.tree import Path, Place, spelled
 
 
 class Findings:
-    """One message for one mistake: what an anchor or an included file says for several services is reported for the
-    first of them."""
+    """Collects one message per mistake.
+
+    An error in an anchor or included file that affects several services is reported only for the first.
+    """
 
     def __init__(self, file: str, boundary: Boundary | None = None) -> None:
         self._file = file
         self.boundary = boundary or Boundary({})
         self._problems: dict[tuple[Place, str], Path] = {}
         self._warnings: dict[tuple[Place, str], Path] = {}
-        self.refused: set[Path] = set()  # the parts, like ("services", "web"), in which something is wrong
-        self.env_files: list[str] = []  # that were read, as messages name them
-        self.with_unset: set[Place] = set()  # of the values that use a variable which is not set
+        self.refused: set[Path] = set()  # parts that have errors, such as ("services", "web")
+        self.env_files: list[str] = []  # display names of the env files that were read
+        self.with_unset: set[Place] = set()  # locations of values that use an unset variable
         self._size = Size()
 
     def refuse(self, place: Place, path: Path, message: str) -> None:
@@ -42,7 +44,7 @@ class Findings:
             self.raise_any()
 
     def may_read(self, file: str, place: Place, path: Path) -> bool:
-        """Whether a file that the project names may be read; if not, that is refused."""
+        """Returns whether the project may read the file, and records an error if not."""
         try:
             self.boundary.check(file, self.key(place, path))
         except Forbidden as error:
@@ -51,7 +53,7 @@ class Findings:
         return True
 
     def key(self, place: Place, path: Path) -> str:
-        """ "compose.yaml:7: services.web.env_file[0]" """
+        """Formats a location and key path, such as "compose.yaml:7: services.web.env_file[0]"."""
         return ": ".join(filter(None, [f"{place.file}:{place.line}" if place.line else place.file, spelled(path)]))
 
     @property
@@ -60,16 +62,16 @@ class Findings:
 
     @property
     def warnings(self) -> list[str]:
-        """As lines to print."""
+        """Returns the warnings as printable lines."""
         found = [self._problem(place, path, message) for (place, message), path in self._warnings.items()]
-        return list(dict.fromkeys(render(self._file, each) for each in found))
+        return list(dict.fromkeys(render(self._file, problem) for problem in found))
 
     def line(self, place: Place, path: Path, message: str) -> str:
-        """A message as it is printed."""
+        """Formats a message with its location."""
         return render(self._file, self._problem(place, path, message))
 
     def raise_any(self) -> None:
-        """Raises ComposeRefused where anything was refused."""
+        """Raises ComposeRefused if any error was recorded."""
         if self._problems:
             raise ComposeRefused(self._file, self.problems)
 

@@ -1,4 +1,4 @@
-"""What a project means without saying it: default networks, names, dependencies, and what env files add."""
+"""Adds what a project leaves implicit: default networks, names, dependencies and values from env files."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _NAMESPACES = ("network_mode", "ipc", "pid", "uts", "cgroup")
 
 
 def completed(root: Node, name: str) -> Node:
-    """The project `name` with all its parts, whether their profiles are asked for or not."""
+    """Fills in the defaults of the project `name`, for the services of all profiles."""
     services = {key: _service(service) for key, service in root.entries("services").items()}
     networks = root.entries("networks")
     for service in services.values():
@@ -50,27 +50,28 @@ def _named(part: Node, key: str, project: str) -> Node:
 def _service(service: Node) -> Node:
     if service.value is None:
         service = Node({}, service.place)
-    more: dict[str, Node] = {}
+    defaults: dict[str, Node] = {}
     if not any(key in service.value for key in ("provider", "network_mode")) and not service.entries("networks"):
-        more["networks"] = Node({"default": Node(None, service.place)}, service.place)
+        defaults["networks"] = Node({"default": Node(None, service.place)}, service.place)
     policy = service.get("pull_policy")
     if policy is not None and policy.value == "if_not_present":
-        more["pull_policy"] = text_node("missing", policy.place)
+        defaults["pull_policy"] = text_node("missing", policy.place)
     build = service.get("build")
     if build is not None and "dockerfile" not in build.value and "dockerfile_inline" not in build.value:
-        more["build"] = build.with_entries({"dockerfile": text_node("Dockerfile", build.place)})
-    scale, deploy = service.get("scale"), service.get("deploy")
+        defaults["build"] = build.with_entries({"dockerfile": text_node("Dockerfile", build.place)})
+    scale = service.get("scale")
+    deploy = service.get("deploy")
     if scale is not None and deploy is not None and "replicas" not in deploy.value:
-        more["deploy"] = deploy.with_entries({"replicas": scale})
+        defaults["deploy"] = deploy.with_entries({"replicas": scale})
     secrets = service.get("secrets")
     if secrets is not None:
-        more["secrets"] = Node([_secret(each) for each in secrets.value], secrets.place)
+        defaults["secrets"] = Node([_secret(secret) for secret in secrets.value], secrets.place)
     needed = _needed(service)
     if needed:
         known = service.entries("depends_on")
         place = service.value["depends_on"].place if known else service.place
-        more["depends_on"] = Node({**needed, **known}, place)
-    return service.with_entries(more)
+        defaults["depends_on"] = Node({**needed, **known}, place)
+    return service.with_entries(defaults)
 
 
 def _secret(secret: Node) -> Node:
@@ -81,37 +82,37 @@ def _secret(secret: Node) -> Node:
 
 
 def _needed(service: Node) -> dict[str, Node]:
-    """The services that must be there first, for what this one shares with them."""
+    """Returns the dependencies implied by `links`, `volumes_from` and shared namespaces."""
     found: dict[str, Node] = {}
 
     def need(name: str, place: Place, *, restart: bool) -> None:
         found.setdefault(name, node_of({"condition": "service_started", "restart": restart, "required": True}, place))
 
-    links, volumes = service.get("links"), service.get("volumes_from")
-    for each in links.value if links is not None else ():
-        need(str(each.value).partition(":")[0], each.place, restart=True)
+    links = service.get("links")
+    volumes = service.get("volumes_from")
+    for entry in links.value if links is not None else ():
+        need(str(entry.value).partition(":")[0], entry.place, restart=True)
     for key in _NAMESPACES:
         shared = service.get(key)
         if shared is not None and str(shared.value).startswith(_SERVICE):
             need(str(shared.value).removeprefix(_SERVICE), shared.place, restart=True)
-    for each in volumes.value if volumes is not None else ():
-        if not str(each.value).startswith(_CONTAINER):
-            need(str(each.value).partition(":")[0], each.place, restart=False)
+    for entry in volumes.value if volumes is not None else ():
+        if not str(entry.value).startswith(_CONTAINER):
+            need(str(entry.value).partition(":")[0], entry.place, restart=False)
     return found
 
 
 def resolved(service: Node, name: str, variables: Mapping[str, str], findings: Findings) -> Node:
-    """The service `name` with what its env files and label files say in `environment` and `labels`, and with values for
-    the arguments of its build."""
+    """Merges a service's env and label files into `environment` and `labels`, and resolves its build arguments."""
     path: Path = ("services", name)
     found: dict[str, Node] = {}
     build = service.get("build")
     arguments = build.get("args") if build is not None else None
     if build is not None and arguments is not None:
         found = {
-            key: each if each.value is not None else text_node(variables[key], each.place)
-            for key, each in arguments.value.items()
-            if each.value is not None or key in variables
+            key: argument if argument.value is not None else text_node(variables[key], argument.place)
+            for key, argument in arguments.value.items()
+            if argument.value is not None or key in variables
         }
         service = service.with_entries({"build": build.with_entries({"args": Node(found, arguments.place)})})
     files = service.get("env_file")
@@ -119,16 +120,16 @@ def resolved(service: Node, name: str, variables: Mapping[str, str], findings: F
         own = service.entries("environment")
         known = {key: str(each.value) for key, each in own.items() if each.value is not None}
         found = {}
-        for index, each in enumerate(files.value):
+        for index, file in enumerate(files.value):
             below = {key: str(node.value) for key, node in found.items()}
-            found |= _file(each, (*path, "env_file", index), {**known, **variables}, below, findings)
+            found |= _file(file, (*path, "env_file", index), {**known, **variables}, below, findings)
         service = _with_pairs(service, "environment", {**found, **own}, files.place)
     files = service.get("label_file")
     if files is not None:
         found = {}
-        for index, each in enumerate(files.value):
+        for index, file in enumerate(files.value):
             above = {key: str(node.value) for key, node in found.items()}  # earlier files win, unlike in env files
-            entry = Node({"path": each}, each.place)
+            entry = Node({"path": file}, file.place)
             found |= _file(entry, (*path, "label_file", index), above, {}, findings)
         service = _with_pairs(service, "labels", {**found, **service.entries("labels")}, files.place)
     return service.without("env_file", "label_file")
@@ -142,11 +143,13 @@ def _with_pairs(service: Node, key: str, pairs: dict[str, Node], place: Place) -
 def _file(
     entry: Node, path: Path, above: Mapping[str, str], below: Mapping[str, str], findings: Findings
 ) -> dict[str, Node]:
-    said, required, form = entry.value.get("path"), entry.get("required"), entry.get("format")
-    if said is None:
+    path_node = entry.value.get("path")
+    required = entry.get("required")
+    form = entry.get("format")
+    if path_node is None:
         findings.refuse(entry.place, path, "has no path")
         return {}
-    name = str(said.path_text if said.path_text is not None else said.value)
+    name = str(path_node.path_text if path_node.path_text is not None else path_node.value)
 
     def unset(variable: str, line: int) -> None:
         findings.warn_of_unset(variable, Place(name, line))
@@ -154,20 +157,22 @@ def _file(
     is_raw = form is not None and form.value == "raw"
     if form is not None and form.value not in ("", "raw"):
         findings.refuse(form.place, path, f"has the format {form.value!r}; there is raw, or leave it out")
-    if not findings.may_read(said.value, said.place, path):
+    if not findings.may_read(path_node.value, path_node.place, path):
         return {}
     try:
-        found = env_file.read(FilePath(said.value), above, below, unset, raw=is_raw)
+        found = env_file.read(FilePath(path_node.value), above, below, unset, raw=is_raw)
     except FileNotFoundError:
         if required is None or required.value:
-            findings.refuse(said.place, path, f"names the file {said.value}, which does not exist")
+            findings.refuse(path_node.place, path, f"names the file {path_node.value}, which does not exist")
         return {}
     except OSError as error:
-        findings.refuse(said.place, path, f"names the file {said.value}, which cannot be read: {error.strerror}")
+        findings.refuse(
+            path_node.place, path, f"names the file {path_node.value}, which cannot be read: {error.strerror}"
+        )
         return {}
     except env_file.EnvFileError as error:
         findings.refuse(Place(name, error.line), (), str(error))
         return {}
     findings.env_files.append(name)
-    findings.count(env_file.size_of(found), said.place)
-    return {key: text_node(each.value, Place(name, each.line)) for key, each in found.items()}
+    findings.count(env_file.size_of(found), path_node.place)
+    return {key: text_node(variable.value, Place(name, variable.line)) for key, variable in found.items()}

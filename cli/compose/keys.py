@@ -1,4 +1,4 @@
-"""Every key of the Compose language, once: of which kind its value is, and so how it is read, merged and shown.
+"""Maps every Compose key to its shape, which determines how the value is parsed, merged and printed.
 
 https://github.com/compose-spec/compose-spec/blob/main/spec.md
 """

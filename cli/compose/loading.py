@@ -1,4 +1,4 @@
-"""The files of a project to one tree: each file over those before it, with what it extends and includes.
+"""Merges a project's files into one tree, resolving `extends` and `include`. Later files override earlier ones.
 
 https://github.com/compose-spec/compose-spec/blob/main/13-merge.md and 14-include.md
 """
@@ -19,24 +19,27 @@ from cli.compose.tree import Node, Path, Place, plain, text_node
 from spec import encodings
 
 FILE_BYTES_MAX = 4 << 20
-FILES_MAX = 1000  # that one project is made of
-INCLUDES_MAX = 20  # within one another
-EXTENDS_MAX = 50  # one after the other
+FILES_MAX = 1000  # per project
+INCLUDES_MAX = 20  # nesting depth
+EXTENDS_MAX = 50  # chain length
 _IMPORTED = ("services", "volumes", "networks", "secrets", "configs", "models")
 
 
 @dataclass(frozen=True)
 class File:
-    """A Compose file that has been read; `name` is how messages call it."""
+    """Holds a parsed Compose file. `name` is used in messages."""
 
     name: str
-    path: str  # absolute, its links not followed
+    path: str  # absolute, with symlinks unresolved
     documents: Sequence[yaml_tree.Document]
 
 
 @dataclass(frozen=True)
 class Level:
-    """Files that are read alike: those that were given, or those of one include. `trail`: what includes them."""
+    """Holds the context shared by the top-level files, or by the files of one `include`.
+
+    `trail` lists the files that include them.
+    """
 
     folder: str
     variables: Mapping[str, str]
@@ -45,21 +48,24 @@ class Level:
 
 @dataclass
 class Loader:
-    """`keeps_variables`: values are read, but their variables are not replaced."""
+    """Loads and merges Compose files. With `keeps_variables`, variables are not interpolated."""
 
     findings: Findings
     here: str  # the working folder
     home: str
     keeps_variables: bool = False
-    # What `environment` of a config or secret stands for, where the file that defines it is read.
+    # The value of each config's or secret's `environment` variable, as seen by the file that defines it.
     values: dict[Path, str] = field(default_factory=dict)
     _includes: int = 0
     _files: dict[str, File | None] = field(default_factory=dict)
-    # By file and variables; the variables are kept with them, so that their id stays theirs.
+    # Keyed by file and id(variables). The value holds a reference to the variables so that their id is not reused.
     _bases: dict[tuple[str, int], tuple[Node | None, Mapping[str, str]]] = field(default_factory=dict)
 
     def file(self, path: str, name: str, said: Node | None = None, said_path: Path = ()) -> File | None:
-        """A file by its absolute path; None where it cannot be read, which is reported at `said`, that names it."""
+        """Parses and caches the file at an absolute path. Reports an error and returns None if that fails.
+
+        `said` is the node that refers to the file. Without it, an OSError is raised instead of reported.
+        """
         if path not in self._files:
             if len(self._files) >= FILES_MAX:
                 self.findings.refuse(Place(name, 0), (), f"the project is made of more than {FILES_MAX} files")
@@ -85,12 +91,12 @@ class Loader:
 
     @property
     def read(self) -> list[File]:
-        """All files that were read so far."""
+        """Returns all files read so far."""
         return [file for file in self._files.values() if file is not None]
 
     def project(self, files: Sequence[File], level: Level) -> Node | None:
-        """The files in one tree; None where none of them says anything."""
-        found: Node | None = None
+        """Merges the files into one tree. Returns None if all of them are empty."""
+        merged: Node | None = None
         for file in files:
             inner = Level(level.folder, level.variables, (*level.trail, file.path))
             for document in file.documents:
@@ -98,11 +104,11 @@ class Loader:
                 if root is None:
                     continue
                 root = self._extended(root, file, level)
-                if found is not None:
-                    found = _without(found, document.replaced)
+                if merged is not None:
+                    merged = _without(merged, document.replaced)
                 root = self._with_includes(root, inner)
-                found = root if found is None else PROJECT.merged(found, root)
-        return found and self._with_surroundings(found, level)
+                merged = root if merged is None else PROJECT.merged(merged, root)
+        return merged and self._with_surroundings(merged, level)
 
     def _reading(self, level: Level) -> Reading:
         return Reading(self.findings, level.folder, self.home, None if self.keeps_variables else level.variables)
@@ -121,8 +127,10 @@ class Loader:
         return PROJECT.read(reading, root, ())
 
     def _with_surroundings(self, root: Node, level: Level) -> Node:
-        """Names without a value in `environment` have that of the variable; a build without a context has the folder.
-        Notes what configs and secrets hold."""
+        """Fills in valueless `environment` entries and missing build contexts from `level`.
+
+        Also records the values of configs and secrets that come from variables.
+        """
         variables = level.variables
         for kind in ("secrets", "configs"):
             for name, part in root.entries(kind).items():
@@ -133,9 +141,9 @@ class Loader:
         for name, service in root.entries("services").items():
             known = service.entries("environment")
             found = {
-                key: text_node(variables[key], each.place)
-                for key, each in known.items()
-                if each.value is None and key in variables
+                key: text_node(variables[key], node.place)
+                for key, node in known.items()
+                if node.value is None and key in variables
             }
             if found:
                 place = service.value["environment"].place
@@ -152,9 +160,9 @@ class Loader:
     # extends
 
     def _extended(self, root: Node, file: File, level: Level) -> Node:
-        """`root` with all that its services extend below them."""
+        """Returns `root` with each service merged over the service it extends."""
         services = root.entries("services")
-        if not any(each.get("extends") for each in services.values()):
+        if not any(service.get("extends") for service in services.values()):
             return root
         done: dict[str, Node] = {}
         found = {name: self._service(name, services, file, level, (), done) for name in services}
@@ -169,7 +177,7 @@ class Loader:
         trail: tuple[tuple[str, str], ...],
         done: dict[str, Node],
     ) -> Node:
-        """The service `name` of `services`, which are all of `file`. `trail`: the services that led here."""
+        """Resolves `extends` for one of the `services` of `file`. `trail` lists the services that led here."""
         if name in done:
             return done[name]
         service = services[name]
@@ -198,12 +206,14 @@ class Loader:
         done: dict[str, Node],
     ) -> Node | None:
         path: Path = ("services", name, "extends")
-        wanted, other = str(extends.value["service"].value), extends.get("file")
+        wanted = str(extends.value["service"].value)
+        other = extends.get("file")
         if other is not None and other.value and other.value != file.path:
             found = self.file(other.value, self.called(other.value), other, (*path, "file"))
             if found is None:
                 return None
-            file, done = found, {}
+            file = found
+            done = {}
             level = Level(folder_of(file.path), level.variables, level.trail)
             services = self._alone(file, level)
         if wanted not in services:
@@ -212,7 +222,9 @@ class Loader:
             )
             return None
         if (file.path, wanted) in trail:
-            loop = " -> ".join(each for _, each in (*trail[trail.index((file.path, wanted)) :], (file.path, wanted)))
+            loop = " -> ".join(
+                service for _, service in (*trail[trail.index((file.path, wanted)) :], (file.path, wanted))
+            )
             self.findings.refuse(extends.place, path, f"leads back to itself: {loop}")
             return None
         if len(trail) > EXTENDS_MAX:
@@ -221,7 +233,7 @@ class Loader:
         return self._service(wanted, services, file, level, trail, done)
 
     def _alone(self, file: File, level: Level) -> Mapping[str, Node]:
-        """The services of a file as they are written in it: nothing is extended or included yet."""
+        """Returns a file's services without resolving `extends` or `include`."""
         key = (file.path, id(level.variables))
         if key not in self._bases:
             found: Node | None = None
@@ -236,7 +248,7 @@ class Loader:
     # include
 
     def _with_includes(self, root: Node, level: Level) -> Node:
-        """`root` with what the files that it includes define."""
+        """Returns `root` with the definitions from its included files added."""
         include = root.get("include")
         if include is None:
             return root
@@ -260,13 +272,13 @@ class Loader:
             self.findings.refuse(entry.place, path, f"the project includes files more than {FILES_MAX} times")
             self.findings.raise_any()
         files = []
-        for each in paths.value:
-            found = absolute(each.value, level.folder, self.home)
+        for node in paths.value:
+            found = absolute(node.value, level.folder, self.home)
             if found in level.trail:
                 loop = " -> ".join(self.called(name) for name in (*level.trail[level.trail.index(found) :], found))
-                self.findings.refuse(each.place, path, f"leads back to itself: {loop}")
+                self.findings.refuse(node.place, path, f"leads back to itself: {loop}")
                 return None
-            file = self.file(found, self.called(found), each, path)
+            file = self.file(found, self.called(found), node, path)
             if file is None:
                 return None
             files.append(file)
@@ -282,38 +294,38 @@ class Loader:
         return self.project(files, Level(folder, variables, level.trail))
 
     def _included_variables(self, entry: Node, path: Path, folder: str, level: Level) -> Mapping[str, str]:
-        """Those of the file that includes, and below them those of the included project."""
-        said = entry.get("env_file")
-        if said is None or not said.value:
-            beside = f"{folder}/.env"
-            given = [text_node(beside, entry.place)] if FilePath(beside).is_file() else []
+        """Returns the included project's variables, overridden by those of the including file."""
+        env_files = entry.get("env_file")
+        if env_files is None or not env_files.value:
+            default_file = f"{folder}/.env"
+            given = [text_node(default_file, entry.place)] if FilePath(default_file).is_file() else []
         else:
-            given = said.value
+            given = env_files.value
         found: dict[str, str] = {}
-        for each in given:
-            file = absolute(each.value, level.folder, self.home)
-            found |= read_variables(self.findings, file, self.called(file), level.variables, found, (each, path))
+        for node in given:
+            file = absolute(node.value, level.folder, self.home)
+            found |= read_variables(self.findings, file, self.called(file), level.variables, found, (node, path))
         return {**found, **level.variables}
 
     def _imported(self, root: Node, imported: Node) -> Node:
         added: dict[str, Node] = {}
         for kind, part in imported.value.items():
             if kind not in _IMPORTED:
-                # A key that is unknown is refused here as in the first file.
+                # Keep unknown keys, so that they are rejected as in the top-level file.
                 if kind not in PROJECT.keys and not kind.startswith("x-") and kind not in root.value:
                     added[kind] = part
                 continue
             known = root.entries(kind)
-            for name, each in part.value.items():
-                if name in known and plain(known[name]) != plain(each):
+            for name, node in part.value.items():
+                if name in known and plain(known[name]) != plain(node):
                     place = known[name].place
-                    message = f"is defined in {each.place.file} too, which is included; change it in a second file"
+                    message = f"is defined in {node.place.file} too, which is included; change it in a second file"
                     self.findings.refuse(place, (kind, name), message)
             added[kind] = Node({**part.value, **known}, root.value[kind].place if kind in root.value else part.place)
         return root.with_entries(added)
 
     def called(self, path: str) -> str:
-        """A file as messages name it."""
+        """Returns the name of a file for use in messages."""
         return path.removeprefix(f"{self.here}/")
 
 
@@ -325,7 +337,10 @@ def read_variables(
     below: Mapping[str, str],
     said: tuple[Node, Path] | None = None,
 ) -> dict[str, str]:
-    """What an env file says; whatever is wrong is reported. Without `said`, which names it, OSError is raised."""
+    """Returns an env file's variables, and reports errors to `findings`.
+
+    `said` is the node that refers to the file, with its key path. Without it, an OSError is raised instead of reported.
+    """
 
     def unset(variable: str, line: int) -> None:
         findings.warn_of_unset(variable, Place(name, line))
@@ -344,7 +359,7 @@ def read_variables(
         return {}
     findings.env_files.append(name)
     findings.count(env_file.size_of(found), Place(name, 0))
-    return {key: each.value for key, each in found.items()}
+    return {key: entry.value for key, entry in found.items()}
 
 
 def _reason(error: OSError) -> str:
@@ -352,7 +367,7 @@ def _reason(error: OSError) -> str:
 
 
 def _without(root: Node, paths: Sequence[Path]) -> Node:
-    """`root` without what is at `paths`."""
+    """Returns `root` with the values at `paths` removed."""
     for path in paths:
         root = _cut(root, path)
     return root

@@ -1,5 +1,7 @@
-"""Mounts whose sources are paths on the machine of whoever deploys, like `./conf:/etc/app`, and what `x-fairway.mounts`
-says about them. cli/shipping settles what they become."""
+"""Collects mounts of local paths, such as `./conf:/etc/app`, with their `x-fairway.mounts` settings.
+
+cli/shipping decides what they become on the cluster.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,7 @@ _CHOICES = Word({choice.value: choice for choice in Choice})
 
 
 def collect(app: control_pb2.AppSpec, read: Model, findings: Diagnostics) -> Iterator[LocalMount]:
-    """Those of all services; what is wrong with the choices lands in `findings`."""
+    """Yields the local mounts of all services, and reports invalid `x-fairway.mounts` entries to `findings`."""
     binds = {(str(path[1]), mount.target): path for path, mount in findings.binds}
     for name, service in read.data["services"].items():
         choices = _choices(service, KeyPath(findings, ("services", name, "x-fairway", "mounts")))
@@ -48,11 +50,12 @@ def collect(app: control_pb2.AppSpec, read: Model, findings: Diagnostics) -> Ite
 def settle_schedules(
     app: control_pb2.AppSpec, mounts: Sequence[LocalMount], read: Model, findings: Diagnostics
 ) -> None:
-    """Of the volumes that no service names, leaves only the schedules of those that may stand for one of `mounts`."""
+    """Removes unmounted volumes, keeping only the backup schedules of those that may replace one of `mounts`."""
     folder = Path(read.folder)
-    names = {volume_name(each.path, each.written, folder, file=file) for each in mounts for file in (False, True)}
+    names = {volume_name(mount.path, mount.written, folder, file=file) for mount in mounts for file in (False, True)}
     for name in unmounted_volumes(app):
-        at, volume = KeyPath(findings, ("volumes", name)), app.volumes[name]
+        at = KeyPath(findings, ("volumes", name))
+        volume = app.volumes[name]
         if name not in names:
             at["x-fairway"]["backup"].warn(f"{UNMOUNTED}; `fairway plan` shows the volumes that stand for paths")
             del app.volumes[name]
@@ -62,7 +65,7 @@ def settle_schedules(
 
 
 def _choices(service: Any, at: KeyPath) -> dict[str, tuple[Choice, KeyPath]]:
-    """By target."""
+    """Returns a service's `x-fairway.mounts` settings by mount target."""
     found = {}
     for target, word in entries(entries(service.get("x-fairway"), at).get("mounts"), at).items():
         try:

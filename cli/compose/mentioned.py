@@ -1,4 +1,4 @@
-"""The variables that Compose files mention, and what they say of them."""
+"""Lists the variables that Compose files refer to."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cli.compose.variables import mentions
 
 @dataclass(frozen=True)
 class Variable:
-    """`default` is taken where it has no value, `alternate` in place of one."""
+    """Describes how a variable is used. `default` applies if it is unset, and `alternate` if it is set."""
 
     name: str
     required: bool = False
@@ -21,13 +21,14 @@ class Variable:
 
 
 def variables(files: Iterable[File]) -> list[Variable]:
-    """Each once, by name."""
+    """Returns each variable once, sorted by name."""
     found: dict[str, Variable] = {}
     for file in files:
         for document in file.documents:
             for text in _texts(document.root):
                 for name, operator, word in mentions(text):
-                    known, kind = found.get(name, Variable(name)), operator[-1:]
+                    known = found.get(name, Variable(name))
+                    kind = operator[-1:]
                     found[name] = Variable(
                         name,
                         required=known.required or kind == "?",
@@ -41,5 +42,5 @@ def _texts(node: Node) -> Iterator[str]:
     if isinstance(node.value, str):
         yield node.value
     elif not node.is_scalar:
-        for each in node.value.values() if node.is_mapping else node.value:
-            yield from _texts(each)
+        for child in node.value.values() if node.is_mapping else node.value:
+            yield from _texts(child)

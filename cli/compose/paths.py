@@ -1,5 +1,7 @@
-"""Paths on the machine of whoever reads a Compose file. Links are never followed: the name of a linked folder names the
-project. On Windows too they are written with "/"."""
+"""Resolves the local paths in Compose files.
+
+Symlinks are never followed, so a linked folder gives the project the link's name. Paths use "/" even on Windows.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,7 @@ from pathlib import Path
 
 
 def working_folder(environment: Mapping[str, str]) -> str:
-    """As the shell names it."""
+    """Returns the working folder, preferring the shell's PWD, which preserves symlinks."""
     named = environment.get("PWD", "")
     try:
         if Path(named).is_absolute() and Path(named).samefile("."):
@@ -20,7 +22,7 @@ def working_folder(environment: Mapping[str, str]) -> str:
 
 
 def joined(folder: str, path: str) -> str:
-    """`path` as seen from `folder`."""
+    """Returns `path` resolved against `folder` and normalised."""
     found = os.path.normpath(os.path.join(folder or "/", path))  # noqa: PTH118 - strings throughout
     return (found[1:] if found.startswith("//") else found).replace(os.sep, "/")
 
@@ -30,7 +32,7 @@ def folder_of(path: str) -> str:
 
 
 def absolute(text: str, folder: str, home: str) -> str:
-    """What a file in `folder` means by a path; an empty one, and one that is absolute, stay as they are."""
+    """Expands "~" and resolves a relative path against `folder`. Empty and absolute paths are unchanged."""
     if text.startswith("~"):
         return joined(home, text[1:].lstrip("/" + os.sep))
     return text if not text or text.startswith("/") else joined(folder, text)

@@ -1,4 +1,4 @@
-"""A file of policies to `Policy` objects, or all that is wrong with it, by line."""
+"""Parses a policy file into `Policy` objects, reporting all errors with their lines."""
 
 from __future__ import annotations
 
@@ -16,25 +16,25 @@ FILE_BYTES_MAX = 1 << 20
 
 
 def parse(data: bytes, file: str) -> list[objects_pb2.Policy]:
-    """Raises ComposeRefused with every problem."""
-    found = findings.Findings(file)
+    """Returns the file's policies. Raises ComposeRefused with every problem."""
+    errors = findings.Findings(file)
     root: Any = None
     try:
         documents = yaml_tree.documents(encodings.decoded(data, FILE_BYTES_MAX), file)
         root = documents[0].root if documents else None
     except encodings.NotText as error:
-        found.refuse(Place(file, error.line), (), str(error))
+        errors.refuse(Place(file, error.line), (), str(error))
     except yaml_tree.YamlRefused as error:
-        found.refuse(error.place, (), str(error))
-    found.raise_any()
+        errors.refuse(error.place, (), str(error))
+    errors.raise_any()
     if root is None or root.value is None:
-        found.refuse(Place(file, 1), (), "the file is empty; it needs policies")
-        found.raise_any()
-    read = Diagnostics()
-    policies = _policies(plain(root), KeyPath(read))
-    for problem in read.problems:
-        found.refuse(nearest(root, problem.path).place, problem.path, problem.message)
-    found.raise_any()
+        errors.refuse(Place(file, 1), (), "the file is empty; it needs policies")
+        errors.raise_any()
+    diagnostics = Diagnostics()
+    policies = _policies(plain(root), KeyPath(diagnostics))
+    for problem in diagnostics.problems:
+        errors.refuse(nearest(root, problem.path).place, problem.path, problem.message)
+    errors.raise_any()
     return policies
 
 
@@ -45,15 +45,16 @@ def place_of(data: bytes, file: str, path: Path) -> Place:
 
 
 def _policies(data: Any, top: KeyPath) -> list[objects_pb2.Policy]:
-    said = entries(data, top)
-    for key in said.keys() - {"policies"}:
+    sections = entries(data, top)
+    for key in sections.keys() - {"policies"}:
         top[key].refuse("is not supported by Fairway")
-    at, policies = top["policies"], []
-    for place, each in elements(said.get("policies"), at):
+    at = top["policies"]
+    policies = []
+    for place, entry in elements(sections.get("policies"), at):
         policy = objects_pb2.Policy()
         before = len(top.findings.problems)
-        POLICY.read(each, policy, place)
-        if "selects" not in entries(each, place):
+        POLICY.read(entry, policy, place)
+        if "selects" not in entries(entry, place):
             place.refuse("needs selects; selects: {} is every service of the tenant")
         if len(top.findings.problems) == before:
             check_policy(policy, place)

@@ -1,4 +1,4 @@
-"""The values of a Compose project as a file that Compose and Fairway read again."""
+"""Serialises a Compose project as a file that both Compose and Fairway can read back."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _NAMED = frozenset(_ORDER[1:])
 # YAML 1.1 took these for true and false.
 _OLD_WORDS = frozenset({"y", "n", "yes", "no", "on", "off"})
 _OLD_NUMBER = re.compile(r"[-+]?[0-9][0-9_:.,eExXoObB-]*")
-# What says nothing where it is empty, by the end of its path.
+# Keys that are omitted when empty, as (section, key).
 _SILENT = frozenset(
     {
         ("services", "command"),
@@ -32,12 +32,12 @@ _SILENT = frozenset(
 
 
 def as_json(data: Mapping[str, Any], *, escape: bool) -> str:
-    """`escape`: a dollar sign is doubled, so that it is none of a variable."""
+    """Returns the project as JSON. `escape` doubles dollar signs so that they are not read as variables."""
     return json.dumps(_ordered(_escaped(data) if escape else data), indent=2, ensure_ascii=False) + "\n"
 
 
 def as_yaml(data: Mapping[str, Any], *, escape: bool) -> str:
-    """Without what says nothing."""
+    """Returns the project as YAML, omitting empty defaults."""
     yaml = YAML(typ="safe", pure=True)
     yaml.Representer = _Representer
     yaml.default_flow_style = False
@@ -51,14 +51,14 @@ def as_yaml(data: Mapping[str, Any], *, escape: bool) -> str:
 
 def _escaped(value: Any) -> Any:
     if isinstance(value, Mapping):
-        return {key: _escaped(each) for key, each in value.items()}
+        return {key: _escaped(child) for key, child in value.items()}
     if isinstance(value, list):
-        return [_escaped(each) for each in value]
+        return [_escaped(child) for child in value]
     return value.replace("$", "$$") if isinstance(value, str) else value
 
 
 def _ordered(data: Mapping[str, Any]) -> dict[str, Any]:
-    """Parts in the usual order, and those that people name by their names."""
+    """Puts the sections in the conventional order, and sorts their entries by name."""
     keys = sorted(data, key=lambda key: (_ORDER.index(key) if key in _ORDER else len(_ORDER), key))
     return {key: dict(sorted(data[key].items())) if key in _NAMED else data[key] for key in keys}
 
@@ -74,7 +74,7 @@ def _loud(data: Mapping[str, Any]) -> dict[str, Any]:
 def _part(part: Any, kind: str) -> Any:
     if not isinstance(part, Mapping):
         return part
-    found = {key: each for key, each in part.items() if (kind, key) not in _SILENT or each not in (None, {})}
+    found = {key: value for key, value in part.items() if (kind, key) not in _SILENT or value not in (None, {})}
     if isinstance(found.get("deploy"), Mapping):
         found["deploy"] = _part(found["deploy"], "deploy")
     return found
@@ -87,7 +87,7 @@ class _Representer(SafeRepresenter):
 
 def _text(representer: SafeRepresenter, value: str) -> ScalarNode:
     style = None
-    if "\n" in value and value.strip("\n") and all(each.isprintable() or each == "\n" for each in value):
+    if "\n" in value and value.strip("\n") and all(char.isprintable() or char == "\n" for char in value):
         style = "|"
     elif value_of(value) is not value or value.lower() in _OLD_WORDS or _OLD_NUMBER.fullmatch(value):
         style = '"'

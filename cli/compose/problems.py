@@ -1,11 +1,11 @@
-"""What is wrong with a Compose file: collected, sorted by line, and reported all at once."""
+"""Sorts and formats the errors in a Compose file, so that all are reported at once."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 PROBLEMS_SHOWN_MAX = 50
-# A message that begins with one of these goes on from the path as a sentence.
+# A message that begins with one of these verbs has the key path as its subject, so no colon separates them.
 _VERBS = frozenset(
     [
         "is",
@@ -31,8 +31,11 @@ _VERBS = frozenset(
 
 @dataclass(frozen=True, order=True)
 class Problem:
-    """One thing that is wrong. `line` counts from 1; `path` is like "services.web.ports[0]"; `file`: the one that
-    it is in, where that is not the one that was asked for."""
+    """Describes one error or warning.
+
+    `line` counts from 1, and `path` looks like "services.web.ports[0]". `file` is set only if the problem is not in the
+    main file.
+    """
 
     line: int
     path: str
@@ -41,7 +44,7 @@ class Problem:
 
 
 class ComposeRefused(Exception):
-    """The file cannot be deployed; `problems` says everything that is wrong with it."""
+    """Reports all the problems that prevent a file from being deployed."""
 
     def __init__(self, file: str, problems: list[Problem]) -> None:
         self.file = file
@@ -54,7 +57,7 @@ class ComposeRefused(Exception):
 
 
 def render(file: str, problem: Problem) -> str:
-    """ "compose.yaml:14: services.web.blkio_config is not supported by Fairway" """
+    """Formats a problem, such as "compose.yaml:14: services.web.blkio_config is not supported by Fairway"."""
     separator = " " if problem.message.split(" ", 1)[0] in _VERBS else ": "
     subject = f"{problem.path}{separator}" if problem.path else ""
     file = problem.file or file

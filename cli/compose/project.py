@@ -1,6 +1,6 @@
-"""A Compose project as an app of the cluster: `load` reads its files and reports everything that is wrong at once.
+"""Converts a Compose project into an app for the cluster, reporting all errors at once.
 
-The language is in model.py, and what each key means on a cluster in `spec/`.
+model.py implements the Compose language, and `spec/` defines what each key means on a cluster.
 """
 
 from __future__ import annotations
@@ -27,42 +27,42 @@ PLACES_SHOWN = 3
 
 @dataclass(frozen=True)
 class Project:
-    """A project that can be deployed; `warnings` are for the person who wrote it."""
+    """Holds a deployable project and the warnings for its author."""
 
     spec: control_pb2.AppSpec
     warnings: list[str]
-    mounts: list[LocalMount]  # whose sources are on this machine: cli/shipping settles them in `spec`
+    mounts: list[LocalMount]  # mounts of local paths, which cli/shipping resolves in `spec`
     model: Model
 
     @property
     def folder(self) -> Path:
-        """Where relative paths begin."""
+        """Returns the base folder of relative paths."""
         return Path(self.model.folder)
 
     @property
     def named(self) -> bool:
-        """Whether somebody gave it a name, rather than its folder."""
+        """Returns whether the project was named explicitly, rather than after its folder."""
         return self.model.named
 
 
 def load(paths: Sequence[str | Path], environment: Mapping[str, str], choices: Choices | None = None) -> Project:
-    """As `model.load`. Raises ComposeRefused with every problem."""
+    """Loads the files with `model.load` and converts them into an app. Raises ComposeRefused with every problem."""
     return _project(model.load(paths, environment, replace(choices or Choices(), keeps_problems=True)))
 
 
 def parse(text: str, file: str, folder: Path, variables: Mapping[str, str], choices: Choices | None = None) -> Project:
-    """As `load`, of the text of one file; `folder` is where its relative paths begin, and names the app."""
+    """Loads a project from the text of one file. `folder` is the base of relative paths and the default app name."""
     choices = replace(choices or Choices(), keeps_problems=True)
     return _project(model.parse(text, file, folder, variables, choices))
 
 
 def validate(read: Model) -> tuple[list[str], bool]:
-    """The lines with which a deploy would refuse the project, and whether it would do so on any machine."""
+    """Returns the error lines that a deploy would print, and whether it would fail on every machine."""
     findings = _findings(read)
     try:
         _project(read, findings)
     except ComposeRefused as refused:
-        local = [_may_be_local(read, findings, each) for each in findings.problems]
+        local = [_may_be_local(read, findings, problem) for problem in findings.problems]
         return str(refused).splitlines(), not (local and all(local))
     return [], False
 
@@ -72,7 +72,7 @@ def _may_be_local(read: Model, findings: Diagnostics, problem: Problem) -> bool:
     if problem.path in findings.unknown_keys:
         return False
     nodes = all_nodes(nearest(read.tree, problem.path))
-    return problem.path in findings.missing_here or any(each.place in read.findings.with_unset for each in nodes)
+    return problem.path in findings.missing_here or any(node.place in read.findings.with_unset for node in nodes)
 
 
 def _findings(read: Model) -> Diagnostics:
@@ -93,25 +93,27 @@ def _project(read: Model, findings: Diagnostics | None = None) -> Project:
         names = ", ".join(sorted({profile for profiles in read.hidden.values() for profile in profiles}))
         read.refuse([(("services",), f"has profiles on every service; choose one with --profile: {names}")])
     problems = findings.problems
-    if not read.findings.refused:  # else rules would speak of parts that are not there
+    if not read.findings.refused:  # otherwise the checks would complain about parts that failed to load
         known = [problem.path for problem in problems]
-        doubts: list[Problem] = []
-        checked = map(findings.written, check_app(app, doubts))
-        findings.warnings += [each for each in map(findings.written, doubts) if each not in findings.warnings]
-        problems += [each for each in checked if not any(_within(each.path, path) for path in known)]
+        app_warnings: list[Problem] = []
+        checked = map(findings.written, check_app(app, app_warnings))
+        findings.warnings += [
+            warning for warning in map(findings.written, app_warnings) if warning not in findings.warnings
+        ]
+        problems += [problem for problem in checked if not any(_within(problem.path, path) for path in known)]
     read.refuse((problem.path, problem.message) for problem in problems)
     warnings = [*read.warnings, *_warnings(read, findings.warnings)]
     return Project(app, warnings, mounts, read)
 
 
 def _within(one: tuple[str | int, ...], other: tuple[str | int, ...]) -> bool:
-    """Whether one of two places is in the other: what could not be read has one message, not a second one."""
+    """Returns whether either path contains the other, so that an invalid value is not reported twice."""
     shorter = min(len(one), len(other))
     return one[:shorter] == other[:shorter]
 
 
 def _read_file(read: Model, path: str, bytes_max: int) -> bytes:
-    """Of a secret, a config or a seccomp profile."""
+    """Reads the file of a secret, config or seccomp profile, if the project is allowed to."""
     keys = (
         (kind, name, "file")
         for kind in ("secrets", "configs")
@@ -125,7 +127,7 @@ def _read_file(read: Model, path: str, bytes_max: int) -> bytes:
 
 
 def _warnings(read: Model, found: Iterable[Problem]) -> Iterator[str]:
-    """One line for each message, with the place where it first holds and the names of the others."""
+    """Yields one line per distinct warning, with its first location and the other keys it applies to."""
     places: dict[str, list[tuple[str | int, ...]]] = {}
     for problem in found:
         places.setdefault(problem.message, []).append(problem.path)

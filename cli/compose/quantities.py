@@ -1,4 +1,4 @@
-"""Durations, sizes and numbers of Compose files, as Compose reads and writes them."""
+"""Parses and formats durations, sizes and numbers as Compose does."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _INTEGER_MAX = (1 << 63) - 1
 
 
 def duration(text: str) -> str:
-    """ "90s" -> "1m30s". Raises ValueError."""
+    """Normalises a duration, such as "90s" to "1m30s". Raises ValueError."""
     stripped = text.strip()
     sign, rest = ("-", stripped[1:]) if stripped.startswith("-") else ("", stripped.removeprefix("+"))
     total = duration_ns(rest, _PART, text)
@@ -45,7 +45,7 @@ def _decimal_text(value: int, unit: int) -> str:
 
 
 def size_bytes(text: str) -> int:
-    """ "1.5g" -> 1610612736; units are powers of 1024. Raises ValueError."""
+    """Converts a size such as "1.5g" to bytes. Units are powers of 1024. Raises ValueError."""
     match = _SIZE.fullmatch(text.strip())
     value = int(Decimal(match.group(1)) * (1 << _SHIFTS[match.group(2).lower()])) if match else -1
     if not 0 <= value <= _INTEGER_MAX:
@@ -54,14 +54,14 @@ def size_bytes(text: str) -> int:
 
 
 def integer(text: str) -> int:
-    """Raises ValueError."""
+    """Parses a decimal integer. Raises ValueError."""
     if not re.fullmatch(r"[-+]?\d{1,19}", text.strip()):
         raise ValueError(f"{text[:60]!r} is not a whole number")
     return int(text)
 
 
 def single(value: float) -> float:
-    """A number in the single precision that Compose keeps, by its shortest text: 1.1 stays 1.1."""
+    """Rounds to single precision as Compose does, choosing the shortest decimal form so that 1.1 stays 1.1."""
     try:
         (kept,) = struct.unpack("f", struct.pack("f", value))
     except OverflowError as error:

@@ -1,4 +1,4 @@
-"""What the readers of a file's values share: its variables, its folder, and where they report."""
+"""Provides the context for parsing a file's values: its variables, its folder and the error collector."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from cli.compose.variables import VariableError, replaced
 
 
 class Reading:
-    """`folder` is where relative paths begin, `home` what "~" stands for. Without `variables`, values keep theirs."""
+    """Interpolates variables and resolves paths for one file.
+
+    `folder` is the base of relative paths, and `home` replaces "~". If `variables` is None, nothing is interpolated.
+    """
 
     def __init__(self, findings: Findings, folder: str, home: str, variables: Mapping[str, str] | None) -> None:
         self.findings = findings
@@ -24,7 +27,7 @@ class Reading:
 
     @cached_property
     def again(self) -> Reading:
-        """For what has been read once: a dollar sign is one."""
+        """Returns a context for values that are already interpolated, in which dollar signs are literal."""
         found = Reading(self.findings, self.folder, self.home, None)
         found._keeps_variables = False
         return found
@@ -33,7 +36,7 @@ class Reading:
         self.findings.refuse(node.place, path, message)
 
     def replaced(self, node: Node, path: Path) -> Node | None:
-        """A scalar with its variables replaced; None where that cannot be done, which is reported."""
+        """Interpolates a scalar's variables. Reports an error and returns None if that fails."""
         if self._variables is None or not isinstance(node.value, str) or "$" not in node.value:
             return node
         place = node.place
@@ -46,10 +49,10 @@ class Reading:
         return Node(text, place, text)
 
     def is_open(self, node: Node) -> bool:
-        """Whether a scalar waits for its variables, so that it need not fit yet."""
+        """Returns whether a scalar still contains variables, and so cannot be validated yet."""
         return self._keeps_variables and isinstance(node.value, str) and "$" in node.value
 
     def absolute(self, node: Node) -> Node:
-        """The path of a file or folder, from `folder` or from "~"; its text is kept beside it."""
+        """Resolves a path against `folder` or "~", keeping its original spelling in the node."""
         text = str(node.value)
         return Node(absolute(text, self.folder, self.home), node.place, node.text, text)

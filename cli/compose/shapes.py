@@ -1,5 +1,8 @@
-"""The kinds of values in a Compose file. Each kind reads what a file says into one form, merges it with what an earlier
-file said, and shows it as Compose prints it. `keys.py` says which key is of which kind."""
+"""Defines the shapes, or types, of values in a Compose file.
+
+Each shape parses a value into a canonical form, merges it with the value from an earlier file, and formats it as
+Compose prints it. `keys.py` assigns a shape to each key.
+"""
 
 from __future__ import annotations
 
@@ -13,28 +16,28 @@ from cli.compose.tree import Node, Path, Place, text_node
 from cli.compose.yaml_scalars import number_text
 from spec.kinds import Flag
 
-# A short form, to the node of the long one; None where it cannot be read, which is reported.
+# Expands a short form into the long form. Reports an error and returns None if it is invalid.
 LongForm = Callable[[Reading, Node, Path], Node | None]
 
 
 class Shape:
-    """Any value at all: its variables are replaced, and the rest is as it is written."""
+    """Accepts any value, interpolating its variables and keeping the rest as written."""
 
-    empty_counts = False  # whether a key without a value says something
+    empty_counts = False  # whether a key without a value is meaningful
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
-        """The value in its one form; None where it says nothing, or cannot be read, which is reported."""
+        """Returns the value in canonical form, or None if it is empty or invalid. Errors are reported."""
         value = node.value
         if isinstance(value, dict):
-            found = {key: self.read(reading, each, (*path, key)) for key, each in value.items()}
-            return Node({key: each for key, each in found.items() if each is not None}, node.place)
+            found = {key: self.read(reading, child, (*path, key)) for key, child in value.items()}
+            return Node({key: child for key, child in found.items() if child is not None}, node.place)
         if isinstance(value, list):
-            items = [self.read(reading, each, (*path, index)) for index, each in enumerate(value)]
-            return Node([each for each in items if each is not None], node.place)
+            items = [self.read(reading, child, (*path, index)) for index, child in enumerate(value)]
+            return Node([child for child in items if child is not None], node.place)
         return reading.replaced(node, path)
 
     def merged(self, old: Node, new: Node) -> Node:
-        """`new` over `old`, both as `read` returns them."""
+        """Merges `new` over `old`. Both are in canonical form."""
         if new.value is None:
             return old
         if old.is_mapping and new.is_mapping:
@@ -44,7 +47,7 @@ class Shape:
         return new
 
     def shown(self, node: Node) -> Node | None:
-        """As Compose prints it; None where it leaves it out."""
+        """Returns the value as Compose prints it, or None if Compose omits it."""
         return node
 
 
@@ -53,8 +56,8 @@ ANYTHING = Shape()
 
 def merged_entries(old: Node, new: Node, shape_of: Callable[[str], Shape]) -> Node:
     entries = dict(old.value)
-    for key, each in new.value.items():
-        entries[key] = shape_of(key).merged(entries[key], each) if key in entries else each
+    for key, child in new.value.items():
+        entries[key] = shape_of(key).merged(entries[key], child) if key in entries else child
     return Node(entries, old.place)
 
 
@@ -72,7 +75,7 @@ class _Scalar(Shape):
 
 @dataclass(frozen=True)
 class Text(_Scalar):
-    """`choices`: the only texts there are."""
+    """Parses a string, which must be one of `choices` if any are given."""
 
     choices: frozenset[str] = frozenset()
 
@@ -92,7 +95,7 @@ class Text(_Scalar):
 
 @dataclass(frozen=True)
 class FilePath(_Scalar):
-    """A path on the machine of whoever reads the file; what `remote` takes is none, and stays."""
+    """Parses a local path and makes it absolute. Values for which `remote` is true are left unchanged."""
 
     remote: Callable[[str], bool] = lambda text: False
 
@@ -111,7 +114,7 @@ _TEXT = Text()
 
 @dataclass(frozen=True)
 class Converted(_Scalar):
-    """A scalar with a meaning, like a number or a duration. `zero` is what Compose leaves out."""
+    """Parses a scalar such as a number or duration. Compose omits it from its output if it equals `zero`."""
 
     convert: Callable[[Any], Any]  # raises ValueError
     zero: Any = None
@@ -157,7 +160,7 @@ def _duration(value: object) -> str:
     return quantities.duration(str(value))
 
 
-# A name that ends in _SET says something when it is false or 0, too.
+# The _SET variants keep false and 0 in the output, because those differ from an unset value.
 FLAG, FLAG_SET = Converted(_flag, False), Converted(_flag)
 WHOLE, WHOLE_SET = Converted(_whole, 0), Converted(_whole)
 NUMBER = Converted(_number, 0)
@@ -167,7 +170,7 @@ NUMBER_AS_TEXT = Converted(number_text, "")
 
 
 class Command(Shape):
-    """A command as one text or as words; without a value it is the image's own."""
+    """Parses a command given as a string or a list. Null selects the image's command."""
 
     empty_counts = True
 
@@ -194,7 +197,7 @@ class Command(Shape):
 
 
 class HealthTest(Command):
-    """One text is for the shell."""
+    """Parses a health check's `test`. A single string is run by the shell."""
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if node.is_list or node.value is None:
@@ -208,13 +211,17 @@ def whole_text(node: Node) -> str:
 
 
 def before_equals(node: Node) -> str:
-    """Compose takes what has the same text before "=" for the same thing."""
+    """Returns the text before "=", by which Compose identifies duplicates."""
     return str(node.value).partition("=")[0]
 
 
 @dataclass(frozen=True)
 class Listed(Shape):
-    """`one`: a single value may stand for the list. `same`: of two that it says the same for, the later one counts."""
+    """Parses a list.
+
+    With `one`, a single value is accepted too. `same` returns an item's identity; of two items with the same identity,
+    the later wins.
+    """
 
     each: Shape
     one: bool = False
@@ -228,12 +235,12 @@ class Listed(Shape):
             return None
         items = node.value if node.is_list else [node]
         found: list[Node] = []
-        for index, each in enumerate(items):
-            found += self.items(reading, each, (*path, index) if node.is_list else path)
+        for index, item in enumerate(items):
+            found += self.items(reading, item, (*path, index) if node.is_list else path)
         return self._distinct(Node(found, node.place))
 
     def items(self, reading: Reading, node: Node, path: Path) -> Sequence[Node]:
-        """What one item of the file says."""
+        """Parses one list item, which may expand to several."""
         item = self.each.read(reading, node, path)
         return [] if item is None else [item]
 
@@ -241,20 +248,20 @@ class Listed(Shape):
         return self._distinct(Node([*old.value, *new.value], new.place))
 
     def shown(self, node: Node) -> Node | None:
-        items = [found for each in node.value if (found := self.each.shown(each)) is not None]
+        items = [found for item in node.value if (found := self.each.shown(item)) is not None]
         return Node(items, node.place) if items else None
 
     def _distinct(self, node: Node) -> Node:
         if self.same is None:
             return node
         found: dict[str, Node] = {}
-        for each in node.value:
-            found[self.same(each)] = each  # in the place of the first
+        for item in node.value:
+            found[self.same(item)] = item  # keeps the position of the first
         return node if len(found) == len(node.value) else Node(list(found.values()), node.place)
 
 
 class _Word(Text):
-    """Empty ones count."""
+    """Parses a string that is kept in the output even if empty."""
 
     def shown(self, node: Node) -> Node | None:
         return node
@@ -267,7 +274,7 @@ ONE_OR_MORE = Listed(_Word(), one=True, same=before_equals)
 
 @dataclass(frozen=True)
 class Pairs(Shape):
-    """Names and texts, as a mapping or as a list of NAME=VALUE. `missing` is what a name without a value has."""
+    """Parses a mapping or a list of NAME=VALUE. A name without a value gets `missing`."""
 
     missing: str | None = ""
     each: Shape = NUMBER_AS_TEXT
@@ -277,14 +284,14 @@ class Pairs(Shape):
             return None
         found: dict[str, Node] = {}
         if node.is_mapping:
-            for key, below in node.value.items():
-                if not below.is_scalar:
-                    reading.refuse(below, (*path, key), "must be one value, not a list or a mapping")
+            for key, child in node.value.items():
+                if not child.is_scalar:
+                    reading.refuse(child, (*path, key), "must be one value, not a list or a mapping")
                 else:
-                    self._add(reading, found, key, below, (*path, key))
+                    self._add(reading, found, key, child, (*path, key))
         elif node.is_list:
-            for index, below in enumerate(node.value):
-                text = _TEXT.read(reading, below, (*path, index))
+            for index, child in enumerate(node.value):
+                text = _TEXT.read(reading, child, (*path, index))
                 if text is None:
                     continue
                 key, equals, value = text.value.partition("=")
@@ -317,14 +324,17 @@ class Pairs(Shape):
 
 @dataclass(frozen=True)
 class Record(Shape):
-    """A mapping whose keys Compose knows. Others are kept as they are written, to be refused by whoever gives
-    the values a meaning. `short`: the mapping of a short form. `always`: what Compose prints where nothing is said."""
+    """Parses a mapping with known keys.
+
+    Unknown keys are kept as written, for `spec/` to reject. `short` expands a short form into the mapping. `always`
+    holds the defaults that Compose prints for absent keys.
+    """
 
     keys: Mapping[str, Shape]
     short: LongForm | None = None
     required: tuple[str, ...] = ()
     always: Mapping[str, Any] = field(default_factory=dict)
-    replaces: bool = False  # all of what an earlier file said
+    replaces: bool = False  # replace an earlier file's value instead of merging
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if node.value is None:
@@ -332,11 +342,11 @@ class Record(Shape):
         if not node.is_mapping:
             return self._long(reading, node, path)
         found: dict[str, Node] = {}
-        for key, below in node.value.items():
+        for key, child in node.value.items():
             shape = self.keys.get(key, ANYTHING)
-            if below.value is None and not shape.empty_counts and shape is not ANYTHING:
+            if child.value is None and not shape.empty_counts and shape is not ANYTHING:
                 continue
-            value = shape.read(reading, below, (*path, key))
+            value = shape.read(reading, child, (*path, key))
             if value is not None:
                 found[key] = value
         for key in self.required:
@@ -374,13 +384,13 @@ class Record(Shape):
                 value = node_of(self.always[key], node.place)
             if value is not None:
                 found[key] = value
-        found.update((key, each) for key, each in node.value.items() if key not in self.keys)
+        found.update((key, child) for key, child in node.value.items() if key not in self.keys)
         return Node(found, node.place)
 
 
 @dataclass(frozen=True)
 class Named(Shape):
-    """A mapping whose keys are names that people choose. `listed`: what a name has that stands in a list."""
+    """Parses a mapping with user-chosen names as keys. `listed` supplies the value of a name given in list form."""
 
     each: Shape
     listed: Callable[[Place], Node] | None = None
@@ -391,13 +401,13 @@ class Named(Shape):
             return None
         found: dict[str, Node] = {}
         if node.is_mapping:
-            for key, below in node.value.items():
-                value = below if below.value is None else self.each.read(reading, below, (*path, key))
+            for key, child in node.value.items():
+                value = child if child.value is None else self.each.read(reading, child, (*path, key))
                 if value is not None and (self.keeps_empty or value.value is not None):
                     found[key] = value
         elif node.is_list and self.listed is not None:
-            for index, below in enumerate(node.value):
-                text = _TEXT.read(reading, below, (*path, index))
+            for index, child in enumerate(node.value):
+                text = _TEXT.read(reading, child, (*path, index))
                 if text is not None:
                     found[text.value] = self.listed(text.place)
         else:
@@ -407,26 +417,26 @@ class Named(Shape):
 
     def merged(self, old: Node, new: Node) -> Node:
         entries = dict(old.value)
-        for key, each in new.value.items():
+        for key, child in new.value.items():
             before = entries.get(key)
             if before is None or before.value is None:
-                entries[key] = each
-            elif each.value is not None:
-                entries[key] = self.each.merged(before, each)
+                entries[key] = child
+            elif child.value is not None:
+                entries[key] = self.each.merged(before, child)
         return Node(entries, old.place)
 
     def shown(self, node: Node) -> Node | None:
         found = {
-            key: each if each.value is None else self.each.shown(each) or Node({}, each.place)
-            for key, each in node.value.items()
+            key: child if child.value is None else self.each.shown(child) or Node({}, child.place)
+            for key, child in node.value.items()
         }
         return Node(found, node.place) if found else None
 
 
 def node_of(value: Any, place: Place) -> Node:
-    """JSON-like values as nodes that were said at `place`."""
+    """Converts JSON-like values to nodes located at `place`."""
     if isinstance(value, Mapping):
-        return Node({key: node_of(each, place) for key, each in value.items()}, place)
+        return Node({key: node_of(child, place) for key, child in value.items()}, place)
     if isinstance(value, (list, tuple)):
-        return Node([node_of(each, place) for each in value], place)
+        return Node([node_of(child, place) for child in value], place)
     return Node(value, place, number_text(value))

@@ -1,4 +1,4 @@
-"""Short forms of Compose to the mappings that they stand for: "8080:80", "./conf:/etc/app:ro" and the like."""
+"""Expands Compose's short forms, such as "8080:80" and "./conf:/etc/app:ro", into mappings."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _NO_EFFECT = frozenset({"", "cached", "delegated", "consistent"})  # for file sy
 
 
 def ports(text: str) -> list[dict[str, Any]]:
-    """[ADDRESS:][PUBLISHED:]TARGET[/PROTOCOL]; a range of targets is one entry each. Raises ValueError."""
+    """Parses [ADDRESS:][PUBLISHED:]TARGET[/PROTOCOL] into one entry per target port. Raises ValueError."""
     address, published, target = _port_parts(text.strip())
     target, _, protocol = target.partition("/")
     protocol = (protocol or "tcp").lower()
@@ -48,7 +48,9 @@ def ports(text: str) -> list[dict[str, Any]]:
 
 def _port_parts(text: str) -> tuple[str, str, str]:
     parts = text.split(":")
-    address, published, target = ":".join(parts[:-2]), "".join(parts[-2:-1]), parts[-1]
+    address = ":".join(parts[:-2])
+    published = "".join(parts[-2:-1])
+    target = parts[-1]
     if address.startswith("[") and address.endswith("]"):
         address = address[1:-1]
     if address:
@@ -68,7 +70,7 @@ def _port_range(text: str, ports: str) -> tuple[int, int]:
 
 
 def mount(reading: Reading, node: Node, path: Path) -> Node | None:
-    """[SOURCE:]TARGET[:OPTIONS]"""
+    """Parses [SOURCE:]TARGET[:OPTIONS]."""
     text = str(node.value)
     parts = text.split(":")
     if len(parts) > 2 and _is_drive(parts[0]) and parts[2].startswith("/"):  # C:\conf:/etc/conf
@@ -99,7 +101,7 @@ def mount(reading: Reading, node: Node, path: Path) -> Node | None:
         bind["create_host_path"] = True
     if bind:
         found["bind"] = bind
-    if volume or (not is_bind and len(text) > 2):  # as Compose has it
+    if volume or (not is_bind and len(text) > 2):  # matches Compose's output
         found["volume"] = volume
     return node_of(found, node.place)
 
@@ -109,7 +111,7 @@ def _is_drive(text: str) -> bool:
 
 
 def device(reading: Reading, node: Node, path: Path) -> Node | None:
-    """SOURCE[:TARGET[:PERMISSIONS]]"""
+    """Parses SOURCE[:TARGET[:PERMISSIONS]]."""
     source, *rest = str(node.value).split(":")
     if len(rest) > 2 or not source:
         reading.refuse(node, path, f"{node.value!r} is not a device; write it like /dev/net/tun or /dev/a:/dev/b:rw")
@@ -120,7 +122,7 @@ def device(reading: Reading, node: Node, path: Path) -> Node | None:
 
 
 def extra_host(text: str) -> tuple[str, str]:
-    """NAME=ADDRESS or NAME:ADDRESS. Raises ValueError."""
+    """Parses NAME=ADDRESS or NAME:ADDRESS. Raises ValueError."""
     name, separator, address = text.partition("=")
     if not separator:
         name, separator, address = text.partition(":")
@@ -131,9 +133,9 @@ def extra_host(text: str) -> tuple[str, str]:
 
 
 def under(key: str, **more: Any) -> Any:
-    """The long form in which a single value stands under `key`."""
+    """Returns a function that expands a single value into a mapping with that value under `key`."""
 
     def long(reading: Reading, node: Node, path: Path) -> Node:
-        return Node({key: node, **{name: node_of(each, node.place) for name, each in more.items()}}, node.place)
+        return Node({key: node, **{name: node_of(value, node.place) for name, value in more.items()}}, node.place)
 
     return long

@@ -1,4 +1,4 @@
-"""Kinds of values that belong to one key each: ports, mounts, extra hosts and others with rules of their own."""
+"""Defines the shapes of keys that have special rules, such as ports, mounts and extra hosts."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ def whole_or_text(value: object) -> object:
         return str(value)
 
 
-# Compose takes whole numbers only: a duration ("50ms") and a range ("80-81") are Fairway's.
+# Compose accepts only integers. Durations ("50ms") and ranges ("80-81") are Fairway extensions.
 CPU_TIME = PORT_NUMBERS = Converted(whole_or_text, 0)
 
 
 def file_mode(value: object) -> str:
-    """0440, whether YAML takes that for a number or for text."""
+    """Returns a mode as an octal string such as "0440", whether YAML parsed it as a number or as a string."""
     try:
         return f"0{value if type(value) is int else int(str(value), 8):o}"
     except ValueError:
@@ -46,12 +46,12 @@ def file_mode(value: object) -> str:
 
 
 def is_elsewhere(text: str) -> bool:
-    """Contexts of a build that are no folders here."""
+    """Returns whether a build context is something other than a local folder."""
     return "://" in text or text.startswith(("git@", "service:", "github.com/"))
 
 
 class Ports(Listed):
-    """One text may say several ports."""
+    """Parses `ports`, where one string may expand to several ports."""
 
     def items(self, reading: Reading, node: Node, path: Path) -> list[Node]:
         if not node.is_scalar:
@@ -62,7 +62,7 @@ class Ports(Listed):
         if reading.is_open(text):
             return [text]
         try:
-            return [node_of(each, text.place) for each in short_forms.ports(text.value)]
+            return [node_of(port, text.place) for port in short_forms.ports(text.value)]
         except ValueError as error:
             reading.refuse(text, path, str(error))
             return []
@@ -71,20 +71,21 @@ class Ports(Listed):
 def same_port(node: Node) -> str:
     if node.is_scalar:
         return str(node.value)
-    said = {key: each.value for key, each in node.value.items()}
-    address, protocol = said.get("host_ip") or "0.0.0.0", said.get("protocol") or "tcp"  # noqa: S104
-    return f"{address}:{said.get('published')}:{said.get('target')}/{protocol}"
+    port = {key: child.value for key, child in node.value.items()}
+    address, protocol = port.get("host_ip") or "0.0.0.0", port.get("protocol") or "tcp"  # noqa: S104
+    return f"{address}:{port.get('published')}:{port.get('target')}/{protocol}"
 
 
 @dataclass(frozen=True)
 class Mount(Record):
-    """A mount's target has no "/" at its end; the source of a bind is a path here."""
+    """Parses a mount, normalising its target and making the source of a bind mount absolute."""
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         found = super().read(reading, node, path)
         if found is None or not node.is_mapping:
-            return found  # what a short form stands for has been here
-        target, source = found.get("target"), found.get("source")
+            return found  # the expansion of a short form has already passed through this method
+        target = found.get("target")
+        source = found.get("source")
         if target is not None and target.value:
             found = found.with_entries({"target": text_node(clean(target.value), target.place)})
         kind = found.get("type")
@@ -94,13 +95,13 @@ class Mount(Record):
 
 
 def clean(path: str) -> str:
-    """A path inside of a container, in its shortest form."""
+    """Normalises a path inside a container."""
     found = posixpath.normpath(path)
     return found[1:] if found.startswith("//") else found
 
 
 class Device(Record):
-    """Without a target it is at the same path in the container."""
+    """Parses a device mapping. The target defaults to the source."""
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         found = super().read(reading, node, path)
@@ -116,14 +117,18 @@ def same_target(node: Node) -> str:
 
 
 def same_file(node: Node) -> str:
-    """Compose reads a file again that is written in another way: what it says then counts later."""
+    """Returns the identity of an `env_file` entry, which includes its spelling.
+
+    Compose reads a file again if its path is spelled differently, and the later read takes precedence.
+    """
     path = node.get("path")
     return f"{path.path_text}\0{path.value}" if path is not None else str(node.value)
 
 
 def file_target(folder: str) -> Callable[[Node], str]:
     def same(node: Node) -> str:
-        target, source = node.get("target"), node.get("source")
+        target = node.get("target")
+        source = node.get("source")
         return str(target.value) if target else f"{folder}/{source.value if source else ''}"
 
     return same
@@ -131,33 +136,33 @@ def file_target(folder: str) -> Callable[[Node], str]:
 
 @dataclass(frozen=True)
 class ExtraHosts(Shape):
-    """NAME=ADDRESS each, sorted."""
+    """Parses `extra_hosts` into NAME=ADDRESS strings, which are printed in sorted order."""
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if node.value is None:
             return None
-        said: list[tuple[Node, Path]] = []
+        entries: list[tuple[Node, Path]] = []
         if node.is_mapping:
-            for name, below in node.value.items():
-                for each in below.value if below.is_list else [below]:
-                    address = TEXT.read(reading, each, (*path, name))
+            for name, child in node.value.items():
+                for entry in child.value if child.is_list else [child]:
+                    address = TEXT.read(reading, entry, (*path, name))
                     if address is not None:
-                        said.append((text_node(f"{name}={address.value}", address.place), (*path, name)))
+                        entries.append((text_node(f"{name}={address.value}", address.place), (*path, name)))
         elif node.is_list:
-            for index, below in enumerate(node.value):
-                text = TEXT.read(reading, below, (*path, index))
+            for index, child in enumerate(node.value):
+                text = TEXT.read(reading, child, (*path, index))
                 if text is not None:
-                    said.append((text, (*path, index)))
+                    entries.append((text, (*path, index)))
         else:
             reading.refuse(node, path, "must be a mapping, or a list of NAME=ADDRESS")
         found: list[Node] = []
-        for each, below_path in said:
+        for entry, entry_path in entries:
             try:
-                name, address_text = short_forms.extra_host(each.value)
+                name, address_text = short_forms.extra_host(entry.value)
             except ValueError as error:
-                reading.refuse(each, below_path, str(error))
+                reading.refuse(entry, entry_path, str(error))
                 continue
-            found.append(text_node(f"{name}={address_text}", each.place))
+            found.append(text_node(f"{name}={address_text}", entry.place))
         return _once(found, node.place)
 
     def merged(self, old: Node, new: Node) -> Node:
@@ -168,11 +173,11 @@ class ExtraHosts(Shape):
 
 
 def _once(items: Sequence[Node], place: Place) -> Node:
-    return Node(list({each.value: each for each in items}.values()), place)
+    return Node(list({item.value: item for item in items}.values()), place)
 
 
 class Ulimit(Record):
-    """One number for both limits is shown as one."""
+    """Parses a ulimit. A single number given for both limits is also printed as a single number."""
 
     def shown(self, node: Node) -> Node | None:
         single = node.get("single")
@@ -196,7 +201,7 @@ class DeviceCount(Shape):
 
 
 class DeviceRequest(Record):
-    """All devices, where neither a count nor ids are given."""
+    """Parses a device request, which defaults to all devices if it has neither a count nor ids."""
 
     def shown(self, node: Node) -> Node | None:
         if "count" not in node.value and "device_ids" not in node.value:
@@ -205,69 +210,70 @@ class DeviceRequest(Record):
 
 
 class Extension(Shape):
-    """`x-fairway`: as it is written. Commands of a later file replace those of an earlier one."""
+    """Keeps `x-fairway` as written. Commands from a later file replace those from an earlier one."""
 
     def merged(self, old: Node, new: Node) -> Node:
         if not (old.is_mapping and new.is_mapping):
             return super().merged(old, new)
         entries = dict(old.value)
-        for key, each in new.value.items():
+        for key, child in new.value.items():
             before = entries.get(key)
             if before is None or key in ("exec", "command", "entrypoint"):
-                entries[key] = each
+                entries[key] = child
             elif key in ("headers", "environment", "secret_environment", "labels"):
-                entries[key] = Node({**_as_mapping(before), **_as_mapping(each)}, each.place)
+                entries[key] = Node({**_as_mapping(before), **_as_mapping(child)}, child.place)
             else:
-                entries[key] = self.merged(before, each)
+                entries[key] = self.merged(before, child)
         return Node(entries, old.place)
 
 
 def _as_mapping(node: Node) -> dict[str, Node]:
-    """A list of "name=value" as a mapping."""
+    """Converts a list of "name=value" to a mapping."""
     if node.is_mapping:
         return dict(node.value)
-    split = ((each, *str(each.value).partition("=")) for each in node.value or ())
+    split = ((item, *str(item.value).partition("=")) for item in node.value or ())
     return {
-        name: text_node(value, each.place) if equals else Node(None, each.place) for each, name, equals, value in split
+        name: text_node(value, item.place) if equals else Node(None, item.place) for item, name, equals, value in split
     }
 
 
 class Logging(Record):
-    """Options belong to their driver: another one takes none over."""
+    """Merges `logging`, dropping the earlier options if the driver changes."""
 
     def merged(self, old: Node, new: Node) -> Node:
-        before, after = old.get("driver"), new.get("driver")
+        before = old.get("driver")
+        after = new.get("driver")
         is_other = before is not None and after is not None and before.value != after.value
         return new if is_other else super().merged(old, new)
 
 
 class AddressPools(Listed):
-    """Address pools: of the same subnet, one over the other."""
+    """Merges address pools that have the same subnet."""
 
     def merged(self, old: Node, new: Node) -> Node:
         found: dict[str, Node] = {}
-        for each in [*old.value, *new.value]:
-            subnet = each.get("subnet")
+        for pool in [*old.value, *new.value]:
+            subnet = pool.get("subnet")
             key = str(subnet.value) if subnet is not None else ""
-            found[key] = self.each.merged(found[key], each) if key in found else each
+            found[key] = self.each.merged(found[key], pool) if key in found else pool
         return Node(list(found.values()), new.place)
 
 
 @dataclass(frozen=True)
 class ProviderOptions(Shape):
-    """Of a provider: each a list of texts."""
+    """Parses a provider's options, each into a list of strings."""
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if not node.is_mapping:
             return None
-        each = Listed(NUMBER_AS_TEXT, one=True)
-        found = {key: each.read(reading, below, (*path, key)) for key, below in node.value.items()}
-        return Node({key: below for key, below in found.items() if below is not None}, node.place)
+        shape = Listed(NUMBER_AS_TEXT, one=True)
+        found = {key: shape.read(reading, child, (*path, key)) for key, child in node.value.items()}
+        return Node({key: child for key, child in found.items() if child is not None}, node.place)
 
 
 @dataclass(frozen=True)
 class SharedPart(Record):
-    """A part that another project may have. `external: {name: X}` is the old form of `external` and `name`."""
+    """Parses a resource that may be external. `external: {name: X}` is the legacy form of `external` and `name`."""
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         external = node.get("external")
@@ -280,7 +286,7 @@ class SharedPart(Record):
 
 @dataclass(frozen=True)
 class VolumeOptions(Pairs):
-    """The options of the driver `local` may bind a folder here."""
+    """Parses `driver_opts`, making `device` absolute if the options bind-mount a local folder."""
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         found = super().read(reading, node, path)

@@ -1,4 +1,4 @@
-"""What a Compose file says, as a tree whose every part knows the file and the line that said it.
+"""Represents a Compose file as a tree in which every node records its file and line.
 
 Nodes are never changed after they are made: aliases, `extends` and merging share them.
 """
@@ -15,7 +15,7 @@ Path: TypeAlias = tuple[str | int, ...]
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where something was said; `line` and `column` count from 1, and are 0 for the file as a whole."""
+    """Locates a value in a file. `line` and `column` count from 1, and are 0 for the file as a whole."""
 
     file: str
     line: int
@@ -24,8 +24,11 @@ class Place:
 
 @dataclass(slots=True, eq=False)
 class Node:
-    """A scalar (None, bool, int, float or str), a list or a mapping. `text` is a scalar as it was written, its
-    variables replaced; `path_text` is what the file says where `value` is the path that it leads to."""
+    """Holds a scalar (None, bool, int, float or str), a list or a mapping.
+
+    `text` is a scalar's source text after interpolation. If `value` is a resolved path, `path_text` is its original
+    spelling.
+    """
 
     value: Any
     place: Place
@@ -45,11 +48,11 @@ class Node:
         return not isinstance(self.value, (dict, list))
 
     def get(self, key: str) -> Node | None:
-        """What a mapping has under `key`; None for all else."""
+        """Returns the child under `key`, or None if it is missing or this is not a mapping."""
         return self.value.get(key) if isinstance(self.value, dict) else None
 
     def at(self, *keys: str) -> Node | None:
-        """What is at the end of `keys`."""
+        """Returns the descendant reached by following `keys`, or None."""
         found: Node | None = self
         for key in keys:
             if found is None:
@@ -58,16 +61,16 @@ class Node:
         return found
 
     def entries(self, key: str) -> dict[str, Node]:
-        """The mapping under `key`; empty where there is none."""
+        """Returns the mapping under `key`, or an empty one."""
         found = self.get(key)
         return found.value if found is not None and isinstance(found.value, dict) else {}
 
     def with_entries(self, entries: Mapping[str, Node]) -> Node:
-        """This mapping with `entries` over its own."""
+        """Returns a copy of this mapping, updated with `entries`."""
         return Node({**self.value, **entries}, self.place)
 
     def without(self, *keys: str) -> Node:
-        return Node({key: each for key, each in self.value.items() if key not in keys}, self.place)
+        return Node({key: child for key, child in self.value.items() if key not in keys}, self.place)
 
 
 def text_node(text: str, place: Place) -> Node:
@@ -75,38 +78,38 @@ def text_node(text: str, place: Place) -> Node:
 
 
 def plain(node: Node) -> Any:
-    """The same as JSON-like values."""
+    """Converts a tree to JSON-like values."""
     value = node.value
     if isinstance(value, dict):
-        return {key: plain(each) for key, each in value.items()}
+        return {key: plain(child) for key, child in value.items()}
     if isinstance(value, list):
-        return [plain(each) for each in value]
+        return [plain(child) for child in value]
     return value
 
 
 def all_nodes(root: Node) -> Iterator[Node]:
-    """Yields the node and all that are within it."""
-    left = [root]
-    while left:
-        yield (node := left.pop())
+    """Yields the node and all its descendants."""
+    pending = [root]
+    while pending:
+        yield (node := pending.pop())
         if not node.is_scalar:
-            left += node.value.values() if node.is_mapping else node.value
+            pending += node.value.values() if node.is_mapping else node.value
 
 
 def paths_written(node: Node, path: Path = ()) -> Iterator[tuple[Path, str]]:
-    """Each path of a file or folder that was resolved, and what the file says in its place."""
+    """Yields the key path and original spelling of each resolved file path."""
     if node.path_text is not None:
         yield path, node.path_text
     if isinstance(node.value, dict):
-        for key, each in node.value.items():
-            yield from paths_written(each, (*path, key))
+        for key, child in node.value.items():
+            yield from paths_written(child, (*path, key))
     elif isinstance(node.value, list):
-        for index, each in enumerate(node.value):
-            yield from paths_written(each, (*path, index))
+        for index, child in enumerate(node.value):
+            yield from paths_written(child, (*path, index))
 
 
 def nearest(node: Node, path: Path) -> Node:
-    """What is at `path`, or the last part on the way there."""
+    """Returns the node at `path`, or its nearest existing ancestor."""
     for step in path:
         value = node.value
         if not (step in value if isinstance(value, dict) else isinstance(value, list) and step in range(len(value))):
@@ -116,7 +119,7 @@ def nearest(node: Node, path: Path) -> Node:
 
 
 def spelled(path: Path) -> str:
-    """ "services.web.ports[0]" """
+    """Formats a key path, such as "services.web.ports[0]"."""
     text = ""
     for step in path:
         if isinstance(step, int):

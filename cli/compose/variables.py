@@ -1,7 +1,7 @@
-"""Variables in the values of a Compose file and of its env files: $NAME, ${NAME}, ${NAME:-default} and the like.
+"""Interpolates $NAME, ${NAME}, ${NAME:-default} and similar forms in Compose files and env files.
 
-https://github.com/compose-spec/compose-spec/blob/main/12-interpolation.md, and where that is silent, as Compose does: a
-dollar sign that begins no variable stays, and the word of a form may have braces of its own.
+Follows https://github.com/compose-spec/compose-spec/blob/main/12-interpolation.md, and Compose itself where that is
+silent: a dollar sign that starts no variable is kept, and the text after an operator may contain braces.
 """
 
 from __future__ import annotations
@@ -17,12 +17,14 @@ RESULT_CHARACTERS_MAX = 1 << 20
 
 
 class VariableError(ValueError):
-    """The text cannot be read; the message says why and what to write instead."""
+    """Reports why interpolation failed, and what to write instead."""
 
 
 def replaced(text: str, variables: Mapping[str, str], unset: Callable[[str], None], depth: int = 0) -> str:
-    """`text` with its variables replaced. `unset` is called with each name that has neither a value nor a default.
-    Raises VariableError."""
+    """Returns `text` with its variables interpolated.
+
+    `unset` is called with each name that has neither a value nor a default. Raises VariableError.
+    """
     if "$" not in text:
         return text
     if depth > NESTING_MAX:
@@ -52,7 +54,7 @@ def replaced(text: str, variables: Mapping[str, str], unset: Callable[[str], Non
 
 
 def mentions(text: str) -> Iterator[tuple[str, str, str]]:
-    """(name, operator, word) of each variable in a text, those in words too: ("TAG", ":-", "latest")."""
+    """Yields (name, operator, operand) for each variable, including nested ones: ("TAG", ":-", "latest")."""
     position = 0
     while match := _DOLLAR.search(text, position):
         position = match.end()
@@ -85,11 +87,12 @@ def _plain(name: str, variables: Mapping[str, str], unset: Callable[[str], None]
 def _braced(
     text: str, start: int, last_brace: int, variables: Mapping[str, str], unset: Callable[[str], None], depth: int
 ) -> tuple[str, int]:
-    """(value, where the text goes on) of what follows "${" at `start`."""
+    """Evaluates the expression at `start`, just after "${". Returns its value and the position after it."""
     name_match = _NAME.match(text, start)
     if name_match is None:
         raise VariableError(f"{_short(text)}: '${{' needs the name of a variable; write '$${{' for the characters")
-    name, position = name_match.group(), name_match.end()
+    name = name_match.group()
+    position = name_match.end()
     if text[position : position + 1] == "}":
         return _plain(name, variables, unset), position + 1
     operator_match = _OPERATOR.match(text, position)
@@ -97,7 +100,8 @@ def _braced(
         raise VariableError(f"{_short(text)}: '${{' has no closing '}}' on its line")
     if operator_match is None:
         raise VariableError(f"{_short(text)}: after ${{{name} comes '}}' or one of :- - :? ? :+ +")
-    operator, position = operator_match.group(), operator_match.end()
+    operator = operator_match.group()
+    position = operator_match.end()
     end = _closing(text, start, last_brace)
     word = text[position:end]
     value = variables.get(name)
@@ -114,12 +118,13 @@ def _braced(
 
 
 def _closing(text: str, start: int, last_brace: int) -> int:
-    """The brace that closes the one before `start`; the last of the line where none balances it."""
-    opened, position = 1, start + 1
+    """Returns the position of the brace that closes the one before `start`, or else of the line's last brace."""
+    opened = 1
+    position = start + 1
     while position <= last_brace:
         if text[position] == "{":
             opened += 1
-            position += 1  # as Compose counts: what follows an opening brace closes nothing
+            position += 1  # like Compose, skip the character after an opening brace
         elif text[position] == "}":
             opened -= 1
             if opened == 0:

@@ -1,4 +1,4 @@
-"""Plain YAML scalars to values, as Compose's parser (go-yaml 3) takes them: YAML 1.2 with the numbers of 1.1."""
+"""Converts YAML scalars to values like Compose's parser (go-yaml 3): YAML 1.2 with the number formats of 1.1."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _TAG = "tag:yaml.org,2002:"
 
 
 def value_of(text: str) -> object:
-    """What a scalar without quotes stands for. Dates stay text."""
+    """Returns the value of an unquoted scalar. Dates remain strings."""
     if text in _CONSTANTS:
         return _CONSTANTS[text]
     first = text[0]
@@ -42,7 +42,7 @@ def value_of(text: str) -> object:
 
 
 def tagged(tag: str, text: str) -> object:
-    """What a scalar with an explicit tag stands for; with one that YAML does not know it is text. Raises ValueError."""
+    """Returns the value of an explicitly tagged scalar. A custom tag gives a string. Raises ValueError."""
     kind = tag.removeprefix(_TAG)
     if kind == tag or kind in ("str", "timestamp"):
         return text
@@ -60,7 +60,7 @@ def tagged(tag: str, text: str) -> object:
 
 
 def number_text(value: object) -> str:
-    """A scalar as Compose writes it where text is wanted: 1.10 is "1.1", 1e3 is "1000"."""
+    """Converts a scalar to a string as Compose does: 1.10 becomes "1.1", and 1e3 becomes "1000"."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, float):

@@ -1,4 +1,4 @@
-"""YAML text to trees of nodes, one a document; anchors, aliases and merge keys are resolved."""
+"""Parses YAML into one tree of nodes per document, resolving anchors, aliases and merge keys."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ RESET = "!reset"
 OVERRIDE = "!override"
 
 
-# What people have done, where the parser's own words do not say it.
+# The likely mistakes behind the parser's less helpful error messages.
 _CAUSES = {
     "expected <block end>": "the line is indented in another way than those around it",
     "mapping values are not allowed": "a text with ': ' in it needs quotes, or the line above has a value already",
@@ -39,7 +39,7 @@ _CAUSES = {
 
 
 class YamlRefused(Exception):
-    """The text cannot be read; `place` says where."""
+    """Reports invalid YAML at `place`."""
 
     def __init__(self, place: Place, message: str) -> None:
         super().__init__(message)
@@ -48,14 +48,14 @@ class YamlRefused(Exception):
 
 @dataclass
 class Document:
-    """`replaced`: what earlier files say under these paths is dropped, by !reset and !override."""
+    """Holds one YAML document. `replaced` lists the paths where !reset or !override drops earlier files' values."""
 
     root: Node
     replaced: list[Path] = field(default_factory=list)
 
 
 def documents(text: str, file: str) -> list[Document]:
-    """All documents of a text; `file` is its name in places. Raises YamlRefused."""
+    """Parses all documents in `text`, using `file` as the name in locations. Raises YamlRefused."""
     try:
         return list(_Builder(text, file).documents())
     except YAMLError as error:
@@ -64,7 +64,7 @@ def documents(text: str, file: str) -> list[Document]:
         if _is_tab_indented(text, place.line):
             raise YamlRefused(place, "this is not valid YAML: a tab cannot indent a line; use spaces") from error
         words = [str(getattr(error, name, None) or "") for name in ("context", "problem")]
-        reason = ", ".join(each for each in words if each) or str(error).splitlines()[0]
+        reason = ", ".join(word for word in words if word) or str(error).splitlines()[0]
         hint = next((hint for words, hint in _CAUSES.items() if words in reason), "")
         raise YamlRefused(place, f"this is not valid YAML: {hint or reason}") from error
     except ValueError as error:  # characters that YAML does not allow
@@ -78,12 +78,12 @@ def _is_tab_indented(text: str, number: int) -> bool:
 
 @dataclass(slots=True)
 class _Built:
-    """A node with what it adds to the tree: `height` is 1 for a scalar."""
+    """Holds a parsed node with its tag and its height, which is 1 for a scalar."""
 
     node: Node
     height: int
     tag: str = ""
-    marks: list[Path] = field(default_factory=list)  # of !reset and !override in it
+    marks: list[Path] = field(default_factory=list)  # paths of the !reset and !override tags in it
 
 
 class _Builder:
@@ -91,7 +91,7 @@ class _Builder:
         self._events: Iterator[Any] = iter(YAML(typ="safe", pure=True).parse(text))
         self._file = file
         self._size = Size()
-        self._anchors: dict[str, tuple[_Built, Size] | None] = {}  # None: still open
+        self._anchors: dict[str, tuple[_Built, Size] | None] = {}  # None while the anchored node is being parsed
 
     def documents(self) -> Iterator[Document]:
         count = 0
@@ -186,19 +186,20 @@ class _Builder:
                 continue
             if key in own:
                 raise YamlRefused(at, f"{key} is written twice in one mapping; the first is on line {keys[key].line}")
-            own[key], keys[key] = value, at
+            own[key] = value
+            keys[key] = at
         entries = {**merged, **own}
         found: dict[str, Node] = {}
-        for key, each in entries.items():
-            if each.tag != RESET:
-                node = each.node
-                # An alias is said where it stands; what is in it, where that is.
+        for key, entry in entries.items():
+            if entry.tag != RESET:
+                node = entry.node
+                # A value gets its key's location, even if it is an alias. Its children keep their own.
                 found[key] = Node(node.value, keys[key], node.text) if key in keys else node
         return _Built(
             Node(found, place),
-            1 + max((each.height for each in entries.values()), default=0),
+            1 + max((entry.height for entry in entries.values()), default=0),
             tag,
-            [(key, *path) for key, each in entries.items() for path in each.marks],
+            [(key, *path) for key, entry in entries.items() for path in entry.marks],
         )
 
     def _key(self, event: Any, depth: int, place: Place) -> str:

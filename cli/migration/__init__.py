@@ -1,1 +1,1 @@
-"""What runs under Docker as apps of Fairway: Compose files, and for each a plan of the move."""
+"""Converts Docker workloads into Fairway apps, each with a Compose file and a migration plan."""

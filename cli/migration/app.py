@@ -1,4 +1,4 @@
-"""An app as it was found under Docker: its Compose file as data, and what a person has to do to move it."""
+"""Describes an app found on Docker: the content of its Compose file and the steps to migrate it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Part = dict[str, Any]
 
 @dataclass(frozen=True)
 class Copy:
-    """Data that moves into a volume. `command` writes a tar archive of it to standard output."""
+    """Describes data to copy into a volume. `command` writes it to standard output as a tar archive."""
 
     volume: str
     what: str  # "the volume shop_data on old-1"
@@ -22,7 +22,7 @@ class Copy:
 
 @dataclass
 class App:
-    """`compose` has the sections of a Compose file; `files` are written beside it."""
+    """Holds an app's Compose sections and migration steps. `files` are written next to the Compose file."""
 
     name: str
     origin: str  # "the stack shop"
@@ -32,18 +32,18 @@ class App:
     configs: dict[str, Part] = field(default_factory=dict)
     secrets: dict[str, Part] = field(default_factory=dict)
     files: dict[str, bytes] = field(default_factory=dict)
-    variables: dict[str, str] = field(default_factory=dict)  # secrets among the variables of services
-    preparations: dict[str, list[str]] = field(default_factory=dict)  # what for -> commands, before anything stops
+    variables: dict[str, str] = field(default_factory=dict)  # secret values extracted from the services' settings
+    preparations: dict[str, list[str]] = field(default_factory=dict)  # commands by purpose, run before the stop
     stops: list[str] = field(default_factory=list)  # commands
     copies: list[Copy] = field(default_factory=list)
-    folders: dict[str, str] = field(default_factory=dict)  # "HOST:PATH" -> the volume that takes what is in it
+    folders: dict[str, str] = field(default_factory=dict)  # "HOST:PATH" -> the volume that replaces the folder
     starts_again: list[str] = field(default_factory=list)  # commands that undo `stops`
-    removals: list[str] = field(default_factory=list)  # commands, when all is well
+    removals: list[str] = field(default_factory=list)  # commands that remove the old app after the migration
     needs: set[str] = field(default_factory=set)  # apps that are deployed first
     notes: list[str] = field(default_factory=list)
 
     def note(self, text: str) -> None:
-        """Something that is not carried over, with what to do instead."""
+        """Adds a note about something that is not migrated, and what to do instead."""
         if text not in self.notes:
             self.notes.append(text)
 
@@ -54,28 +54,28 @@ class App:
 
 
 def name_of(text: str) -> str:
-    """As a service, network or app may be called: it is a name in DNS."""
+    """Converts a string to a valid service, network or app name, which must be usable in DNS."""
     return re.sub(r"[^a-z0-9_-]+", "-", text.lower()).strip("-_")[:63].rstrip("-_") or "app"
 
 
 def put(part: Part, **entries: Any) -> None:
-    """Adds what says something: empty values are what Docker means anyway."""
+    """Adds the non-empty entries to `part`. Empty values are Docker's defaults."""
     part.update({name: value for name, value in entries.items() if value not in (None, "", [], {}, 0, False)})
 
 
 def escaped(text: str) -> str:
-    """In a Compose file a dollar sign begins a variable."""
+    """Doubles dollar signs, which would otherwise start a variable in a Compose file."""
     return text.replace("$", "$$")
 
 
 def duration(nanoseconds: int | None) -> str:
-    """ "1m30s"; empty for 0."""
+    """Formats a duration like "1m30s". Returns "" for 0."""
     milliseconds = (nanoseconds or 0) // 1_000_000
     return exact_duration(milliseconds, "hms") if milliseconds else ""
 
 
 def size(count: int | None) -> str | int | None:
-    """ "64M"; bytes where they make no round number."""
+    """Formats a size like "64M". Returns the byte count if no unit divides it evenly."""
     for unit, length in (("G", 1 << 30), ("M", 1 << 20), ("K", 1 << 10)):
         if count and count % length == 0:
             return f"{count // length}{unit}"

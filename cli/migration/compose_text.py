@@ -1,4 +1,4 @@
-"""An app as the text of a Compose file, as a person would write it."""
+"""Formats an app as a readable Compose file."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from ruamel.yaml.scalarstring import DoubleQuotedScalarString, LiteralScalarStri
 
 from cli.migration.app import App
 
-_FLOW_LENGTH = 90  # of a list in one line
+_FLOW_LENGTH = 90  # maximum length of a list written on one line
 _PLAIN = re.compile(r"(?![-.]?\d[\d._:]*$)[A-Za-z0-9/._][\w./@+=,%-]*(?::[\w./@+=,%-]+)*(?: [\w./@+=,%<>!*-]+)*")
 _WORDS = frozenset(
     {"y", "n", "yes", "no", "on", "off", "true", "false", "null", "~"}
-)  # of YAML 1.1, which some readers take
+)  # special values in YAML 1.1, which some parsers still use
 
 
 def text_of(app: App) -> str:
-    """With an empty line between services and sections."""
+    """Returns the Compose file, with blank lines between services and between sections."""
     root = CommentedMap({"name": app.name})
     for section in ("services", "networks", "volumes", "configs", "secrets"):
         entries = getattr(app, section)

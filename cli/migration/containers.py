@@ -1,4 +1,4 @@
-"""The running containers of Compose projects on one Docker host as apps: what their images say anyway is left out.
+"""Converts the running Compose containers on one Docker host into apps, omitting their images' defaults.
 
 https://docs.docker.com/reference/api/engine/version/v1.41/#tag/Container has the fields.
 """
@@ -24,7 +24,7 @@ _PREFIXES = (_LABEL, "desktop.docker.io/")
 _SHM_BYTES = 64 << 20
 _SECRET_PATH = re.compile(r"/run/secrets/([A-Za-z0-9][A-Za-z0-9._-]*)")
 _ANONYMOUS = re.compile(r"[0-9a-f]{64}")
-_EXPECTED: dict[str, tuple[Any, ...]] = {  # of HostConfig: what is read here, or what Docker itself sets
+_EXPECTED: dict[str, tuple[Any, ...]] = {  # HostConfig values that Docker sets by default
     "IpcMode": ("private", "shareable"),
     "Runtime": ("runc",),
     "CgroupnsMode": ("host", "private"),
@@ -38,20 +38,20 @@ CpusetCpus CpuShares UsernsMode ContainerIDFile"""
 
 @dataclass(frozen=True)
 class Host:
-    """What a Docker host says; `containers` and `images` (by id) as they are inspected one by one."""
+    """Holds a Docker host's state. `containers` and `images` (by id) are the full results of inspecting each."""
 
     name: str
     containers: list[Part]
     images: dict[str, Part]
     networks: list[Part]
     volumes: Part
-    files_here: bool = False  # paths of its files mean the same here
+    files_here: bool = False  # whether its files are on this machine, at the same paths
 
     @classmethod
     def read(cls, docker: Docker) -> Host:
         listed = docker.get("/containers/json", all="true", filters=f'{{"label": ["{PROJECT}"]}}') or []
-        containers = [found for each in listed if (found := docker.get(f"/containers/{each['Id']}/json"))]
-        images = {each: docker.get(f"/images/{each}/json") or {} for each in {one["Image"] for one in containers}}
+        containers = [found for summary in listed if (found := docker.get(f"/containers/{summary['Id']}/json"))]
+        images = {image: docker.get(f"/images/{image}/json") or {} for image in {one["Image"] for one in containers}}
         return cls(
             docker.get("/info")["Name"],
             containers,
@@ -63,10 +63,10 @@ class Host:
 
 
 def apps_of(host: Host, digests: bool = False) -> list[App]:
-    """By name; of services whose containers do not run there is a note. `digests`: images are named by them too."""
+    """Returns the apps sorted by name, with a note for each stopped service. `digests` pins images by digest."""
     reading = _Reading(host, digests)
     by_service: dict[tuple[str, str], list[Part]] = {}
-    for container in sorted(host.containers, key=lambda each: str(each["Name"])):
+    for container in sorted(host.containers, key=lambda container: str(container["Name"])):
         labels = container["Config"]["Labels"]
         if labels.get(f"{_LABEL}oneoff", "False") != "True" and f"{_LABEL}service" in labels:
             by_service.setdefault((labels[PROJECT], labels[f"{_LABEL}service"]), []).append(container)
@@ -77,11 +77,13 @@ def apps_of(host: Host, digests: bool = False) -> list[App]:
 
 class _Reading:
     def __init__(self, host: Host, digests: bool) -> None:
-        self._host, self._digests = host, digests
+        self._host = host
+        self._digests = digests
         self._place = mounts.Place(host.name, True, host.files_here)
         self._network_by_name = {network["Name"]: network for network in host.networks}
         self._drivers = volumes.drivers(host.volumes)
-        self._volumes, self._networks = Parts(), Parts()
+        self._volumes = Parts()
+        self._networks = Parts()
         self.apps: dict[str, App] = {}
         for container in host.containers:
             app = name_of(container["Config"]["Labels"][PROJECT])
@@ -106,7 +108,8 @@ class _Reading:
                 commands.append(f"docker {verb}")
             commands[0] += f" {' '.join(names)}"
         self._origin(app, first["Config"]["Labels"])
-        config, settings = first["Config"], first["HostConfig"]
+        config = first["Config"]
+        settings = first["HostConfig"]
         image = (self._host.images.get(first["Image"]) or {}).get("Config") or {}
         from_registry = (self._host.images.get(first["Image"]) or {}).get("RepoDigests") or []
         digest = from_registry[0].partition("@")[2] if from_registry and self._digests else ""
@@ -137,7 +140,7 @@ class _Reading:
             )
 
     def _process(self, app: App, key: str, part: Part, config: Part, image: Part, identifier: str) -> None:
-        """What is run, as far as the image does not say it."""
+        """Adds the process settings that differ from the image's defaults."""
 
         def own(name: str) -> Any:
             return config.get(name) if config.get(name) != image.get(name) else None
@@ -201,8 +204,9 @@ class _Reading:
     def _mounts(self, app: App, key: str, part: Part, container: Part, image: Part) -> None:
         for target, options in sorted((container["HostConfig"].get("Tmpfs") or {}).items()):
             part.setdefault("tmpfs", []).append(f"{target}:{options}" if options else target)
-        for mount in sorted(container.get("Mounts") or (), key=lambda each: str(each["Destination"])):
-            source, target = mount.get("Source") or "", mount["Destination"]
+        for mount in sorted(container.get("Mounts") or (), key=lambda mount: str(mount["Destination"])):
+            source = mount.get("Source") or ""
+            target = mount["Destination"]
             read_only = not mount.get("RW", True)
             if mount["Type"] == "bind" and target.startswith("/run/secrets/"):
                 self._secret(app, part, source, target)
@@ -224,10 +228,14 @@ class _Reading:
     def _volume(self, app: App, part: Part, mount: Part, read_only: bool) -> None:
         name = mount["Name"]
         driver = self._drivers.get(name, (mount.get("Driver") or "", {}))
-        own = volumes.remote(app, *driver)
-        volume = self._volumes.define(app, name, app.volumes, own or {})
+        remote = volumes.remote(app, *driver)
+        volume = self._volumes.define(app, name, app.volumes, remote or {})
         part.setdefault("volumes", []).append(mounts.named_volume(volume, mount["Destination"], read_only, False))
-        if own is None and self._volumes.owner(name) == app.name and not any(c.volume == volume for c in app.copies):
+        if (
+            remote is None
+            and self._volumes.owner(name) == app.name
+            and not any(copy.volume == volume for copy in app.copies)
+        ):
             command = volumes.archive_of(app, name, *driver)
             app.copies.append(Copy(volume, f"the volume {name} on {self._host.name}", command))
 
@@ -239,7 +247,10 @@ class _Reading:
         app.prepare("Secrets", f"fairway secret create {full_name} {shlex.quote(source)}")
 
     def _copied_secrets(self, app: App, part: Part, container: Part) -> None:
-        """Compose copies secrets that come from a variable into the container, which shows only where they are used."""
+        """Adds the secrets that Compose copied into the container from variables.
+
+        They are not mounts, so they can only be found through references to /run/secrets.
+        """
         config = container["Config"]
         texts = [*(config.get("Env") or ()), *(config.get("Cmd") or ()), *(config.get("Entrypoint") or ())]
         mounted = {mount["Destination"] for mount in container.get("Mounts") or ()}
@@ -270,16 +281,22 @@ class _Reading:
                 f"{key} shares another container's network. Put both on one network and use the other service's name."
             )
             return
-        usual = {key, service, container["Id"][:12], container["Name"].lstrip("/")}
+        default_aliases = {key, service, container["Id"][:12], container["Name"].lstrip("/")}
         attached: dict[str, Part] = {}
-        for name, given in sorted(container["NetworkSettings"]["Networks"].items()):
+        for name, endpoint in sorted(container["NetworkSettings"]["Networks"].items()):
             network = self._network_by_name.get(name) or {}
-            own: Part = {}
-            put(own, internal=network.get("Internal"), labels=without_namespaces(network.get("Labels"), _PREFIXES))
-            network_key = "default" if name == "bridge" else self._networks.define(app, name, app.networks, own)
-            attached[network_key] = {"aliases": [name for name in given.get("Aliases") or () if name not in usual]}
-            if (given.get("IPAMConfig") or {}).get("IPv4Address"):
-                app.note(f"{key} had the fixed address {given['IPAddress']}. Use its name instead.")
+            definition: Part = {}
+            put(
+                definition,
+                internal=network.get("Internal"),
+                labels=without_namespaces(network.get("Labels"), _PREFIXES),
+            )
+            network_key = "default" if name == "bridge" else self._networks.define(app, name, app.networks, definition)
+            attached[network_key] = {
+                "aliases": [name for name in endpoint.get("Aliases") or () if name not in default_aliases]
+            }
+            if (endpoint.get("IPAMConfig") or {}).get("IPv4Address"):
+                app.note(f"{key} had the fixed address {endpoint['IPAddress']}. Use its name instead.")
         attached = {name: entry if entry["aliases"] else {} for name, entry in attached.items()}
         if attached.keys() != {"default"} or any(attached.values()):
             put(part, networks=attached if any(attached.values()) else list(attached))
@@ -288,9 +305,9 @@ class _Reading:
 
 
 def _ports(bindings: Part) -> list[str]:
-    """`80/tcp` -> where it is published."""
+    """Converts Docker's port bindings, keyed like `80/tcp`, to Compose's short form."""
     found = []
-    for port, places in sorted(bindings.items(), key=lambda each: int(each[0].partition("/")[0])):
+    for port, places in sorted(bindings.items(), key=lambda binding: int(binding[0].partition("/")[0])):
         target, _, protocol = port.partition("/")
         for place in places or ():
             address = place.get("HostIp") or ""
@@ -302,7 +319,7 @@ def _ports(bindings: Part) -> list[str]:
 
 
 def _dependencies(label: str) -> list[str] | dict[str, Part]:
-    """ "db:service_healthy:false,cache:service_started:false", as Compose notes it."""
+    """Parses Compose's depends_on label, such as "db:service_healthy:false,cache:service_started:false"."""
     conditions = {}
     for entry in filter(None, label.split(",")):
         name, _, rest = entry.partition(":")
@@ -316,7 +333,7 @@ def _restart(app: App, key: str, policy: Part) -> str | None:
     if policy.get("Name") == "on-failure":
         count = policy.get("MaximumRetryCount")
         return f"on-failure:{count}" if count else "on-failure"
-    return None  # as Fairway does: what ends is started again
+    return None  # use Fairway's default, which always restarts
 
 
 def _deploy(settings: Part, replicas: int) -> Part:

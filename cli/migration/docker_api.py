@@ -1,6 +1,6 @@
-"""Reads Docker's Engine API over its Unix socket. There is no way here to send anything but GET.
+"""Reads Docker's Engine API over its Unix socket. This client can only send GET requests.
 
-https://docs.docker.com/reference/api/engine/ ; without a version in the path the daemon answers by its newest.
+Paths have no version, so the daemon uses its latest. See https://docs.docker.com/reference/api/engine/.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ ANSWER_BYTES_MAX = 256 << 20
 
 
 class Docker:
-    """`url`: "unix:///path". Raises CommandFailed, which begins with `operation`."""
+    """Queries the daemon at a URL like "unix:///path". Errors are raised as CommandFailed for `operation`."""
 
     def __init__(self, url: str, operation: str) -> None:
         self._asked = operation
@@ -30,7 +30,7 @@ class Docker:
         self.path = path if separator else url
 
     def get(self, path: str, **parameters: str) -> Any:
-        """The answer's JSON; None where there is no such thing."""
+        """Returns the parsed JSON response, or None for a 404."""
         query = f"?{urllib.parse.urlencode(parameters)}" if parameters else ""
         connection = _Connection(self.path)
         try:
@@ -56,8 +56,8 @@ class Docker:
         finally:
             connection.close()
         if response.status != http.client.OK:
-            said = answer.get("message") if isinstance(answer, dict) else ""
-            raise CommandFailed(self._asked, f"Docker refuses {path}: {said or response.status}")
+            reason = answer.get("message") if isinstance(answer, dict) else ""
+            raise CommandFailed(self._asked, f"Docker refuses {path}: {reason or response.status}")
         return answer
 
 

@@ -1,4 +1,4 @@
-"""Keeps secrets out of what is written: those among variables and arguments become ${VARIABLES} of the Compose file."""
+"""Keeps secrets out of a generated Compose file by replacing them with ${VARIABLES}."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from cli.migration.app import App, escaped
 _SECRET = re.compile(
     r"passw|passphrase|secret|token|credential|api_?key|private_?key|access_?key|_key$|_pass$|^pass$", re.I
 )
-_PLAIN = re.compile(r"_file$|_path$|_url$|_host$|_user(name)?$", re.I)  # says where a secret is, or is none
+_PLAIN = re.compile(r"_file$|_path$|_url$|_host$|_user(name)?$", re.I)  # names whose values are not secret themselves
 _IN_URL = re.compile(r"://[^/\s:@]*:[^/\s@]+@")
-_WORD = re.compile(r"[\w./:@=,+%-]+")  # which no shell splits or changes
+_WORD = re.compile(r"[\w./:@=,+%-]+")  # needs no quoting in a shell
 _OPTION = re.compile(r"(--?[A-Za-z][\w.-]*)(=(.*))?", re.S)
 
 
 def sounds_secret(name: str, value: str) -> bool:
-    """By the variable's name, or a password in a URL."""
+    """Returns whether the name suggests a secret, or the value is a URL with a password."""
     return bool(value) and (
         bool(_IN_URL.search(value)) or (bool(_SECRET.search(name)) and not _PLAIN.search(name) and len(value) > 1)
     )
 
 
 def environment(app: App, service: str, entries: Iterable[str]) -> dict[str, str | None]:
-    """The variables of a service as its Compose file has them."""
+    """Returns a service's `environment`, with likely secrets replaced by variables."""
     found: dict[str, str | None] = {}
     for entry in sorted(entries):
         name, equals, value = entry.partition("=")
@@ -35,7 +35,7 @@ def environment(app: App, service: str, entries: Iterable[str]) -> dict[str, str
 
 
 def arguments(app: App, service: str, given: Sequence[str] | None) -> str | list[str] | None:
-    """A command line, without the values of options that sound secret; one string where that means the same."""
+    """Returns a command with likely secrets replaced by variables, as one string if it needs no quoting."""
     found = _arguments(app, service, given or ())
     if found and all(_WORD.fullmatch(argument) for argument in found):
         return " ".join(found)
@@ -43,7 +43,7 @@ def arguments(app: App, service: str, given: Sequence[str] | None) -> str | list
 
 
 def option_list(app: App, prefix: str, given: str) -> str:
-    """Options of mount(8), "addr=10.0.0.1,password=x", without the values that sound secret."""
+    """Replaces likely secrets by variables in mount(8) options, such as "addr=10.0.0.1,password=x"."""
     found = []
     for option in given.split(","):
         name, equals, value = option.partition("=")
@@ -76,7 +76,11 @@ def _asks_secret(option: str) -> bool:
 
 
 def _variable(app: App, service: str, name: str, value: str) -> str:
-    """The same value has one variable; another service's other value gets one with that service's name."""
+    """Stores a secret in `app.variables` and returns a reference to it.
+
+    A variable with the same name and value is reused. If the values differ, the name gets the service as a prefix, and
+    then a number.
+    """
     wanted = re.sub(r"\W", "_", name.strip("-")).upper()
     for candidate in (wanted, f"{re.sub(r'[^A-Za-z0-9]', '_', service).upper()}_{wanted}"):
         if app.variables.setdefault(candidate, value) == value:
@@ -88,7 +92,7 @@ def _variable(app: App, service: str, name: str, value: str) -> str:
 
 
 def dotenv(variables: dict[str, str]) -> str:
-    """As the text of `.env`."""
+    """Formats the variables as a `.env` file."""
     return "".join(f"{name}={_quoted(value)}\n" for name, value in sorted(variables.items()))
 
 

@@ -1,6 +1,6 @@
-"""What is mounted into containers, as volumes and files of an app, with the commands that bring the data.
+"""Converts container mounts into an app's volumes and files, with the commands that copy the data.
 
-Folders of a host become volumes: a task may run on any host, and there is no such folder on the others.
+Host folders become volumes, because a task may run on any host and the folder exists on only one.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 from cli.migration.app import App, Copy, Part, escaped, name_of, put
 
 DOCKER_SOCKETS = frozenset({"/var/run/docker.sock", "/run/docker.sock"})
-# What belongs to the host itself: those who mount it want that of whichever host they are on.
+# System paths stay bind mounts: a container that mounts one wants it from whichever host it runs on.
 _OF_HOSTS = re.compile(
     r"/|/(proc|sys|dev|boot|run|var/run|lib/modules|var/log|var/lib/docker|usr/share/(zoneinfo|ca-certificates)|"
     r"etc/(localtime|timezone|ssl|pki|passwd|group|hostname|machine-id|os-release|resolv\.conf))(/.*)?"
@@ -28,17 +28,17 @@ _VAGUE = frozenset({"data", "_data", "config", "conf", "db", "files", "storage",
 
 @dataclass(frozen=True)
 class Place:
-    """A host that has the data, and how a command is given to it."""
+    """Identifies the host that has the data, and wraps commands to run there."""
 
     host: str
-    here: bool  # it is the one that was asked: commands are typed there
-    readable: bool = False  # its files may be looked at
+    here: bool  # whether this is the queried host, where the user runs the commands
+    readable: bool = False  # whether this process can inspect its files
 
     def run(self, command: str) -> str:
         return command if self.here else f"ssh root@{self.host} {shlex.quote(command)}"
 
     def is_file(self, path: str) -> bool:
-        """Whether a path is a file there, else by the looks of its name."""
+        """Returns whether the path is a file, guessing from its name if it cannot be inspected."""
         if self.readable:
             try:
                 return Path(path).is_file()
@@ -47,11 +47,11 @@ class Place:
         return _FILE.fullmatch(posixpath.basename(path)) is not None
 
 
-Archive = Callable[[str], str]  # the command that writes a tar archive of a folder, once nothing uses it
+Archive = Callable[[str], str]  # wraps a tar command so that it runs once the folder is no longer in use
 
 
 def bind(app: App, service: str, part: Part, mount: tuple[str, str, bool], place: Place, archive: Archive) -> None:
-    """Adds the mount (source, target, read only) of a path of the host to a service."""
+    """Converts a bind mount, given as (source, target, read-only), and adds it to the service."""
     source, target, read_only = mount
     if source.rstrip("/") in DOCKER_SOCKETS:
         app.note(
@@ -93,7 +93,7 @@ def _file(app: App, service: str, part: Part, mount: tuple[str, str, bool], plac
         part.setdefault("secrets", []).append({"source": key, "target": target})
         app.prepare("Secrets", f"{place.run(f'cat {shlex.quote(source)}')} | fairway secret create {full_name} -")
         return
-    taken = {each.get("file"): other for other, each in app.configs.items()}
+    taken = {config.get("file"): other for other, config in app.configs.items()}
     key = taken.get(f"./{name}") or _free(app, key)
     app.configs[key] = {"file": f"./{name}"}
     part.setdefault("configs", []).append({"source": key, "target": target})
@@ -108,7 +108,7 @@ def _free(app: App, key: str) -> str:
 
 
 def _volume_for(app: App, service: str, source: str, place: Place) -> str:
-    """A name for what is in a folder: the same for the same folder of the same host."""
+    """Returns the volume name for a folder. The same folder on the same host always gets the same name."""
     if found := app.folders.get(f"{place.host}:{source}"):
         return found
     last = name_of(posixpath.basename(source.rstrip("/")))
@@ -125,7 +125,7 @@ def _short(source: str, target: str, read_only: bool) -> str:
 
 
 def add_tmpfs(part: Part, target: str, size_bytes: int, mode: int) -> None:
-    """A tmpfs; in the long form where something is said of it."""
+    """Adds a tmpfs mount, in the long form if it has a size or mode."""
     if not size_bytes and not mode:
         part.setdefault("tmpfs", []).append(target)
         return

@@ -1,4 +1,4 @@
-"""The steps for moving an app, as a page with the exact commands."""
+"""Writes an app's migration plan as a Markdown page with the exact commands."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ FILE = "MOVE.md"
 
 
 def page(app: App, where: str, hidden: bool) -> str:
-    """`where`: the host on which the commands are typed; `hidden`: the values of `app.variables` are not in `.env`."""
+    """Returns the plan to run on the host `where`. `hidden` means that `app.variables` are not written to `.env`."""
     lines = [
         f"# Move {app.name} to Fairway",
         "",

@@ -1,4 +1,4 @@
-"""Networks and volumes by the names that Docker has for them: which app owns each, and how it and others call it."""
+"""Decides which app owns each Docker network and volume, and what it is called in each app's Compose file."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ NAMESPACES = ("com.docker.stack.namespace", "com.docker.compose.project")
 
 @dataclass
 class Parts:
-    """Of one kind. `users`: Docker's name of a part -> the apps that use it."""
+    """Tracks either networks or volumes. `users` maps each Docker name to the apps that use it."""
 
     users: dict[str, set[str]] = field(default_factory=dict)
     labels: dict[str, Mapping[str, str]] = field(default_factory=dict)
@@ -22,7 +22,7 @@ class Parts:
         self.labels.setdefault(name, labels or {})
 
     def owner(self, name: str) -> str:
-        """The app whose file defines it: the one that made it, else the first that uses it."""
+        """Returns the app that defines the resource: the one that created it, or else its first user by name."""
         made_by = next((self.labels[name][key] for key in NAMESPACES if key in self.labels.get(name, {})), "")
         users = self.users.get(name, set())
         if made_by and name_of(made_by) in users:
@@ -30,13 +30,14 @@ class Parts:
         return next((user for user in sorted(users) if name.startswith(f"{user}_")), min(users, default=""))
 
     def key(self, name: str, app: str) -> str:
-        """How the app's file calls it."""
+        """Returns the resource's key in the app's Compose file."""
         owner = self.owner(name)
         return name_of(name.removeprefix(f"{owner}_")) if owner == app else name_of(name)
 
     def define(self, app: App, name: str, section: dict[str, Part], own: Part) -> str:
-        """Adds it to a section of the app's file, and returns its key there."""
-        key, owner = self.key(name, app.name), self.owner(name)
+        """Adds the resource to `section`, as external if another app owns it, and returns its key."""
+        key = self.key(name, app.name)
+        owner = self.owner(name)
         if owner != app.name:
             section[key] = {"external": True, "name": name}
             app.needs.add(owner)
@@ -47,5 +48,5 @@ class Parts:
 
 
 def without_namespaces(labels: Mapping[str, str] | None, prefixes: Iterable[str]) -> dict[str, str]:
-    """Labels that a person gave."""
+    """Returns the user's own labels, dropping those that start with one of `prefixes`."""
     return {name: value for name, value in (labels or {}).items() if not name.startswith(tuple(prefixes))}

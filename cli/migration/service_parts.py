@@ -1,4 +1,4 @@
-"""Parts of a service that Docker describes alike for Swarm's services and for containers."""
+"""Converts the settings that Docker represents the same way for Swarm services and for containers."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ LOG_DRIVERS = frozenset({"json-file", "local", "none", "journald", "syslog", "fl
 
 
 def image_of(image: str, as_typed: str = "", *, digest: str = "") -> str:
-    """As a person names it. The digest that Docker added is left out, unless it is given as `digest`; where there is no
-    tag it stays."""
+    """Returns the image name as a user would write it, pinned to `digest` if that is given.
+
+    The digest that Docker added is dropped, unless the name has no tag.
+    """
     name, at, own_digest = (as_typed or image).partition("@")
     if at and ":" not in name.rpartition("/")[2]:
         return f"{name}@{own_digest}"
@@ -43,7 +45,10 @@ def healthcheck(given: Part | None) -> Part | None:
 
 
 def logging(app: App, service: str, driver: Part | None) -> Part | None:
-    """`driver`: Name or Type, and Options or Config. What is usual says nothing."""
+    """Returns the `logging` section, or None for default settings and unsupported drivers.
+
+    `driver` has the keys Name and Options (Swarm), or Type and Config (containers).
+    """
     if not driver:
         return None
     name = driver.get("Name") or driver.get("Type") or "json-file"
@@ -63,13 +68,15 @@ def logging(app: App, service: str, driver: Part | None) -> Part | None:
 
 def ulimits(given: list[Part] | None) -> dict[str, int | Part]:
     return {
-        each["Name"]: each["Hard"] if each["Soft"] == each["Hard"] else {"soft": each["Soft"], "hard": each["Hard"]}
-        for each in given or ()
+        limit["Name"]: limit["Hard"]
+        if limit["Soft"] == limit["Hard"]
+        else {"soft": limit["Soft"], "hard": limit["Hard"]}
+        for limit in given or ()
     }
 
 
 def unknown(app: App, service: str, given: Part, known: Collection[str]) -> None:
-    """Names every setting that nothing here has read."""
+    """Adds a note for every non-empty setting that is not in `known`, and so is not migrated."""
     for name, value in given.items():
         if name not in known and value not in (None, "", [], {}, 0, False):
             app.note(f"Docker's setting {name} ({json.dumps(value)[:80]}) of {service} is not carried over.")
@@ -77,6 +84,6 @@ def unknown(app: App, service: str, given: Part, known: Collection[str]) -> None
 
 def check_templates(app: App, service: str, given: Part) -> None:
     mounts = given.get("Mounts") or ()
-    paths = [*(each["Target"] for each in mounts), *(each["Source"] for each in mounts if each["Type"] == "bind")]
+    paths = [*(mount["Target"] for mount in mounts), *(mount["Source"] for mount in mounts if mount["Type"] == "bind")]
     if any(map(placeholders_in, paths)):
         app.note(f"{service} has Swarm templates in the paths of mounts, which Fairway does not fill in.")

@@ -1,4 +1,4 @@
-"""The services of a Docker Swarm as apps: one for each stack, and one for each service that belongs to none.
+"""Converts Docker Swarm services into apps: one per stack, and one per standalone service.
 
 https://docs.docker.com/reference/api/engine/version/v1.41/#tag/Service has the fields.
 """
@@ -22,7 +22,7 @@ from cli.migration.swarm_deploy import PREFIXES, deploy_of, ports_of
 from spec.templates import placeholders_in
 
 STACK = "com.docker.stack.namespace"
-_WAITING = "while docker ps -q -f {} | grep -q .; do sleep 1; done; "  # until no container has it any more
+_WAITING = "while docker ps -q -f {} | grep -q .; do sleep 1; done; "  # waits until no container matches the filter
 _CONTAINER_KEYS = """Image Labels Command Args Hostname Env Dir User Groups TTY OpenStdin ReadOnly Mounts StopSignal
 StopGracePeriod Healthcheck Hosts DNSConfig Secrets Configs Isolation Init Sysctls CapabilityAdd CapabilityDrop Ulimits
 Privileges"""
@@ -31,7 +31,7 @@ _TASK_KEYS = "ContainerSpec Resources RestartPolicy Placement ForceUpdate Runtim
 
 @dataclass(frozen=True)
 class Swarm:
-    """What a manager says, as its API gives it."""
+    """Holds the API responses of a Swarm manager."""
 
     info: Part
     services: list[Part]
@@ -44,27 +44,29 @@ class Swarm:
 
     @classmethod
     def read(cls, docker: Docker) -> Swarm | None:
-        """None where this host manages no Swarm."""
+        """Reads the Swarm's state. Returns None if this host is not a manager."""
         info = docker.get("/info")
         if not (info.get("Swarm") or {}).get("ControlAvailable"):
             return None
         kinds = ("services", "tasks", "nodes", "networks", "configs")
         lists: dict[str, list[Part]] = {kind: docker.get(f"/{kind}") or [] for kind in kinds}
-        images, volumes = docker.get("/images/json") or [], docker.get("/volumes") or {}
+        images = docker.get("/images/json") or []
+        volumes = docker.get("/volumes") or {}
         return cls(info=info, images=images, volumes=volumes, **lists)
 
 
 def apps_of(swarm: Swarm, digests: bool = False) -> list[App]:
-    """By name. `digests`: images are named by them too."""
+    """Returns the apps sorted by name. `digests` pins images by digest."""
     reading = _Reading(swarm, digests)
-    for service in sorted(swarm.services, key=lambda each: str(each["Spec"]["Name"])):
+    for service in sorted(swarm.services, key=lambda service: str(service["Spec"]["Name"])):
         reading.service(service)
     return [reading.apps[name] for name in sorted(reading.apps)]
 
 
 class _Reading:
     def __init__(self, swarm: Swarm, digests: bool) -> None:
-        self._swarm, self._digests = swarm, digests
+        self._swarm = swarm
+        self._digests = digests
         self._hosts = {node["ID"]: node["Description"]["Hostname"] for node in swarm.nodes}
         self._here = swarm.info["Swarm"]["NodeID"]
         self._network_names = {network["Id"]: network for network in swarm.networks}
@@ -74,11 +76,13 @@ class _Reading:
         }
         self._local_images = {tag for image in swarm.images for tag in image["RepoTags"] or ()} - self._registry_images
         self._drivers = volumes.drivers(swarm.volumes)
-        self._volumes, self._networks = Parts(), Parts()
+        self._volumes = Parts()
+        self._networks = Parts()
         self._mentioned = _texts(swarm)
         self.apps: dict[str, App] = {}
         for service in swarm.services:
-            app, task = self._app_name(service["Spec"]), service["Spec"]["TaskTemplate"]
+            app = self._app_name(service["Spec"])
+            task = service["Spec"]["TaskTemplate"]
             for mount in (task.get("ContainerSpec") or {}).get("Mounts") or ():
                 if mount["Type"] == "volume" and mount.get("Source"):
                     self._volumes.used(mount["Source"], app, (mount.get("VolumeOptions") or {}).get("Labels"))
@@ -159,7 +163,7 @@ class _Reading:
             app.note(f"{key} has SELinux or Windows credential settings, which Fairway does not support.")
 
     def _place(self, service: Part) -> tuple[mounts.Place, list[str]]:
-        """The host of the first running task, and the names of the others."""
+        """Returns the host of the first running task, and the names of the service's other hosts."""
         tasks = [task for task in self._swarm.tasks if task["ServiceID"] == service["ID"] and task.get("NodeID")]
         tasks.sort(key=lambda task: (task["Status"]["State"] != "running", task.get("Slot", 0), task["NodeID"]))
         running = [task for task in tasks if task["Status"]["State"] == "running"] or tasks[:1]
@@ -173,7 +177,9 @@ class _Reading:
         waiting = _WAITING.format(f"label=com.docker.swarm.service.name={name}")
         global_service = "Global" in service["Spec"]["Mode"]
         for mount in service["Spec"]["TaskTemplate"]["ContainerSpec"].get("Mounts") or ():
-            source, target, read_only = mount.get("Source") or "", mount["Target"], bool(mount.get("ReadOnly"))
+            source = mount.get("Source") or ""
+            target = mount["Target"]
+            read_only = bool(mount.get("ReadOnly"))
             if mount["Type"] == "tmpfs":
                 options = mount.get("TmpfsOptions") or {}
                 mounts.add_tmpfs(part, target, options.get("SizeBytes") or 0, options.get("Mode") or 0)
@@ -185,20 +191,20 @@ class _Reading:
                 part.setdefault("volumes", []).append(escaped(target))
             else:
                 options = mount.get("VolumeOptions") or {}
-                given = options.get("DriverConfig") or {}
-                driver = (given.get("Name") or "", given.get("Options") or {})
-                driver = self._drivers.get(source, driver) if not given else driver
-                own = volumes.remote(app, *driver)
-                volume = self._volumes.define(app, source, app.volumes, own or {})
+                driver_config = options.get("DriverConfig") or {}
+                driver = (driver_config.get("Name") or "", driver_config.get("Options") or {})
+                driver = self._drivers.get(source, driver) if not driver_config else driver
+                remote = volumes.remote(app, *driver)
+                volume = self._volumes.define(app, source, app.volumes, remote or {})
                 no_copy = bool(options.get("NoCopy"))
                 part.setdefault("volumes", []).append(mounts.named_volume(volume, target, read_only, no_copy))
                 if placeholders_in(source):
-                    app.volumes[volume] = {"name": escaped(source), **(own or {})}
+                    app.volumes[volume] = {"name": escaped(source), **(remote or {})}
                     app.note(
                         f"{key} mounts volumes that are named by the template {source}. The new ones start empty. If "
                         "you need the data, load it with `fairway volume import`."
                     )
-                elif own is None:
+                elif remote is None:
                     self._copy(app, (key, volume, source), driver, place, others, global_service)
 
     def _copy(
@@ -230,31 +236,34 @@ class _Reading:
 
     def _files(self, app: App, key: str, part: Part, service: Part) -> None:
         container = service["Spec"]["TaskTemplate"]["ContainerSpec"]
-        for given in container.get("Configs") or ():
-            if given.get("File") is None:
+        for reference in container.get("Configs") or ():
+            if reference.get("File") is None:
                 app.note(
-                    f"{key} uses the config {given['ConfigName']} as a credential, which Fairway does not support."
+                    f"{key} uses the config {reference['ConfigName']} as a credential, which Fairway does not support."
                 )
                 continue
-            name = _own_key(app.name, given["ConfigName"])
-            text = base64.b64decode((self._configs.get(given["ConfigID"]) or {}).get("Data") or "")
-            file = _file_name(name, given["File"]["Name"])
+            name = _own_key(app.name, reference["ConfigName"])
+            text = base64.b64decode((self._configs.get(reference["ConfigID"]) or {}).get("Data") or "")
+            file = _file_name(name, reference["File"]["Name"])
             if app.files.get(file, text) != text:
                 file = name
             app.files[file] = text
             app.configs[name] = {"file": f"./{file}"}
-            part.setdefault("configs", []).append(_mounted(name, given["File"], f"/{name}"))
-            if (self._configs.get(given["ConfigID"]) or {}).get("Templating"):
+            part.setdefault("configs", []).append(_mounted(name, reference["File"], f"/{name}"))
+            if (self._configs.get(reference["ConfigID"]) or {}).get("Templating"):
                 app.note(f"The config {name} is a Swarm template. Replace the placeholders with their values.")
         place, _ = self._place(service)
-        for given in container.get("Secrets") or ():
-            name, full_name = _own_key(app.name, given["SecretName"]), given["SecretName"]
+        for reference in container.get("Secrets") or ():
+            name = _own_key(app.name, reference["SecretName"])
+            full_name = reference["SecretName"]
             app.secrets[name] = {"external": True} | ({"name": full_name} if name != full_name else {})
-            place_in: Part = given.get("File") or {"Name": name}
-            part.setdefault("secrets", []).append(_mounted(name, place_in, name))
-            path = posixpath.join("/run/secrets", place_in["Name"])
-            one = f"docker ps -q -f label=com.docker.swarm.service.name={service['Spec']['Name']} | head -n 1"
-            read = place.run(f'docker exec "$({one})" cat {shlex.quote(path)}')
+            target: Part = reference.get("File") or {"Name": name}
+            part.setdefault("secrets", []).append(_mounted(name, target, name))
+            path = posixpath.join("/run/secrets", target["Name"])
+            find_container = (
+                f"docker ps -q -f label=com.docker.swarm.service.name={service['Spec']['Name']} | head -n 1"
+            )
+            read = place.run(f'docker exec "$({find_container})" cat {shlex.quote(path)}')
             commands = [line for lines in app.preparations.values() for line in lines]
             if not any(line.endswith(f" fairway secret create {full_name} -") for line in commands):
                 app.prepare("Secrets", f"{read} | fairway secret create {full_name} -")
@@ -267,9 +276,11 @@ class _Reading:
                 if network["Name"] == "host":
                     mounts.allow(app, f"host-network {app.name}/{key}")
                 return
-            own: Part = {}
-            put(own, internal=network.get("Internal"), labels=without_namespaces(network.get("Labels"), PREFIXES))
-            name = self._networks.define(app, network["Name"], app.networks, own)
+            definition: Part = {}
+            put(
+                definition, internal=network.get("Internal"), labels=without_namespaces(network.get("Labels"), PREFIXES)
+            )
+            name = self._networks.define(app, network["Name"], app.networks, definition)
             aliases = [alias for alias in network["Aliases"] if alias not in (key, spec["Name"])]
             if spec["Name"] != key and spec["Name"] in self._mentioned:
                 aliases.append(spec["Name"])
@@ -285,7 +296,7 @@ class _Reading:
             del app.networks["default"]
 
     def _image(self, app: App, image: str, service: Part) -> None:
-        """One that was never in a registry is taken from a host that has it."""
+        """Adds a step that copies the image from a Docker host, if it did not come from a registry."""
         tagged = image if ":" in image.rpartition("/")[2] else f"{image}:latest"
         digest = "@sha256:" in service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"]
         if digest or tagged in self._registry_images:
@@ -296,13 +307,14 @@ class _Reading:
         app.prepare("Images that no registry has", f"{place.run(f'docker save {image}')} | fairway image load -")
 
     def _course(self, app: App, spec: Part) -> None:
-        """How the service is stopped, started again and removed."""
-        name, mode = spec["Name"], spec["Mode"]
+        """Adds the commands that stop, restart and remove the service."""
+        name = spec["Name"]
+        mode = spec["Mode"]
         if "Replicated" in mode:
             replicas = (mode["Replicated"] or {}).get("Replicas", 1)
             _append(app.stops, "docker service scale --detach", f"{name}=0")
             _append(app.starts_again, "docker service scale --detach", f"{name}={replicas}")
-        elif "Global" in mode:  # to no host, since none has this label
+        elif "Global" in mode:  # no host has this label, so the constraint stops all tasks
             app.stops.append(f"docker service update --detach --constraint-add node.labels.moved==yes {name}")
             app.starts_again.append(f"docker service update --detach --constraint-rm node.labels.moved==yes {name}")
         stack = (spec.get("Labels") or {}).get(STACK)
@@ -312,8 +324,8 @@ class _Reading:
 
 
 def _append(commands: list[str], command: str, argument: str) -> None:
-    """To the same command with other arguments, where there is one."""
-    found = next((number for number, each in enumerate(commands) if each.startswith(command)), None)
+    """Appends the argument to an existing use of `command`, or else adds a new command."""
+    found = next((number for number, line in enumerate(commands) if line.startswith(command)), None)
     if found is None:
         commands.append(f"{command} {argument}")
     else:
@@ -321,7 +333,7 @@ def _append(commands: list[str], command: str, argument: str) -> None:
 
 
 def _texts(swarm: Swarm) -> frozenset[str]:
-    """Words of what services are told: full names of services may be among them."""
+    """Returns the words in all environments, commands and configs, which may include full service names."""
     words: set[str] = set()
     for service in swarm.services:
         container = service["Spec"]["TaskTemplate"].get("ContainerSpec") or {}
@@ -342,7 +354,7 @@ def _file_name(key: str, target: str) -> str:
 
 
 def _mounted(key: str, file: Part, usual: str) -> str | Part:
-    """A config or secret of a service: its name alone where nothing else is said."""
+    """Returns a service's config or secret entry, in the short form if it has only default settings."""
     part: Part = {}
     put(
         part,

@@ -1,4 +1,4 @@
-"""`deploy` and `ports` of a service of Docker Swarm, without what Swarm does when nothing is said."""
+"""Converts a Swarm service's `deploy` and `ports` settings, omitting Swarm's defaults."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ PREFIXES = ("com.docker.stack.",)
 
 
 def deploy_of(app: App, key: str, spec: Part, nodes: Iterable[Part]) -> Part:
-    """`nodes`: of the Swarm."""
+    """Returns the service's `deploy` section. `nodes` are the Swarm's nodes."""
     deploy: Part = {}
-    mode, task = spec["Mode"], spec["TaskTemplate"]
+    mode = spec["Mode"]
+    task = spec["TaskTemplate"]
     if "Replicated" in mode:
         replicas = (mode["Replicated"] or {}).get("Replicas", 1)
         deploy |= {"replicas": replicas} if replicas != 1 else {}
@@ -65,7 +66,7 @@ def _placement(app: App, key: str, placement: Part, nodes: Iterable[Part]) -> Pa
             _labels(app, nodes, subject.removeprefix("node.labels."))
         constraints.append(text)
     preferences = [
-        each["Spread"]["SpreadDescriptor"] for each in placement.get("Preferences") or () if "Spread" in each
+        entry["Spread"]["SpreadDescriptor"] for entry in placement.get("Preferences") or () if "Spread" in entry
     ]
     for descriptor in preferences:
         _labels(app, nodes, descriptor.removeprefix("node.labels."))
@@ -80,25 +81,27 @@ def _placement(app: App, key: str, placement: Part, nodes: Iterable[Part]) -> Pa
 
 
 def _labels(app: App, nodes: Iterable[Part], label: str) -> None:
-    had = [
+    labelled = [
         f"{node['Description']['Hostname']} {label}={node['Spec']['Labels'][label]}"
         for node in nodes
         if label in (node["Spec"].get("Labels") or {})
     ]
     app.note(
         f"Hosts need the label `{label}` (`fairway host label HOST {label}=VALUE`). "
-        f"In the Swarm: {', '.join(had) or 'none'}."
+        f"In the Swarm: {', '.join(labelled) or 'none'}."
     )
 
 
 def ports_of(service: Part) -> list[str | Part]:
-    """As they are published now, those that Swarm has chosen too."""
-    asked = (service["Spec"].get("EndpointSpec") or {}).get("Ports") or []
-    return [_port(port) for port in (service.get("Endpoint") or {}).get("Ports") or asked]
+    """Returns the currently published ports, including those that Swarm assigned."""
+    requested = (service["Spec"].get("EndpointSpec") or {}).get("Ports") or []
+    return [_port(port) for port in (service.get("Endpoint") or {}).get("Ports") or requested]
 
 
 def _port(port: Part) -> str | Part:
-    published, target, protocol = port.get("PublishedPort"), port["TargetPort"], port.get("Protocol") or "tcp"
+    published = port.get("PublishedPort")
+    target = port["TargetPort"]
+    protocol = port.get("Protocol") or "tcp"
     if port.get("PublishMode") == "host":
         part: Part = {"target": target}
         put(part, published=published, protocol=protocol if protocol != "tcp" else None)
@@ -131,7 +134,7 @@ def _restart(policy: Part) -> Part:
 
 
 def _update(config: Part) -> Part:
-    """Without what Swarm does anyway."""
+    """Returns an `update_config` or `rollback_config` section without Swarm's defaults."""
     found: Part = {}
     parallelism: Any = config.get("Parallelism")
     if parallelism not in (None, 1):

@@ -1,4 +1,4 @@
-"""Docker's named volumes: what becomes of each, and the command that reads its data."""
+"""Converts Docker's named volumes, and builds the commands that export their data."""
 
 from __future__ import annotations
 
@@ -14,18 +14,19 @@ from spec.volumes.remotes import remote_names
 
 
 def drivers(listed: Part | None) -> dict[str, tuple[str, Mapping[str, str]]]:
-    """Volume -> (driver, its options), from what Docker lists."""
+    """Returns (driver, options) by volume name, from Docker's volume list."""
     volumes = (listed or {}).get("Volumes") or ()
     return {volume["Name"]: (volume["Driver"], volume.get("Options") or {}) for volume in volumes}
 
 
 def remote(app: App, driver: str, options: Mapping[str, str]) -> Part | None:
-    """The section of a volume whose data is on another machine, and stays there; None for all others."""
-    kind, device = options.get("type", ""), options.get("device", "")
+    """Returns the definition of a network volume, whose data stays where it is, or None for any other volume."""
+    kind = options.get("type", "")
+    device = options.get("device", "")
     if driver not in ("", "local") or kind not in REMOTE_FILE_SYSTEMS:
         return None
-    said = [option.strip() for option in options.get("o", "").split(",")]
-    for place in remote_names(Mount(file_system=kind, source=device, options=said)):
+    mount_options = [option.strip() for option in options.get("o", "").split(",")]
+    for place in remote_names(Mount(file_system=kind, source=device, options=mount_options)):
         allow(app, f"mount {shlex.quote(place)} --app {app.name}")
     found = {name: escaped(value) for name, value in options.items()}
     if options.get("o"):
@@ -34,13 +35,13 @@ def remote(app: App, driver: str, options: Mapping[str, str]) -> Part | None:
 
 
 def archive_of(app: App, name: str, driver: str, options: Mapping[str, str]) -> str:
-    """The command that writes an archive of a volume's data while no container uses it."""
+    """Returns the command that archives a volume's data, to be run while no container uses it."""
     if driver in ("", "local") and not options:
         folder = f'"$(docker volume inspect -f "{{{{.Mountpoint}}}}" {name})"'
         return f"tar -C {folder} -c ."
     if driver in ("", "local") and "bind" in options.get("o", "").split(","):
         return f"tar -C {shlex.quote(options.get('device', ''))} -c ."
-    # The driver gives the data to containers only.
+    # With this driver, the data is only accessible from a container.
     what = options.get("device") or options.get("type") or "no options"
     app.note(
         f"The volume {name} uses the driver {driver or 'local'} ({what}). Here it is a folder on one host with "

@@ -1,1 +1,1 @@
-"""Files beside a Compose file: what each mount of one means on a cluster, and how it gets there."""
+"""Decides what mounts of a project's local files become on a cluster, and uploads the files."""

@@ -1,5 +1,4 @@
-"""What a mount of the user's own files means on a cluster: files that travel with the deploy, a volume that begins with
-them, or a volume for data."""
+"""Turns each mount of a local path into files shipped with the deploy, a seeded volume or an empty volume."""
 
 from __future__ import annotations
 
@@ -33,33 +32,33 @@ _DATABASE_SUFFIXES = (".db", ".sqlite", ".sqlite3", ".duckdb", ".rdb")
 
 
 class Choice(enum.Enum):
-    """The words of `x-fairway: {mounts: {TARGET: WORD}}`."""
+    """Lists the values of `x-fairway: {mounts: {TARGET: VALUE}}`."""
 
-    SHIP = "ship"  # travels with the deploy, to every host that runs the service
-    SEED = "seed"  # a volume that begins with the files and follows them where the app has not changed them
+    SHIP = "ship"  # copied with the deploy to every host that runs the service
+    SEED = "seed"  # a volume initialised with the files; deploys update those that the app has not changed
     DATA = "data"  # a volume that begins empty
 
 
 @dataclass(frozen=True)
 class LocalMount:
-    """A mount whose source is a path on the machine of whoever deploys."""
+    """Describes a mount whose source is a path on the deploying machine."""
 
     service: str
     index: int  # in the container's mounts
     path: Path  # absolute
     written: str  # as the Compose file has it: "./conf"
     read_only: bool = False
-    choice: Choice | None = None  # None: by what is there
+    choice: Choice | None = None  # None decides from what exists at the path
     key: str = ""  # "compose.yaml:7: services.web.volumes[0]", for messages
 
 
 @dataclass
 class Settled:
-    """What the mounts of an app have become; the AppSpec has them already. To be closed."""
+    """Holds the uploads and messages for mounts that are already resolved in the AppSpec. Use it in a `with`."""
 
     uploads: dict[str, Packed] = field(default_factory=dict)  # digest -> files that the cluster must have
-    seeds: dict[str, Packed] = field(default_factory=dict)  # volume -> files that it begins with
-    lines: list[str] = field(default_factory=list)  # for people: one for each mount
+    seeds: dict[str, Packed] = field(default_factory=dict)  # volume -> its initial files
+    lines: list[str] = field(default_factory=list)  # a description of each mount, for the user
     warnings: list[str] = field(default_factory=list)
     packed: list[Packed] = field(default_factory=list)  # all that must be closed
 
@@ -72,7 +71,7 @@ class Settled:
 
 
 class ShippingRefused(Exception):
-    """One line for each mount that cannot be settled."""
+    """Reports the mounts that cannot be resolved, one per line."""
 
 
 class _There(enum.Enum):
@@ -90,17 +89,19 @@ def settle(
     known: Mapping[str, bool],
     boundary: Boundary | None = None,
 ) -> Settled:
-    """Fills in the mounts in `app`, and adds the volumes that they need. `project`: the folder of the first Compose
-    file. `known`: the volumes that the app has in the cluster -> whether one began with files of the project: what has
-    become data stays data, whatever is in the folder by now. `boundary` checks what is packed.
-    Raises ShippingRefused."""
+    """Resolves the local mounts in `app`, and adds the volumes they need.
+
+    `project` is the folder of the first Compose file. `known` maps the app's existing volumes to whether they were
+    seeded from project files: a data volume stays one, whatever the local folder contains now. `boundary` checks the
+    paths that are packed. Raises ShippingRefused.
+    """
     return _Settling(app, mounts, project, known, boundary or Boundary({})).settled()
 
 
 def unmounted_volumes(app: control_pb2.AppSpec) -> list[str]:
-    """Those with x-fairway.backup that no service mounts."""
+    """Returns the volumes with x-fairway.backup that no service mounts."""
     mounts = (mount for service in app.services.values() for mount in service.container.mounts)
-    mounted = {each.source for each in mounts if each.kind == objects_pb2.Mount.KIND_VOLUME}
+    mounted = {mount.source for mount in mounts if mount.kind == objects_pb2.Mount.KIND_VOLUME}
     return sorted(name for name, volume in app.volumes.items() if volume.HasField("backup") and name not in mounted)
 
 
@@ -124,39 +125,39 @@ class _Settling:
         self._project = project
         self._known = known
         self._mounts = mounts
-        self._scheduled = unmounted_volumes(app)  # the file gives them a schedule, in case they stand for a path
+        self._scheduled = unmounted_volumes(app)  # declared only to schedule backups of a path's volume
         self._own = {*app.volumes} - {*self._scheduled}  # names that the file itself defines
         self._by_path: dict[Path, list[LocalMount]] = defaultdict(list)
-        for each in mounts:
-            self._by_path[each.path].append(each)
+        for mount in mounts:
+            self._by_path[mount.path].append(mount)
         self._there = {path: _look(path) for path in self._by_path}
         self._inner: dict[Path, dict[Path, LocalMount]] = {}  # see `_find_inner`
         self._packed: dict[Path, Packed] = {}
-        self._without_file: dict[str, list[str]] = {}  # path -> services that find none
+        self._without_file: dict[str, list[str]] = {}  # missing file -> services that mount it
         self._result = Settled()
 
     def settled(self) -> Settled:
         choices = {id(each): self._choose(each) for each in self._mounts}
         self._inner = self._find_inner(choices)
         problems = []
-        services = defaultdict[str, list[str]](list)  # of mounts that are the same
-        for each in self._mounts:
-            mount = self._app.services[each.service].container.mounts[each.index]
+        services = defaultdict[str, list[str]](list)  # grouped by the description of their mount
+        for local in self._mounts:
+            mount = self._app.services[local.service].container.mounts[local.index]
             try:
-                words_of = self._apply(each, choices[id(each)], mount, choices)
-                words_of += "".join(self._mount_inner(each, mount, choices))
+                description = self._apply(local, choices[id(local)], mount, choices)
+                description += "".join(self._mount_inner(local, mount, choices))
             except (CannotPack, OSError) as error:
-                problems.append(_refusal(each, error))
+                problems.append(_refusal(local, error))
             else:
-                services[f"{each.written} at {mount.target}: {words_of}"].append(each.service)
-        for words_of, names in services.items():
+                services[f"{local.written} at {mount.target}: {description}"].append(local.service)
+        for description, names in services.items():
             more = f" and {len(names) - SERVICES_SHOWN} more" if len(names) > SERVICES_SHOWN else ""
-            self._result.lines.append(f"{', '.join(names[:SERVICES_SHOWN])}{more}: {words_of}")
+            self._result.lines.append(f"{', '.join(names[:SERVICES_SHOWN])}{more}: {description}")
         for written, names in self._without_file.items():
             finds = "finds" if len(names) == 1 else "find"
             found = f"{names_text(names, 'services')} {finds} an empty folder"
             self._result.warnings.append(f"there is no {written} here: {found}")
-        for name in (each for each in unmounted_volumes(self._app) if each in self._scheduled):
+        for name in (volume for volume in unmounted_volumes(self._app) if volume in self._scheduled):
             del self._app.volumes[name]
             why = "its path is deployed with the app, or lies in the volume of a folder above"
             self._result.warnings.append(f"x-fairway.backup of volume {name} has no effect: {why}")
@@ -169,25 +170,28 @@ class _Settling:
     def _find_inner(self, choices: Mapping[int, Choice]) -> dict[Path, dict[Path, LocalMount]]:
         """Returns, for each mounted folder, the paths within it that have volumes of their own."""
         found = defaultdict[Path, dict[Path, LocalMount]](dict)
-        for each in self._mounts:
-            if choices[id(each)] is not Choice.SHIP and self._holder(each, choices) is None:
-                for outer in filter(self._by_path.__contains__, each.path.parents):
-                    found[outer].setdefault(each.path.relative_to(outer), each)
+        for mount in self._mounts:
+            if choices[id(mount)] is not Choice.SHIP and self._holder(mount, choices) is None:
+                for outer in filter(self._by_path.__contains__, mount.path.parents):
+                    found[outer].setdefault(mount.path.relative_to(outer), mount)
         return found
 
     def _holder(self, local: LocalMount, choices: Mapping[int, Choice]) -> LocalMount | None:
-        """Returns the mount of a folder above in whose volume this path lies."""
+        """Returns the mount of a parent folder whose volume contains this path, if any."""
         above = self._above(local) if local.choice is None else None
         own = self._name(local) in self._known or self._is_file(local)
         return above if above is not None and not own and choices[id(above)] is not Choice.SHIP else None
 
     def _mount_inner(self, outer: LocalMount, mount: objects_pb2.Mount, choices: Mapping[int, Choice]) -> Iterator[str]:
-        """Shows within a folder what is written to the volumes below it, as a backup needs. Yields that in words."""
+        """Mounts the volumes of nested paths inside an outer mount, and yields a description of each.
+
+        This lets a service that mounts the parent folder, such as a backup job, see what is written to them.
+        """
         mounts = self._app.services[outer.service].container.mounts
-        own = [PurePosixPath(each.target) for each in mounts]
+        own = [PurePosixPath(other.target) for other in mounts]
         for path, inner in sorted(self._inner.get(outer.path, {}).items()) if outer.choice is None else ():
             target = (top := PurePosixPath(mount.target)).joinpath(*path.parts)
-            is_hidden = any(target.is_relative_to(each) and top in each.parents for each in own)
+            is_hidden = any(target.is_relative_to(other) and top in other.parents for other in own)
             if not is_hidden and (inner.path.exists() or not self._is_file(inner)):
                 added = mounts.add(kind=objects_pb2.Mount.KIND_VOLUME, target=str(target), read_only=mount.read_only)
                 self._fill(inner, choices[id(inner)], added)
@@ -197,27 +201,27 @@ class _Settling:
         return [path for path, inner in self._inner.get(outer.path, {}).items() if not self._is_file(inner)]
 
     def _choose(self, mount: LocalMount) -> Choice:
-        there = self._there[mount.path]
+        state = self._there[mount.path]
         if mount.choice is not None:
             return mount.choice
         others = self._by_path[mount.path]
-        if told := {other.choice for other in others if other.choice is not None}:
-            return next(choice for choice in (Choice.DATA, Choice.SEED, Choice.SHIP) if choice in told)
+        if explicit := {other.choice for other in others if other.choice is not None}:
+            return next(choice for choice in (Choice.DATA, Choice.SEED, Choice.SHIP) if choice in explicit)
         writable = not all(other.read_only for other in others)
         seeded = self._known.get(self._name(mount))
         if self._is_file(mount) and seeded:
             return Choice.SEED
         if seeded is False:
             return Choice.DATA
-        if there in (_There.MISSING, _There.EMPTY_FOLDER, _There.EMPTY_FILE):
-            # What nobody writes to stays empty, and a volume would only bind tasks to its host.
+        if state in (_There.MISSING, _There.EMPTY_FOLDER, _There.EMPTY_FILE):
+            # A path that nobody writes to stays empty, and a volume would only pin tasks to its host.
             return Choice.DATA if writable or seeded or self._above(mount) else Choice.SHIP
-        if there is _There.FOLDER and (writable or self._above(mount)):
+        if state is _There.FOLDER and (writable or self._above(mount)):
             return Choice.SEED
         return Choice.SEED if writable and mount.path.suffix in _DATABASE_SUFFIXES else Choice.SHIP
 
     def _above(self, mount: LocalMount) -> LocalMount | None:
-        """A writable mount of a folder that this one's lies in: what is written there is to be seen here."""
+        """Returns a writable mount of a parent folder, whose writes must be visible through this mount."""
         for path in mount.path.parents:
             for other in self._by_path.get(path, ()):
                 if not other.read_only and other.choice in (None, Choice.SEED, Choice.DATA):
@@ -225,14 +229,15 @@ class _Settling:
         return None
 
     def _apply(self, local: LocalMount, choice: Choice, mount: objects_pb2.Mount, choices: Mapping[int, Choice]) -> str:
-        """Fills in one mount; what it is, in words."""
-        mount.CopyFrom(objects_pb2.Mount(target=mount.target, read_only=mount.read_only))  # the rest is about binds
+        """Resolves one mount and returns its description."""
+        mount.CopyFrom(objects_pb2.Mount(target=mount.target, read_only=mount.read_only))  # drop bind-only fields
         if choice is Choice.SHIP:
             return self._ship(local, mount)
         mount.kind = objects_pb2.Mount.KIND_VOLUME
         if (above := self._holder(local, choices)) is not None:
             self._fill(above, choices[id(above)], mount)
-            mount.subpath, mount.make_subpath = local.path.relative_to(above.path).as_posix(), True
+            mount.subpath = local.path.relative_to(above.path).as_posix()
+            mount.make_subpath = True
             return f"{mount.subpath} in volume {mount.source}"
         packed = self._fill(local, choice, mount)
         if choice is Choice.SEED and packed is not None:
@@ -244,12 +249,12 @@ class _Settling:
         return f"data, in volume {mount.source}{_NOT_SENT.get(self._there[local.path], '')}"
 
     def _warn_missing(self, local: LocalMount, mount: objects_pb2.Mount) -> None:
-        """Of what is called like a file."""
+        """Records a warning if the path is missing and its name looks like a file's."""
         if self._there[local.path] is _There.MISSING and _like_file(local.written) and _like_file(mount.target):
             self._without_file.setdefault(local.written, []).append(local.service)
 
     def _fill(self, local: LocalMount, choice: Choice, mount: objects_pb2.Mount) -> Packed | None:
-        """Makes `mount` one of the volume for a path. Returns what that begins with; None: it is left alone."""
+        """Points `mount` at the path's volume. Returns its initial content, or None if the content is left alone."""
         mount.source = self._volume(local)
         if choice is Choice.SEED:
             packed = self._pack(local)
@@ -257,7 +262,7 @@ class _Settling:
             self._result.seeds[mount.source] = packed
         elif self._is_file(local):
             packed = pack_empty_file(local.path.name)
-        elif self._known.get(mount.source):  # it followed the project until now, and would lose its files
+        elif self._known.get(mount.source):  # it was seeded until now, and an empty seed would delete its files
             return None
         else:
             packed = pack_empty_folder(self._mount_points(local))
@@ -274,7 +279,8 @@ class _Settling:
     def _ship(self, local: LocalMount, mount: objects_pb2.Mount) -> str:
         missing = self._there[local.path] is _There.MISSING and local.choice is None
         packed = pack_empty_folder(self._mount_points(local)) if missing else self._pack(local)
-        mount.kind, mount.source = objects_pb2.Mount.KIND_SHIPPED, ""
+        mount.kind = objects_pb2.Mount.KIND_SHIPPED
+        mount.source = ""
         self._attach(mount, packed, local.written)
         if missing:
             self._warn_missing(local, mount)
@@ -291,7 +297,7 @@ class _Settling:
         return self._packed[local.path]
 
     def _is_file(self, local: LocalMount) -> bool:
-        """Also where it is missing now, and was one at an earlier deploy."""
+        """Returns whether the path is a file, or is missing now but was a file in an earlier deploy."""
         there = self._there[local.path]
         if there is _There.MISSING:
             return volume_name(local.path, local.written, self._project, file=True) in self._known
@@ -305,22 +311,23 @@ class _Settling:
         return name
 
     def _name(self, local: LocalMount) -> str:
-        """Of the volume that stands for the path."""
+        """Returns the name of the volume that replaces the path."""
         return volume_name(local.path, local.written, self._project, file=self._is_file(local))
 
     def _too_much(self) -> Iterator[str]:
         packed = self._result.uploads.values()
-        size_bytes, file_count = sum(each.size_bytes for each in packed), sum(each.file_count for each in packed)
+        size_bytes = sum(upload.size_bytes for upload in packed)
+        file_count = sum(upload.file_count for upload in packed)
         if size_bytes <= APP_BYTES_MAX and file_count <= APP_FILES_MAX:
             return
-        largest = sorted(packed, key=lambda each: (each.size_bytes, each.file_count), reverse=True)[:MOUNTS_SHOWN]
+        largest = sorted(packed, key=lambda upload: (upload.size_bytes, upload.file_count), reverse=True)[:MOUNTS_SHOWN]
         names = {
             digest: mount.shipped.source
             for service in self._app.services.values()
             for mount in service.container.mounts
             for digest in [mount.shipped.digest]
         }
-        parts = ", ".join(f"{names.get(each.digest, '')} {_extent(each)}" for each in largest)
+        parts = ", ".join(f"{names.get(upload.digest, '')} {_extent(upload)}" for upload in largest)
         yield (
             f"{words.size(size_bytes)} in {file_count} files are too much for a deploy; the maximum is "
             f"{words.size(APP_BYTES_MAX)} in {APP_FILES_MAX} files (largest: {parts}); {_REMEDY}"
@@ -341,7 +348,7 @@ def _refusal(local: LocalMount, error: Exception) -> str:
 
 
 def _like_file(path: str) -> bool:
-    """Whether it is called like one: nginx.conf, Caddyfile."""
+    """Returns whether the name looks like a file's, such as nginx.conf or Caddyfile."""
     return bool(Path(path).suffix) or path.endswith("file")
 
 
@@ -356,7 +363,7 @@ def _look(path: Path) -> _There:
         with os.scandir(path) as entries:
             return _There.FOLDER if any(True for _ in entries) else _There.EMPTY_FOLDER
     except OSError:
-        return _There.FOLDER  # packing says that it may not be read
+        return _There.FOLDER  # packing reports that it is unreadable
 
 
 def _extent(packed: Packed) -> str:

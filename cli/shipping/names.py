@@ -1,4 +1,4 @@
-"""Names of volumes that stand for paths beside a Compose file: the same at every deploy. Pure."""
+"""Derives volume names from local paths, so that they are the same on every deploy. Pure."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ _PLAIN = re.compile(r"[A-Za-z0-9_-]+")
 
 
 def volume_name(path: Path, written: str, project: Path, *, file: bool = False) -> str:
-    """`./data/db` -> folder.data.db, `./acme.json` -> file.acme.json. A path whose characters do not all fit, or that
-    leads out of the project, ends with a part of its hash, so that no two paths have one name."""
+    """Returns a path's volume name: folder.data.db for `./data/db`, and file.acme.json for `./acme.json`.
+
+    If the path is too long, has special characters or is outside the project, a hash is appended to keep names unique.
+    """
     parts = _parts(path, written, project)
     if file:
         plain = len(parts) == 1 and all(map(_PLAIN.fullmatch, parts[0].split(".")))
@@ -30,12 +32,12 @@ def volume_name(path: Path, written: str, project: Path, *, file: bool = False) 
 
 
 def may_be_of_path(name: str) -> bool:
-    """Whether `volume_name` could give this name."""
+    """Returns whether `volume_name` could have produced this name."""
     return re.match(rf"({_FOLDER}|{_FILE})[.-]", name) is not None
 
 
 def _parts(path: Path, written: str, project: Path) -> list[str]:
-    """What stays the same where the project lies elsewhere, on another machine."""
+    """Returns the path's components in a form that does not depend on where the project is checked out."""
     written = written.replace(os.sep, "/")
     if written.startswith("~"):
         return [part for part in written.split("/") if part not in ("", ".")]

@@ -18,7 +18,7 @@ from cli.failure import CommandFailed
 # The installed package, or the source tree.
 ROOT = Path(__file__).resolve().parents[2]
 BUILD_S_MAX = 300
-# Of the installation's metadata. The rest describes this machine, and may hold the password of a Git URL.
+# The metadata files to include. The others describe this machine, and may hold the password of a Git URL.
 _METADATA = ("METADATA", "WHEEL", "entry_points.txt", "licenses/LICENSE")
 
 
@@ -32,7 +32,7 @@ def own_wheel(root: Path = ROOT) -> Iterator[Path]:
             else:
                 wheel = next(root.glob("fairway-*.whl"), None) or _repack(
                     root, Path(folder)
-                )  # the light client has one
+                )  # the light client bundles a wheel
         except (OSError, subprocess.SubprocessError) as error:
             raise CommandFailed("pack this version of Fairway", str(error)) from error
         yield wheel
@@ -53,11 +53,12 @@ def _repack(package: Path, folder: Path) -> Path:
     installed = next(iter(importlib.metadata.distributions(name="fairway", path=[str(package.parent)])), None)
     if installed is None or not installed.files:
         raise FileNotFoundError(f"{package} has no list of its files; install Fairway again with pip or pipx")
-    info, wheel = f"fairway-{installed.version}.dist-info", folder / f"fairway-{installed.version}-py3-none-any.whl"
-    names = [each.as_posix() for each in installed.files if each.parts[0] == package.name and each.suffix != ".pyc"]
+    info = f"fairway-{installed.version}.dist-info"
+    wheel = folder / f"fairway-{installed.version}-py3-none-any.whl"
+    names = [file.as_posix() for file in installed.files if file.parts[0] == package.name and file.suffix != ".pyc"]
     record = []
     with zipfile.ZipFile(wheel, "w") as archive:
-        for name in (*sorted(names), *(f"{info}/{each}" for each in _METADATA)):
+        for name in (*sorted(names), *(f"{info}/{file}" for file in _METADATA)):
             data = (package.parent / name).read_bytes()
             archive.writestr(zipfile.ZipInfo(name), data, zipfile.ZIP_DEFLATED)
             digest = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).decode().rstrip("=")

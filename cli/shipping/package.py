@@ -1,4 +1,4 @@
-"""Checks a package of Fairway and uploads it for a maintenance run, as a file of a project is."""
+"""Verifies a Fairway package and uploads it for a maintenance run, in the same way as project files."""
 
 from __future__ import annotations
 
@@ -22,18 +22,19 @@ from spec.formatting import names_text
 from spec.maintenance.runs import may_reboot
 
 OPERATION = "upgrade Fairway"
-BESIDE_BYTES_MAX = 4096  # of a digest's or signature's file
+BESIDE_BYTES_MAX = 4096  # for a .sha256 or .sig file
 
 Hosts = Mapping[str, objects_pb2.NodeDescription]  # by name
 
 
 def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: argparse.Namespace) -> None:
-    """Makes the request an upgrade, where the options package and sha256 ask for one. Raises CommandFailed."""
+    """Turns the request into an upgrade and uploads the package, if `options` name one. Raises CommandFailed."""
     if options.package is None:
         if options.sha256 is not None:
             raise CommandFailed("start maintenance", "--sha256 belongs to --upgrade-fairway", EXIT_USAGE)
         return
-    path, package = Path(options.package), request.spec.package
+    path = Path(options.package)
+    package = request.spec.package
     request.spec.no_drain |= not may_reboot(request.spec)
     try:
         if path.exists() and not path.is_file():
@@ -58,7 +59,7 @@ def add_package(cluster: Cluster, request: StartMaintenanceRequest, options: arg
         package.files_digest = packed.digest
         require_level(cluster, OPERATION, COMPOSE_LEVEL, "upgrades by one command")
         trial = StartMaintenanceRequest(spec=request.spec, script=request.script, dry_run=True)
-        # What the cluster refuses is not uploaded.
+        # Do a dry run first, so that nothing is uploaded for a request that the cluster rejects.
         chosen = {host.name for host in cluster.ask(OPERATION, repeatable=True).StartMaintenance(trial).hosts}
         nodes = cluster.read(OPERATION).GetCluster(control_pb2.GetClusterRequest()).nodes
         hosts = {node.meta.name: node.description for node in nodes if node.meta.name in chosen}
@@ -93,11 +94,11 @@ def _check_wheel(hosts: Hosts, own_version: str) -> None:
             f"the version on {names_text(old, 'hosts')} can only be upgraded with a Debian package; "
             "build one with `./run package`, and give it to this command",
         )
-    for name, each in hosts.items():
-        if own_version and _numbers(each.fairway_version) > _numbers(own_version):
+    for name, host in hosts.items():
+        if own_version and _numbers(host.fairway_version) > _numbers(own_version):
             raise CommandFailed(
                 OPERATION,
-                f"{name} has Fairway {each.fairway_version}, and this client has only {own_version}; "
+                f"{name} has Fairway {host.fairway_version}, and this client has only {own_version}; "
                 "upgrade the client first. To downgrade the hosts, name a package",
             )
 

@@ -1,4 +1,4 @@
-"""Packs a file or folder as an image of one layer: the same files make the same digest wherever they are packed."""
+"""Packs a file or folder as a single-layer image. The same files give the same digest on every machine."""
 
 from __future__ import annotations
 
@@ -30,29 +30,29 @@ from proto.shipped_pb2 import ShippedEntry, ShippedFiles, ShippedTree
 
 CHUNK_BYTES = 128 << 10
 IN_MEMORY_BYTES_MAX = 8 << 20
-READ_TRIES_MAX = 3  # of a file that somebody writes to meanwhile
+READ_TRIES_MAX = 3  # for a file that changes while it is read
 LARGEST_SHOWN = 3
 DEPTH_MAX = 100
 _EFFECTIVE_IDS = os.access in os.supports_effective_ids
-# Histories of version control, and what a file manager notes: no container needs them, and they change all the time.
+# Version control and file manager metadata: no container needs it, and it changes constantly.
 LEFT_OUT = frozenset({b".git", b".hg", b".svn", b".DS_Store"})
 
 
 class CannotPack(Exception):
-    """The message says what is wrong with which file."""
+    """Reports which file cannot be packed, and why."""
 
 
 class NotReadable(CannotPack):
-    """Whoever packs may not read something."""
+    """Reports a path that the current user may not read."""
 
 
 class TooLarge(CannotPack):
-    """More than a mount may bring; the message names the largest parts."""
+    """Reports that a mount exceeds the size or file limit, and names its largest parts."""
 
 
 @dataclass(frozen=True)
 class Found:
-    """One thing to be packed. `path` is below the root, empty for the root itself."""
+    """Describes one entry to pack. `path` is relative to the root, and empty for the root itself."""
 
     path: bytes
     info: os.stat_result
@@ -60,7 +60,7 @@ class Found:
 
 @dataclass(eq=False)
 class Packed:
-    """Files that are ready to be sent; to be closed."""
+    """Holds files that are ready to upload. The caller must close it."""
 
     digest: str
     tree: ShippedTree
@@ -73,7 +73,7 @@ class Packed:
     left_out: list[str] = field(default_factory=list)  # sockets and devices
 
     def shipped(self, source: str) -> ShippedFiles:
-        """As a mount refers to them; `source`: as the Compose file names them."""
+        """Returns a mount's reference to these files. `source` is the path as written in the Compose file."""
         return ShippedFiles(
             digest=self.digest,
             source=source,
@@ -83,11 +83,11 @@ class Packed:
         )
 
     def close(self) -> None:
-        """Drops what was packed."""
+        """Discards the temporary layer file."""
         self.layer.close()
 
     def archive(self) -> Iterator[bytes]:
-        """An OCI layout, in pieces."""
+        """Yields an OCI image layout archive in chunks."""
         head, tail = archive_ends(self.manifest, self.config)
         yield head
         yield from file_chunks(self.layer)
@@ -95,9 +95,11 @@ class Packed:
 
 
 def pack(path: Path, shown: str, owners: frozenset[int] | None = None, mount_points: Iterable[Path] = ()) -> Packed:
-    """`shown`: how messages call `path`, a file or a folder. `owners`: users whose files belong to the container's user
-    (None: whoever packs). `mount_points`: folders within it that are added if they are missing.
-    Raises CannotPack; OSError where there is no such path."""
+    """Packs a file or folder, which messages refer to as `shown`.
+
+    Files owned by `owners` (by default the current user) will belong to the container's user. `mount_points` are
+    subfolders to add if they are missing. Raises CannotPack, or OSError if the path does not exist.
+    """
     owners = own_users() if owners is None else owners
     if path.is_dir():
         found, left_out = _survey(path, shown)
@@ -115,7 +117,7 @@ def pack_file(path: Path) -> Packed:
 
 
 def pack_empty_file(name: str) -> Packed:
-    """One that belongs to the container's user and that nobody else may read: certificates are kept in such files."""
+    """Packs an empty file that only the container's user may read, since such files often store certificates."""
     with _Writing() as writing:
         writing.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
         writing.add(os.fsencode(name), ShippedEntry.KIND_FILE, 0o600, OWNER_ID, OWNER_ID, hashlib.sha256().digest())
@@ -123,7 +125,7 @@ def pack_empty_file(name: str) -> Packed:
 
 
 def pack_empty_folder(mount_points: Iterable[Path] = ()) -> Packed:
-    """One that belongs to the container's user."""
+    """Packs an empty folder owned by the container's user."""
     with _Writing() as writing:
         writing.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
         writing.add_folders(mount_points)
@@ -131,17 +133,19 @@ def pack_empty_folder(mount_points: Iterable[Path] = ()) -> Packed:
 
 
 def own_users() -> frozenset[int]:
-    """Whoever runs the command; with sudo, who asked for it as well."""
+    """Returns the current user's id and, under sudo, the invoking user's too."""
     users = {system.user_id()}
-    asked = os.environ.get("SUDO_UID", "")
-    if system.user_id() == 0 and asked.isdigit():
-        users.add(int(asked))
+    sudo_uid = os.environ.get("SUDO_UID", "")
+    if system.user_id() == 0 and sudo_uid.isdigit():
+        users.add(int(sudo_uid))
     return frozenset(users)
 
 
 def _survey(root: Path, shown: str) -> tuple[list[Found], list[str]]:
-    """Everything below a folder, in the order in which it is packed."""
-    found, left_out, problems = [Found(b"", root.stat())], list[str](), list[str]()
+    """Returns a folder's entries in packing order, and the special files that are skipped."""
+    found = [Found(b"", root.stat())]
+    left_out = list[str]()
+    unreadable = list[str]()
 
     def below(folder: bytes, path: bytes, depth: int) -> None:
         if depth > DEPTH_MAX:
@@ -150,37 +154,38 @@ def _survey(root: Path, shown: str) -> tuple[list[Found], list[str]]:
             with os.scandir(folder) as entries:
                 names = sorted(entry.name for entry in entries)
         except PermissionError:
-            problems.append(os.fsdecode(path) or ".")
+            unreadable.append(os.fsdecode(path) or ".")
             return
         for name in names:
             if name in LEFT_OUT:
                 continue
-            here, there = (path + b"/" if path else b"") + name, folder + b"/" + name
-            info = os.lstat(there)
-            if stat.S_ISREG(info.st_mode) and not os.access(there, os.R_OK, effective_ids=_EFFECTIVE_IDS):
-                problems.append(os.fsdecode(here))
+            relative = (path + b"/" if path else b"") + name
+            absolute = folder + b"/" + name
+            info = os.lstat(absolute)
+            if stat.S_ISREG(info.st_mode) and not os.access(absolute, os.R_OK, effective_ids=_EFFECTIVE_IDS):
+                unreadable.append(os.fsdecode(relative))
             elif stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode) or stat.S_ISDIR(info.st_mode):
-                found.append(Found(here, info))
+                found.append(Found(relative, info))
                 if len(found) > MOUNT_FILES_MAX:
                     _refuse_count(root, shown)
                 if stat.S_ISDIR(info.st_mode):
-                    below(there, here, depth + 1)
+                    below(absolute, relative, depth + 1)
             else:
-                left_out.append(os.fsdecode(here))
+                left_out.append(os.fsdecode(relative))
 
     below(os.fsencode(os.path.realpath(root)), b"", 0)
-    if problems:
-        more = f" and {len(problems) - 1} more" if len(problems) > 1 else ""
-        raise NotReadable(f"{shown}/{problems[0]}{more}: permission denied")
+    if unreadable:
+        more = f" and {len(unreadable) - 1} more" if len(unreadable) > 1 else ""
+        raise NotReadable(f"{shown}/{unreadable[0]}{more}: permission denied")
     _check_size(found, shown)
     return found, left_out
 
 
 def _check_size(found: list[Found], shown: str) -> None:
     sizes = Counter[bytes]()
-    for each in found:
-        if stat.S_ISREG(each.info.st_mode):
-            sizes[each.path.split(b"/")[0]] += each.info.st_size
+    for entry in found:
+        if stat.S_ISREG(entry.info.st_mode):
+            sizes[entry.path.split(b"/")[0]] += entry.info.st_size
     total = sum(sizes.values())
     if total > MOUNT_BYTES_MAX:
         raise TooLarge(
@@ -192,7 +197,7 @@ def _check_size(found: list[Found], shown: str) -> None:
 
 
 def _refuse_count(root: Path, shown: str) -> None:
-    """Counts on, but not without end, to say where the files are."""
+    """Raises TooLarge, after a bounded count to find the subfolders with the most files."""
     counts = Counter[str]()
     for top in sorted(root.iterdir()):
         for _, folders, files in os.walk(top):
@@ -222,19 +227,20 @@ def _packed(
     with _Writing() as writing:
         if file:
             writing.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
-        for each in found:
-            uid, gid, mode = _attributes(each.info, owners)
-            path, there = os.fsencode(file) or each.path, base + (b"/" + each.path if each.path else b"")
-            name = f"{shown}/{os.fsdecode(each.path)}" if each.path else shown
+        for entry in found:
+            uid, gid, mode = _attributes(entry.info, owners)
+            path = os.fsencode(file) or entry.path
+            source = base + (b"/" + entry.path if entry.path else b"")
+            name = f"{shown}/{os.fsdecode(entry.path)}" if entry.path else shown
             try:
-                if stat.S_ISDIR(each.info.st_mode):
+                if stat.S_ISDIR(entry.info.st_mode):
                     writing.add(path, ShippedEntry.KIND_FOLDER, mode, uid, gid)
-                elif stat.S_ISLNK(each.info.st_mode):
-                    target = os.readlink(there).replace(os.sep.encode(), b"/")  # noqa: PTH115 - bytes
+                elif stat.S_ISLNK(entry.info.st_mode):
+                    target = os.readlink(source).replace(os.sep.encode(), b"/")  # noqa: PTH115 - bytes
                     writing.add(path, ShippedEntry.KIND_LINK, 0o777, uid, gid, target)
                 else:
-                    bytes_max = max(MOUNT_BYTES_MAX, each.info.st_size)  # it may have grown since its size was checked
-                    writing.add_file(path, mode, uid, gid, there, name, bytes_max)
+                    bytes_max = max(MOUNT_BYTES_MAX, entry.info.st_size)  # it may have grown since its size was checked
+                    writing.add_file(path, mode, uid, gid, source, name, bytes_max)
             except FileNotFoundError:
                 raise CannotPack(f"{name} disappeared while it was packed; try again") from None
             except OSError as error:
@@ -246,8 +252,11 @@ def _packed(
 
 
 def _attributes(info: os.stat_result, owners: frozenset[int]) -> tuple[int, int, int]:
-    """User, group and mode. Whether its group may write to a file of one's own depends on the umask under which it was
-    checked out, so that is left out; what others than the group may do is kept."""
+    """Returns the uid, gid and mode to store for a file.
+
+    On the user's own files, the group write bit depends on the umask at checkout, so it is cleared unless the file is
+    world-writable.
+    """
     mode = system.file_mode(info.st_mode)
     if info.st_uid not in owners:
         return info.st_uid, info.st_gid, mode
@@ -257,7 +266,7 @@ def _attributes(info: os.stat_result, owners: frozenset[int]) -> tuple[int, int,
 
 
 class _Writing:
-    """Writes the layer and notes what is in it."""
+    """Writes the layer and records its entries."""
 
     def __init__(self) -> None:
         self._file = tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES_MAX)  # noqa: SIM115 - lives as long as Packed
@@ -270,7 +279,7 @@ class _Writing:
 
     def __exit__(self, kind: object, *_: object) -> None:
         if kind is not None:
-            self._file.close()  # else it is the Packed's
+            self._file.close()  # on success, Packed owns the file
 
     def add(
         self,
@@ -283,10 +292,13 @@ class _Writing:
         data: bytes | IO[bytes] = b"",
         size_bytes: int = 0,
     ) -> None:
-        """`content` as of ShippedEntry; `data`: a file's own."""
+        """Adds an entry. `content` is the ShippedEntry field (a hash or link target); `data` is a file's content."""
         self._tree.entries.add(path=path, kind=kind, mode=mode, uid=uid, gid=gid, content=content)
         entry = tarfile.TarInfo(f"{TOP}/{os.fsdecode(path)}" if path else TOP)
-        entry.mode, entry.uid, entry.gid, entry.size = mode, uid, gid, size_bytes
+        entry.mode = mode
+        entry.uid = uid
+        entry.gid = gid
+        entry.size = size_bytes
         if kind == ShippedEntry.KIND_FOLDER:
             entry.type = tarfile.DIRTYPE
         elif kind == ShippedEntry.KIND_LINK:
@@ -301,21 +313,22 @@ class _Writing:
             self._file.write(bytes(-size_bytes % tarfile.BLOCKSIZE))
 
     def add_folders(self, paths: Iterable[Path]) -> None:
-        """Adds those that are missing, with the folders above them, unless a link or a file is in the way."""
-        kinds = {each.path: each.kind for each in self._tree.entries}
-        for path in sorted({os.fsencode(each.as_posix()) for last in paths for each in (last, *last.parents[:-1])}):
+        """Adds missing folders and their parents, unless a link or a file is in the way."""
+        kinds = {entry.path: entry.kind for entry in self._tree.entries}
+        for path in sorted({os.fsencode(folder.as_posix()) for last in paths for folder in (last, *last.parents[:-1])}):
             if path not in kinds and kinds.get(path.rpartition(b"/")[0]) == ShippedEntry.KIND_FOLDER:
                 kinds[path] = ShippedEntry.KIND_FOLDER
                 self.add(path, ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
 
     def add_file(self, path: bytes, mode: int, uid: int, gid: int, there: bytes, shown: str, bytes_max: int) -> None:
-        """A file as it is at one moment: one that changes while it is read is read again."""
+        """Adds a consistent copy of a file, retrying if it changes while it is read."""
         for _ in range(READ_TRIES_MAX):
             with tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES_MAX) as copy:
                 opened = os.open(there, system.open_flags("O_RDONLY", "O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"))
                 with os.fdopen(opened, "rb") as file:
                     before = os.fstat(opened)
-                    hashed, size_bytes = hashlib.sha256(), 0
+                    hashed = hashlib.sha256()
+                    size_bytes = 0
                     while (data := file.read(CHUNK_BYTES)) and size_bytes <= bytes_max:
                         hashed.update(data)
                         copy.write(data)

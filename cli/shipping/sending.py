@@ -1,4 +1,4 @@
-"""Settles the mounts of a project's own files with the cluster, and sends what it lacks."""
+"""Resolves a project's local mounts against the cluster's state, and uploads the missing files."""
 
 from __future__ import annotations
 
@@ -39,8 +39,10 @@ def ship(
     *,
     plan_only: bool = False,
 ) -> tuple[list[str], list[str]]:
-    """Fills in the mounts in `app`; lines for people, and warnings. After this the cluster has all files, unless
-    `plan_only`. Raises CommandFailed."""
+    """Resolves the mounts in `app`, and returns their descriptions and any warnings.
+
+    Uploads the files that the cluster lacks, unless `plan_only` is set. Raises CommandFailed.
+    """
     if not mounts:
         return [], []
     require_level(cluster, operation, COMPOSE_LEVEL, "files beside the Compose file")
@@ -63,7 +65,7 @@ def ship(
 
 
 def send_if_missing(cluster: Cluster, operation: str, packed: Packed) -> None:
-    """Files that belong to no app. Raises CommandFailed."""
+    """Uploads files that belong to no app, unless the cluster has them. Raises CommandFailed."""
     if _check(cluster, operation, shipped_pb2.CheckShippedRequest(digests=[packed.digest])).missing:
         _send(cluster, operation, packed)
 
@@ -78,13 +80,13 @@ def _send(cluster: Cluster, operation: str, packed: Packed, app: str = "") -> No
 
 
 def _chunks(packed: Packed) -> Iterator[bytes]:
-    waiting = bytearray()
+    buffer = bytearray()
     for piece in packed.archive():
-        waiting += piece
-        if len(waiting) >= MESSAGE_BYTES:
-            yield bytes(waiting)
-            waiting.clear()
-    yield bytes(waiting)
+        buffer += piece
+        if len(buffer) >= MESSAGE_BYTES:
+            yield bytes(buffer)
+            buffer.clear()
+    yield bytes(buffer)
 
 
 def _warnings(reply: shipped_pb2.CheckShippedReply) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Manages the writable layers of containers. One that is kept has a lease, and outlasts its container."""
+"""Manages containers' writable layers. A kept layer has a containerd lease, so it outlives its container."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from runtime.containerd.connection import Connection
 from runtime.errors import AlreadyExists, NotFound, NotPossible
 from runtime.written import remove_stale_files
 
-_LEASE = "kept-layer-"  # followed by the key; ImageSpaces would take Fairway's usual prefix for a leftover
+_LEASE = "kept-layer-"  # followed by the key; with Fairway's usual prefix, ImageSpaces would treat it as a leftover
 
 
 class Layers:
-    """All methods may be repeated, and raise RuntimeFailure."""
+    """Creates, keeps and removes writable layers. All methods are idempotent and may raise RuntimeFailure."""
 
     def __init__(self, connection: Connection, snapshotter: str) -> None:
         self._connection = connection
@@ -62,10 +62,10 @@ class Layers:
 
     async def _leased_keys(self, request: api.ListLeasesRequest) -> set[str]:
         reply = await self._connection.unary("leases.v1.Leases/List", request, api.ListLeasesResponse)
-        return {each.id.removeprefix(_LEASE) for each in reply.leases if each.id.startswith(_LEASE)}
+        return {lease.id.removeprefix(_LEASE) for lease in reply.leases if lease.id.startswith(_LEASE)}
 
     async def release(self, key: str) -> None:
-        """Removes a kept layer, or lets it go with the container that has it."""
+        """Deletes a kept layer's lease. The layer is removed now, or together with the container that uses it."""
         with suppress(NotFound):
             await self._connection.do("leases.v1.Leases/Delete", api.DeleteLeaseRequest(id=_LEASE + key, sync=True))
 
@@ -79,10 +79,14 @@ class Layers:
                 await self._connection.do("snapshots.v1.Snapshots/Remove", self._request(key))
 
     async def _check_unshared(self, key: str) -> None:
-        """After a restore of the cluster's state, a container that the leader does not know may still have it."""
-        method, request = "containers.v1.Containers/List", api.ListContainersRequest()
+        """Raises NotPossible if a second container uses the layer.
+
+        After the cluster's state is restored, a container unknown to the leader may still be using it.
+        """
+        method = "containers.v1.Containers/List"
+        request = api.ListContainersRequest()
         reply = await self._connection.unary(method, request, api.ListContainersResponse)
-        if sum(each.snapshot_key == key for each in reply.containers) > 1:
+        if sum(container.snapshot_key == key for container in reply.containers) > 1:
             raise NotPossible("another container still uses its files")
 
     async def _mounts(self, key: str) -> Sequence[api.Mount]:

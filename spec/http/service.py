@@ -1,4 +1,4 @@
-"""`x-fairway.http`: how the hosts' proxies reach a service, its routes, and its part in the mesh."""
+"""Defines `x-fairway.http`: how the hosts' proxies reach a service, its routes and its mesh settings."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ ROUTES_MAX = 1_000  # of one service
 CLUSTER_ROUTES_MAX = 10_000  # counted once for each host name
 HTTP_PORT, HTTPS_PORT = 80, 443
 INGRESS_PORTS = (("tcp", HTTP_PORT), ("tcp", HTTPS_PORT), ("udp", HTTPS_PORT))
-INGRESS_LABEL = "ingress"  # of a node; "false": it serves no routes and gets none of their keys
-WEB_PAGE_APP = "(fairway)"  # of the route to Fairway's own page; no app can have this name
-WEB_PAGE_CONDITION = "web page"  # of a voter that cannot serve it
+INGRESS_LABEL = "ingress"  # a node label; with "false", the node serves no routes and gets none of their keys
+WEB_PAGE_APP = "(fairway)"  # owns the route to Fairway's web page; not a valid name for a real app
+WEB_PAGE_CONDITION = "web page"  # the condition of a voter that cannot serve the page
 PROXY_PROGRAM = "fairway-proxy"  # the name of Envoy's process
 ANY_HOST = "*"
 HASHING = (Http.BALANCE_RING_HASH, Http.BALANCE_MAGLEV)
@@ -37,12 +37,12 @@ _RULE = Checked(
 MESH = Table(
     Field("allow", "allow", Parts(_RULE, count_max=64, short="from"), "Allowed calls; default: all of members"),
     Field("transparent", "transparent", Flag(), "Carry connections to the service without reading them"),
-    *(Field(each.key, f"calls.{each.target}", each.kind) for each in CALLS),
+    *(Field(option.key, f"calls.{option.target}", option.kind) for option in CALLS),
 )
 
 
 class _Mesh(Part):
-    """`true`, or its settings."""
+    """Parses `mesh`, which is a boolean or a mapping of settings."""
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         if isinstance(value, dict):
@@ -52,9 +52,9 @@ class _Mesh(Part):
             message.mesh.SetInParent()
 
     def check(self, value: Any, at: KeyPath) -> None:
-        if {field.name for field, _ in value.calls.ListFields()} - {each.target for each in CALLS}:
+        if {field.name for field, _ in value.calls.ListFields()} - {option.target for option in CALLS}:
             at.refuse("has settings that only routes can have")
-        if value.transparent and (value.calls.ListFields() or any(each.methods or each.paths for each in value.allow)):
+        if value.transparent and (value.calls.ListFields() or any(rule.methods or rule.paths for rule in value.allow)):
             at["transparent"].refuse("cannot be combined with keys for requests, such as timeout, methods or paths")
         super().check(value, at)
 
@@ -83,7 +83,7 @@ def _shown(route: Route) -> str:
 
 
 def _imported(*types: str) -> Own:
-    """cli/compose/routes replaces these keys by routes before the table reads the service."""
+    """Returns the kind for an import key, which cli/compose/routes must already have replaced with routes."""
     return Own(lambda value, http, at: at.refuse("is only known in Compose files"), schema={"type": [*types, "object"]})
 
 
@@ -138,7 +138,7 @@ def route_name(route: Route, index: int) -> str:
 
 
 def route_path(service: str, *below: str | int) -> Path:
-    """Of a route by its index, or of one of its keys, in a Compose file."""
+    """Returns the Compose key path of a route, given its index, or of one of its keys."""
     return ("services", service, "x-fairway", "http", "routes", *below)
 
 
@@ -147,7 +147,10 @@ def tls_source(route: Route) -> tuple[str, ...]:
 
 
 def https_conflict(uses: dict[str, bool], route: Route, host: str) -> str:
-    """A host name has either HTTPS or a TCP route. `uses`: whether it is the latter, by name; this adds to it."""
+    """Returns an error if the host name has both an HTTPS and a TCP route, or else "".
+
+    `uses` records whether each host name seen so far has a TCP route, and is updated.
+    """
     tcp = route.HasField("tcp")
     if (tcp or route.HasField("tls")) and uses.setdefault(host, tcp) != tcp:
         return f"{host} cannot have both a TCP route and an HTTP route with tls"
@@ -155,24 +158,27 @@ def https_conflict(uses: dict[str, bool], route: Route, host: str) -> str:
 
 
 def targets_of(route: Route, own: str) -> Iterator[tuple[Path, str, int]]:
-    """(key, service, port or 0) of everything that the route sends requests to."""
+    """Yields (key, service, port or 0) for every destination of the route's requests."""
     if forwards(route) and not route.backends:
         yield (), own, route.port
     for key in ("backends", "mirrors"):
-        for index, each in enumerate(getattr(route, key)):
-            yield (key, index), each.service, each.port
+        for index, target in enumerate(getattr(route, key)):
+            yield (key, index), target.service, target.port
     if route.HasField("external_auth"):
         yield ("auth", "external"), route.external_auth.service, route.external_auth.port
 
 
 def _check_in_app(whole: Any, at: KeyPath) -> None:
-    spec, http = whole.spec, whole.spec.http
+    spec = whole.spec
+    http = whole.spec.http
     if not spec.networks:
         at.refuse("needs a network; it cannot be combined with network_mode")
-    if http.HasField("mesh") and any(p.published and (p.protocol, p.target) == ("tcp", http.port) for p in spec.ports):
+    if http.HasField("mesh") and any(
+        port.published and (port.protocol, port.target) == ("tcp", http.port) for port in spec.ports
+    ):
         at["mesh"].refuse(f"cannot protect port {http.port} while it is published; use a route instead of ports")
     for index, rule in enumerate(http.mesh.allow):
-        for name in (each for each in rule.callers if each != "*" and "/" not in each):
+        for name in (caller for caller in rule.callers if caller != "*" and "/" not in caller):
             if name not in whole.app.services or not whole.app.services[name].http.HasField("mesh"):
                 at["mesh"]["allow"][index].refuse(f"names {name!r}, which is not a service of the app with mesh")
     contents = {(file.kind, file.name): file.content for file in whole.app.files}
@@ -195,8 +201,8 @@ def _check_targets(whole: Any, route: Route, at: KeyPath) -> None:
         elif not port and not other.http.port:
             at.below(key).refuse(f"needs a port: set x-fairway.http.port of {name}")
         elif "auth" not in key:
-            way = getattr(route, str(key[0]))[key[1]] if key else route
-            if problem := _protocol_problem(route, way, name, other.http):
+            target = getattr(route, str(key[0]))[key[1]] if key else route
+            if problem := _protocol_problem(route, target, name, other.http):
                 at.below(key).refuse(problem)
 
 
@@ -212,13 +218,16 @@ def _protocol_problem(route: Route, way: Any, name: str, http: Http) -> str:
 
 
 def _ports_of(app: control.AppSpec, route: Route, own: str) -> set[tuple[str, int]]:
-    """(service, port) of the tasks that get what it passes on."""
+    """Returns (service, port) for the route's backends and mirrors."""
     targets = ((name, port) for key, name, port in targets_of(route, own) if "auth" not in key and name in app.services)
     return {(name, port or app.services[name].http.port) for name, port in targets}
 
 
 def _check_no_way_around(app: control.AppSpec, at: KeyPath) -> None:
-    """Through a TCP route, a client could send the headers in which the proxy says who has logged in."""
+    """Rejects TCP routes to a port that another route protects with authentication.
+
+    Through a TCP route, a client could forge the headers in which the proxy identifies the user.
+    """
     routes = [
         (name, index, route)
         for name in sorted(app.services)
@@ -237,14 +246,15 @@ def _has_auth(route: Route) -> bool:
 
 
 def check_routes_together(app: control.AppSpec, at: KeyPath) -> None:
-    """No route hides another, a host name has one certificate, and the proxy's ports are not published."""
+    """Checks that no route hides another, each host name has one certificate, and no proxy port is published."""
     matches: dict[tuple[object, ...], str] = {}
     sources: dict[str, tuple[str, ...]] = {}
     uses: dict[str, bool] = {}
     _check_no_way_around(app, at)
     for name in sorted(app.services):
         for index, route in enumerate(app.services[name].http.routes[:ROUTES_MAX]):
-            place, own = at[name]["x-fairway"]["http"]["routes"][index], f"{name}/{route_name(route, index)}"
+            place = at[name]["x-fairway"]["http"]["routes"][index]
+            own = f"{name}/{route_name(route, index)}"
             for host in hosts_of(route):
                 if (other := matches.setdefault((host, *match_of(route)), own)) != own:
                     place.refuse(f"takes the same requests for {host} as route {other}")

@@ -1,4 +1,4 @@
-"""What a maintenance run does, and when a schedule starts one (`fairway maintenance`)."""
+"""Defines and validates the options of maintenance runs and schedules (`fairway maintenance`)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from spec.table import Field, Table
 
 HOSTS_MAX = 2_000  # of one run
 SEARCHES_MAX = 100  # patterns and labels in --hosts, each of which is tried on every host
-SEARCH_CHARACTERS_MAX = 8_192  # of them together
+SEARCH_CHARACTERS_MAX = 8_192  # total length of those patterns and labels
 SCRIPT_BYTES_MAX = 128 << 10
 DEADLINE_MS = 3_600_000
 _WEEK_MS = 7 * 86_400_000
@@ -73,7 +73,7 @@ RUN = Table(
     ),
     Field("deadline", "deadline_ms", Duration(1_000, _WEEK_MS), "time limit for each host (default 1h)", "DURATION"),
 )
-UPGRADE = Table(*(each for each in RUN.fields if each.key in ("hosts", "check", "max-unavailable", "pause-between")))
+UPGRADE = Table(*(field for field in RUN.fields if field.key in ("hosts", "check", "max-unavailable", "pause-between")))
 
 CALENDAR = Table(
     Field(
@@ -104,14 +104,14 @@ SCHEDULE = Form(
 
 
 def run_problems(spec: MaintenanceSpec, script: bytes) -> list[str]:
-    """Everything that client and daemon refuse."""
+    """Returns the errors in a run's options. Both the client and the daemon check them."""
     findings = Diagnostics()
     RUN.check(spec, KeyPath(findings))
     return [*map(str, findings.problems), *_conflicts(spec, script)]
 
 
 def schedule_problems(schedule: MaintenanceSchedule) -> list[str]:
-    """The same of a schedule whose script is not sealed yet."""
+    """Returns the errors in a schedule. Its script must not be sealed yet."""
     if schedule.spec.HasField("package"):
         return ["a schedule cannot upgrade Fairway"]
     return [*map(str, SCHEDULE.problems(schedule)), *_conflicts(schedule.spec, schedule.sealed_script)]
@@ -119,7 +119,7 @@ def schedule_problems(schedule: MaintenanceSchedule) -> list[str]:
 
 def _conflicts(spec: MaintenanceSpec, script: bytes) -> list[str]:
     terms = ",".join(spec.hosts).split(",", HOSTS_MAX + SEARCHES_MAX)
-    searches = [each for each in terms if re.search(r"[=*?\[]", each)]
+    searches = [term for term in terms if re.search(r"[=*?\[]", term)]
     rules = (
         (not action_text(spec) and not may_reboot(spec), "say what to do: --reboot, --command or --script"),
         (spec.command and spec.script_name, "use either --command or --script"),
@@ -137,7 +137,7 @@ def _conflicts(spec: MaintenanceSpec, script: bytes) -> list[str]:
             f"--hosts takes at most {SEARCHES_MAX} patterns and labels, with {SEARCH_CHARACTERS_MAX} characters in all",
         ),
     )
-    return [words for broken, words in rules if broken]
+    return [message for broken, message in rules if broken]
 
 
 def may_reboot(spec: MaintenanceSpec) -> bool:
@@ -145,14 +145,14 @@ def may_reboot(spec: MaintenanceSpec) -> bool:
 
 
 def action_text(spec: MaintenanceSpec) -> str:
-    """What runs on each host before any reboot; empty: nothing."""
+    """Describes what runs on each host before any reboot. Returns "" if nothing does."""
     if spec.HasField("package"):
         return f"upgrade to {spec.package.name}"
     return spec.command or (f"script {spec.script_name}" if spec.script_name else "")
 
 
 def work_text(spec: MaintenanceSpec) -> str:
-    """ "apt-get -y upgrade, then reboot if needed" """
+    """Describes the whole run, such as "apt-get -y upgrade, then reboot if needed"."""
     reboot = "reboot" if spec.reboot else "reboot if needed" if spec.reboot_if_needed else ""
     return ", then ".join(filter(None, (action_text(spec), reboot)))
 
@@ -166,10 +166,10 @@ def hosts_in(run: Maintenance, *states: MaintenanceHost.State.ValueType) -> list
 
 
 def step_of(host: MaintenanceHost) -> maintenance.MaintenanceStep.ValueType:
-    """The step that it is at, or ended at."""
+    """Returns the host's current or final step."""
     return host.steps[-1].step if host.steps else maintenance.MAINTENANCE_STEP_UNSPECIFIED
 
 
 def step_text(step: maintenance.MaintenanceStep.ValueType) -> str:
-    """ "hand-over" """
+    """Returns a step's display name, such as "hand-over"."""
     return maintenance.MaintenanceStep.Name(step).removeprefix("MAINTENANCE_STEP_").lower().replace("_", "-")

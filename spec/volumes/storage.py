@@ -1,4 +1,4 @@
-"""What users may ask of a volume, what each driver can do, and how a volume is doing."""
+"""Defines volume options and driver capabilities, and describes a volume's state."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ POOL_NAME = r"[A-Za-z0-9][A-Za-z0-9._=-]{0,62}"
 
 
 class Can(enum.Flag):
-    """Capabilities. Without SHARE, the tasks of one host at a time use a volume."""
+    """Lists driver capabilities. Without SHARE, only one host's tasks can use a volume at a time."""
 
-    FILES = enum.auto()  # else it is a device
+    FILES = enum.auto()  # without it, the volume is a block device
     LIMIT = enum.auto()
     GROW = enum.auto()
     SNAPSHOT = enum.auto()  # with restore and clone
@@ -43,7 +43,7 @@ class Can(enum.Flag):
 
 @dataclass(frozen=True)
 class DriverKind:
-    """`takes` and `needs` are keys of STORAGE."""
+    """Describes a driver. `takes` lists its optional STORAGE keys, and `needs` its required ones."""
 
     can: Can
     takes: tuple[str, ...] = ()
@@ -93,7 +93,7 @@ STORAGE = Table(
 
 
 def full_name(stored: Volume | Network) -> str:
-    """APP/NAME; NAME where it belongs to no app."""
+    """Returns APP/NAME, or just NAME if it belongs to no app."""
     return f"{stored.app}/{stored.meta.name}".removeprefix("/")
 
 
@@ -104,14 +104,14 @@ def slot_stem(name: str) -> str:
 
 
 def volume_and_slots(named: Volume, volumes: Iterable[Volume]) -> Iterator[Volume]:
-    """Of `volumes`: `named` itself, and those that slots have of it, as `data.2` of `data`."""
+    """Yields `named` and its per-slot volumes, such as `data.2` for `data`, from `volumes`."""
     if named.HasField("anonymous"):
         yield named
         return
-    for each in volumes:
-        own = named.app and (each.app, slot_stem(each.meta.name)) == (named.app, named.meta.name)
-        if own or each.meta.id == named.meta.id:
-            yield each
+    for volume in volumes:
+        is_slot = named.app and (volume.app, slot_stem(volume.meta.name)) == (named.app, named.meta.name)
+        if is_slot or volume.meta.id == named.meta.id:
+            yield volume
 
 
 def driver_of(storage: Storage) -> str:
@@ -125,7 +125,7 @@ def file_system_of(storage: Storage) -> str:
 
 
 def settled(storage: Storage) -> Storage:
-    """As it is stored: the file system must not change with the size."""
+    """Returns the settings to store, with the file system made explicit so that resizing cannot change it."""
     found = Storage(file_system=file_system_of(storage))
     found.MergeFrom(storage)
     return found
@@ -137,40 +137,40 @@ def capabilities(storage: Storage) -> Can:
 
 
 def fails_over(storage: Storage) -> bool:
-    """Another host can take it over, so its claim is a lease."""
+    """Returns whether another host can take the volume over, in which case its claim is a lease."""
     return bool(storage.copies) or Can.ATTACH in capabilities(storage)
 
 
 def is_incremental(storage: Storage) -> bool:
-    """It is sent to other hosts while in use."""
+    """Returns whether the volume can be sent to other hosts while it is in use."""
     return storage.driver == IMAGE and (bool(storage.copies) or file_system_of(storage) == BTRFS)
 
 
 def is_tracked(storage: Storage) -> bool:
-    """Returns whether its host tracks the changed blocks, instead of keeping points by copy-on-write."""
+    """Returns whether the volume's host tracks changed blocks, instead of keeping copy-on-write snapshots."""
     return bool(storage.copies) and storage.file_system == EXT4
 
 
 def kind_words(storage: Storage) -> str:
-    """ "image (xfs)" """
+    """Describes the driver, such as "image (xfs)"."""
     detail = storage.plugin or file_system_of(storage)
     return driver_of(storage) + (f" ({detail})" if detail else "")
 
 
 def options_of(storage: Storage) -> Iterator[str]:
-    """As a command line gives them."""
+    """Yields the settings as command-line options."""
     for field in STORAGE.fields:
         value = getattr(storage, field.target)
-        for each in value if isinstance(field.kind, TextList) else filter(None, [value]):
+        for item in value if isinstance(field.kind, TextList) else filter(None, [value]):
             if isinstance(field.kind, Size):
-                each = next(f"{each >> bits}{unit}" for unit, bits in _SIZE_UNITS if not each % (1 << bits))
+                item = next(f"{item >> bits}{unit}" for unit, bits in _SIZE_UNITS if not item % (1 << bits))
             elif isinstance(field.kind, Duration):
-                each = f"{each}ms" if each % 1000 else f"{each // 1000}s"
-            yield f"--{field.key} {each}"
+                item = f"{item}ms" if item % 1000 else f"{item // 1000}s"
+            yield f"--{field.key} {item}"
 
 
 def check_together(storage: Storage, at: KeyPath) -> None:
-    """The rules between the fields of STORAGE."""
+    """Checks that the STORAGE fields are consistent with each other and with the driver."""
     name = driver_of(storage)
     kind = DRIVERS.get(name)
     if kind is None:
@@ -179,8 +179,8 @@ def check_together(storage: Storage, at: KeyPath) -> None:
     for field in STORAGE.fields:
         given = bool(getattr(storage, field.target))
         if given and field.key not in kind.takes + kind.needs:
-            able = (other for other, each in DRIVERS.items() if field.key in each.takes + each.needs)
-            at[field.key].refuse(f"does not apply to the driver {name}; use the driver {one_of(able)}")
+            supporting = (other for other, driver in DRIVERS.items() if field.key in driver.takes + driver.needs)
+            at[field.key].refuse(f"does not apply to the driver {name}; use the driver {one_of(supporting)}")
         elif not given and field.key in kind.needs:
             at[field.key].refuse(f"is missing: the driver {name} needs it")
     if storage.parameters and name != CSI:
@@ -188,8 +188,8 @@ def check_together(storage: Storage, at: KeyPath) -> None:
     if name != IMAGE:
         return
     file_system = file_system_of(storage)
-    if 0 < storage.size_bytes < (least := IMAGE_BYTES_MIN.get(file_system, 0)):
-        at["size"].refuse(f"must be at least {bytes_text(least)} for {file_system}")
+    if 0 < storage.size_bytes < (minimum := IMAGE_BYTES_MIN.get(file_system, 0)):
+        at["size"].refuse(f"must be at least {bytes_text(minimum)} for {file_system}")
     for key, value in (("interval", storage.interval_ms), ("lease", storage.lease_ms)):
         if value and not storage.copies:
             at[key].refuse("has no effect without copies")
@@ -210,7 +210,7 @@ def take_driver_options(said: MutableMapping[str, str], storage: Storage, at: Ke
 
 
 def standalone_problems(storage: Storage) -> list[Problem]:
-    """Of a volume outside any app."""
+    """Returns the errors in the settings of a volume that belongs to no app."""
     at = KeyPath(Diagnostics())
     STORAGE.check(storage, at)
     check_together(storage, at)
@@ -220,7 +220,7 @@ def standalone_problems(storage: Storage) -> list[Problem]:
 
 
 def reservations(volume: Volume) -> Iterator[tuple[str, str]]:
-    """Node id and pool of each place where it takes its size."""
+    """Yields (node id, pool) for each place where the volume reserves space."""
     if volume.node_id and volume.HasField("claim"):
         yield volume.node_id, volume.pool
     yield from ((copy.node_id, copy.pool) for copy in volume.copies)
@@ -232,37 +232,41 @@ def awaits_snapshot(volume: Volume) -> bool:
 
 
 def snapshot_id(unique: str, name: str) -> str:
-    """The id is all that a disk has of a snapshot, so it ends with the name, as far as that fits."""
+    """Returns a snapshot id that ends with as much of the name as fits, because only the id is stored on disk."""
     return f"{unique}-{re.sub('[^a-z0-9]', '-', name.lower())}"[:SNAPSHOT_ID_CHARACTERS_MAX]
 
 
 def snapshot_name(identifier: str) -> str:
-    """For a snapshot that the cluster has forgotten. Older builds put no name into the id."""
+    """Recovers the name of a snapshot that the cluster has no record of. Ids from older builds contain no name."""
     return identifier.partition("-")[2] or f"found-{identifier}"
 
 
 def lag_ms(copy: VolumeCopy, now_unix_ms: int) -> int | None:
-    """None: it is not complete."""
+    """Returns how far a copy lags behind, or None if it is not complete yet."""
     if not copy.taken_unix_ms:
         return None
     return 0 if copy.current else max(now_unix_ms - copy.taken_unix_ms, 1)
 
 
 def missing_words(volume: Volume, problem: str = "") -> str:
-    """Why a task waits."""
-    name, why = full_name(volume), problem or volume.problem or SEARCHING
+    """Explains why a task is waiting for the volume."""
+    name = full_name(volume)
+    why = problem or volume.problem or SEARCHING
     return f"waits for volume {name}: {why}; see `fairway volume why {name}`"
 
 
 def state_words(volume: Volume) -> str:
-    """What it is busy with, and its problems; empty where there is nothing to note."""
-    return "; ".join(filter(None, dict.fromkeys([_phase_words(volume), *(each.message for each in volume.problems)])))
+    """Describes the volume's current activity and problems. Returns "" if there are none."""
+    return "; ".join(
+        filter(None, dict.fromkeys([_phase_words(volume), *(problem.message for problem in volume.problems)]))
+    )
 
 
 def _phase_words(volume: Volume) -> str:
     granted = volume.HasField("claim") and volume.claim.state == Claim.STATE_GRANTED
     copies = [copy for copy in volume.copies if not copy.discard]
-    whole, failing = sum(bool(copy.taken_unix_ms) for copy in copies), [each.problem for each in copies if each.problem]
+    complete = sum(bool(copy.taken_unix_ms) for copy in copies)
+    failing = [copy.problem for copy in copies if copy.problem]
     states = (
         (volume.removing, "removing"),
         (volume.problem, volume.problem),
@@ -276,6 +280,6 @@ def _phase_words(volume: Volume) -> str:
         (granted, "opening" if volume.created else "creating"),
         (volume.grow_problem, volume.grow_problem),
         (failing, f"a copy fails: {''.join(failing[:1])}"),
-        (whole < volume.storage.copies, f"{whole} of {volume.storage.copies} copies"),
+        (complete < volume.storage.copies, f"{complete} of {volume.storage.copies} copies"),
     )
-    return next((words for holds, words in states if holds), "")
+    return next((text for applies, text in states if applies), "")

@@ -37,14 +37,19 @@ def why_not_kept(volume: str) -> str:
 
 
 def backup_problems(app: AppSpec, *, is_shipped: bool) -> Iterator[tuple[str, str]]:
-    """Yields services with what is wrong. Until the project's files are shipped, a bind mount may become a volume."""
+    """Yields (service, error) for invalid backup settings.
+
+    A missing volume is tolerated until the project's files are shipped, if the service has a bind mount that may become
+    one.
+    """
     dumped: dict[str, str] = {}
     for name, spec in sorted(app.services.items()):
         if not spec.HasField("backup"):
             continue
-        hooks, writable = spec.backup, _writable(spec)
+        hooks = spec.backup
+        writable = _writable(spec)
         volume = hooks.volume or min(writable, default="")
-        is_final = is_shipped or all(each.kind != objects.Mount.KIND_BIND for each in spec.container.mounts)
+        is_final = is_shipped or all(mount.kind != objects.Mount.KIND_BIND for mount in spec.container.mounts)
         if hooks.recipe and spec.kind in JOBS:
             yield name, DUMP_OF_JOB
         elif volume not in writable:

@@ -1,1 +1,1 @@
-"""Routes from the labels of other proxies and from Gateway API files: `importing.with_routes` is the way in."""
+"""Imports routes from other proxies' labels and Gateway API files. The entry point is `importing.with_routes`."""

@@ -1,6 +1,6 @@
-"""Rules of another proxy to routes that give each request the same rule, or a refusal. Pure.
+"""Converts another proxy's rules into routes that handle every request the same way, or rejects them. Pure.
 
-Other proxies have an order of their own, keep HTTP and HTTPS apart, and try wildcards after a host name's own rules.
+Other proxies order rules differently, separate HTTP from HTTPS, and try wildcards after a host name's own rules.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from spec.http.patterns import compiled
 from spec.http.routes import precedence
 from spec.http.service import ANY_HOST
 
-RULES_MAX = 2_000  # of an app, counted for each host name and scheme
-Keys = dict[str, Any]  # of a route, as in a Compose file
+RULES_MAX = 2_000  # per app, counted for each host name and scheme
+Keys = dict[str, Any]  # a route's keys, as in a Compose file
 
 
 @dataclass(frozen=True)
@@ -33,12 +33,12 @@ class Rule:
     match: Route
     keys: Keys  # what happens to the request
     rank: tuple[Any, ...]  # the other proxy tries the lowest first
-    tls: Node | None = None  # None: for HTTP; else for HTTPS
-    not_for: frozenset[str] = frozenset()  # names below a wildcard `host`
-    inherited: bool = True  # by names below a wildcard `host` that have rules of their own
+    tls: Node | None = None  # None for HTTP, set for HTTPS
+    not_for: frozenset[str] = frozenset()  # names excluded from a wildcard `host`
+    inherited: bool = True  # whether it also applies to names under a wildcard `host` that have their own rules
     host_pattern: str = ""  # which of those names inherit it; empty: all
     excluded: tuple[Route, ...] = ()  # paths that it leaves to later rules
-    fallback: bool = False  # it only answers what no later rule takes of these
+    fallback: bool = False  # only answers the excluded paths that no later rule matches
 
     @cached_property
     def effect(self) -> Any:
@@ -59,7 +59,7 @@ class Rule:
 
 
 def bounded(rules: Iterator[Rule]) -> list[Rule]:
-    """Raises Refused."""
+    """Collects the rules into a list. Raises Refused if there are more than RULES_MAX."""
     found = list(itertools.islice(rules, RULES_MAX + 1))
     if len(found) > RULES_MAX:
         raise found[-1].at.refusal(f"leads to more than {RULES_MAX} rules, counted for each host name and scheme")
@@ -67,24 +67,24 @@ def bounded(rules: Iterator[Rule]) -> list[Rule]:
 
 
 def placed_rules(rules: Sequence[Rule]) -> list[Rule]:
-    """One for each host name, with its `tls` and `allow_http`. Raises Refused."""
-    ranked = sorted(rules, key=lambda each: each.rank)
-    ranked = [replace(each, rank=(index,)) for index, each in enumerate(ranked)]
-    hosts = dict.fromkeys(each.host for each in ranked)
-    placed = bounded(each for host in hosts for each in _of_host(host, ranked))
-    return sorted(placed, key=lambda each: each.rank)
+    """Returns a copy of each rule per host name it applies to, with `tls` and `allow_http` set. Raises Refused."""
+    ranked = sorted(rules, key=lambda rule: rule.rank)
+    ranked = [replace(rule, rank=(index,)) for index, rule in enumerate(ranked)]
+    hosts = dict.fromkeys(rule.host for rule in ranked)
+    placed = bounded(rule for host in hosts for rule in _of_host(host, ranked))
+    return sorted(placed, key=lambda rule: rule.rank)
 
 
 def routes_of(placed: Sequence[Rule]) -> dict[str, list[Node]]:
-    """By service."""
+    """Returns the routes by service, combining consecutive rules that differ only in their host name."""
     routes: dict[str, dict[str, Node]] = {}
-    for _, alike in itertools.groupby(placed, lambda each: (each.name, each.effect, each.host == ANY_HOST)):
+    for _, alike in itertools.groupby(placed, lambda rule: (rule.name, rule.effect, rule.host == ANY_HOST)):
         first, *others = alike
         own = routes.setdefault(first.service, {})
         stem = route_name(first.name)
         names = itertools.chain([stem], (f"{stem}-{number}" for number in itertools.count(2)))
-        name = next(each for each in names if each not in own)
-        own[name] = _route(first, name, [each.host for each in (first, *others) if each.host != ANY_HOST])
+        name = next(candidate for candidate in names if candidate not in own)
+        own[name] = _route(first, name, [rule.host for rule in (first, *others) if rule.host != ANY_HOST])
     return {service: list(own.values()) for service, own in routes.items()}
 
 
@@ -101,20 +101,21 @@ def _route(rule: Rule, name: str, hosts: list[str]) -> Node:
 
 def _of_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
     covering = set(names_covering(host))
-    rules = [each for each in ranked if each.host in covering and not each.not_for & covering]
-    rules = [each for each in rules if each.inherited or each.host == host]
-    rules = [each for each in rules if each.host == host or _is_inherited(each, host)]
-    schemes = ([each for each in rules if bool(each.tls) == tls] for tls in (False, True))
-    http, https = (_reached(host, _without_exclusions(each)) for each in schemes)
-    both = [each.effect for each in http] == [each.effect for each in https]
-    if both or (https and all(each.only_upgrades for each in http)):
+    rules = [rule for rule in ranked if rule.host in covering and not rule.not_for & covering]
+    rules = [rule for rule in rules if rule.inherited or rule.host == host]
+    rules = [rule for rule in rules if rule.host == host or _is_inherited(rule, host)]
+    schemes = ([rule for rule in rules if bool(rule.tls) == tls] for tls in (False, True))
+    http, https = (_reached(host, _without_exclusions(scheme_rules)) for scheme_rules in schemes)
+    both = [rule.effect for rule in http] == [rule.effect for rule in https]
+    if both or (https and all(rule.only_upgrades for rule in http)):
         http = []
-    apart = bool(http and https) or any(each.only_upgrades for each in http)  # which would loop on HTTPS
-    own_tls = next((each.tls for each in rules if each.tls and each.host == host), None)
+    # A redirect to HTTPS would loop if it also applied to HTTPS.
+    split_schemes = bool(http and https) or any(rule.only_upgrades for rule in http)
+    own_tls = next((rule.tls for rule in rules if rule.tls and rule.host == host), None)
     for rule in (*http, *https):
         tls = rule.tls if rule.host == host else own_tls or rule.tls
-        keys: Keys = {"tls": tls, "allow_http": both or (apart and not rule.tls)}
-        if apart:
+        keys: Keys = {"tls": tls, "allow_http": both or (split_schemes and not rule.tls)}
+        if split_schemes:
             keys["headers"] = {**rule.match.headers, "x-forwarded-proto": "https" if rule.tls else "http"}
         yield replace(rule, host=host, keys=rule.keys | keys)
 
@@ -124,11 +125,16 @@ def _is_inherited(rule: Rule, host: str) -> bool:
 
 
 def _without_exclusions(rules: Sequence[Rule]) -> list[Rule]:
-    """A route cannot leave out a path, so whatever would get its requests is put in front of it."""
-    later: list[Rule] = []  # the last first
+    """Emulates excluded paths, which routes lack, by inserting the rules that would handle them first."""
+    later: list[Rule] = []  # in reverse order
     for rule in reversed(rules):
-        paths = [*rule.excluded, *(beside(each.path) for each in rule.excluded if each.path[-1:] not in ("", "/"))]
-        front = [each for path in paths if _may_overlap(path, rule.match) for each in _in_place_of(rule, path, later)]
+        paths = [*rule.excluded, *(beside(route.path) for route in rule.excluded if route.path[-1:] not in ("", "/"))]
+        front = [
+            substitute
+            for path in paths
+            if _may_overlap(path, rule.match)
+            for substitute in _in_place_of(rule, path, later)
+        ]
         later += [rule, *reversed(front)]
         if len(later) > RULES_MAX:
             bounded(iter(later))
@@ -154,7 +160,7 @@ def _in_place_of(rule: Rule, path: Route, later: Sequence[Rule]) -> Iterator[Rul
 def _reached(host: str, rules: Sequence[Rule]) -> list[Rule]:
     kept: list[tuple[Any, Rule]] = []
     for rule in _without_widening(rules):
-        if hiding := next((each for _, each in kept if _includes(each.match, rule.match)), None):
+        if hiding := next((earlier for _, earlier in kept if _includes(earlier.match, rule.match)), None):
             if rule.host == host and hiding.at is not rule.at and not rule.fallback:
                 rule.at.warn(f"has no effect for {host} where {hiding.name} takes the same requests first")
             continue
@@ -169,20 +175,23 @@ def _reached(host: str, rules: Sequence[Rule]) -> list[Rule]:
 
 
 def _without_widening(rules: Sequence[Rule]) -> Iterator[Rule]:
-    """A route for /open/ takes /open too. Where a later rule guards that path, it must not reach the service."""
+    """Adds a redirect from /open to /open/ if a later rule restricts access to /open.
+
+    A route for /open/ also matches /open, which would otherwise bypass the restriction.
+    """
     for index, rule in enumerate(rules):
         if len(path := rule.match.path) > 1 and path.endswith("/"):
             bare = Route(
                 exact_path=path[:-1], methods=rule.match.methods, headers=rule.match.headers, query=rule.match.query
             )
-            guarded = (each for each in rules[index + 1 :] if each.keys.keys() & {"auth", "allow_from"})
-            if any(_may_overlap(each.match, bare) for each in guarded):
+            guarded = (later for later in rules[index + 1 :] if later.keys.keys() & {"auth", "allow_from"})
+            if any(_may_overlap(later.match, bare) for later in guarded):
                 yield replace(rule, match=bare, keys={"redirect": {"path": path, "status": 307}})
         yield rule
 
 
 def _start(match: Route) -> str:
-    """What each of its paths begins with, once a slash is added to it."""
+    """Returns the prefix shared by all matching paths, once a slash is appended to them."""
     if not match.path_pattern:
         return f"{match.exact_path or match.path.rstrip('/')}/"
     literal = re.match(r"\^?((?:[\w/-](?![*?{]))*)", match.path_pattern)
@@ -203,12 +212,12 @@ def _includes(wide: Route, narrow: Route) -> bool:
 
 
 def beside(prefix: str) -> Route:
-    """The paths that begin with `prefix` and are not below it: /admin.php for /admin."""
+    """Returns a match for paths that start with `prefix` but are not under it, such as /admin.php for /admin."""
     return Route(path_pattern=re.escape(prefix).replace(r"\-", "-") + "[^/].*")
 
 
 def _may_overlap(one: Route, other: Route) -> bool:
-    short, long = sorted((one, other), key=lambda each: len(_start(each)))
+    short, long = sorted((one, other), key=lambda route: len(_start(route)))
     start = _start(short)
     return (
         _start(long).startswith(start)

@@ -1,4 +1,4 @@
-"""The sites in the labels of caddy-docker-proxy as rules. Pure."""
+"""Translates caddy-docker-proxy labels into rules. Pure."""
 
 from __future__ import annotations
 
@@ -19,19 +19,22 @@ _STATUSES = {None: 302, "temporary": 302, "permanent": 301}
 
 
 class Caddy:
-    """The labels of a whole app: Caddy joins the sites that have the same address."""
+    """Translates the labels of a whole app, because Caddy merges sites that have the same address."""
 
     def __init__(self, labels: Mapping[str, Labels]) -> None:
         self._sites = {
-            service: {name: site for name, site in each.groups().items() if re.fullmatch(r"caddy(_\d+)?", name)}
-            for service, each in labels.items()
+            service: {
+                name: site for name, site in service_labels.groups().items() if re.fullmatch(r"caddy(_\d+)?", name)
+            }
+            for service, service_labels in labels.items()
         }
         self._shared: dict[tuple[str, bool], Keys] = {}
 
     def rules(self, service: str, options: Source, http: Keys) -> Iterator[Rule]:
         for name, site in self._sites.pop(service).items():
             with site.strictly():
-                addresses, shared = _addresses(site, options), _of_site(site)
+                addresses = _addresses(site, options)
+                shared = _of_site(site)
                 for host, tls in addresses:
                     if self._shared.setdefault((host, bool(tls)), shared) != shared:
                         raise site.at.refusal(f"needs the same header and encode labels as the other sites of {host}")
@@ -47,8 +50,9 @@ class Caddy:
         for service, sites in self._sites.items():
             for site in sites.values():
                 label = site.take("")
-                named = {found[2] for each in _words(label) if (found := _ADDRESS.match(each))}
-                if named & {host for host, _ in self._shared}:  # it may hold their guard
+                named = {found[2] for word in _words(label) if (found := _ADDRESS.match(word))}
+                # This site may hold the imported site's access restrictions.
+                if named & {host for host, _ in self._shared}:
                     label.refusal(f"is part of an imported site; set x-fairway.http.from_labels of {service} too")
                 else:
                     label.warn(f"has no effect: {service} lacks x-fairway.http.from_labels")
@@ -59,7 +63,8 @@ def _words(label: Source) -> list[str]:
 
 
 def _addresses(site: Labels, options: Source) -> list[tuple[str, Node | None]]:
-    label, internal = site.take(""), site.take("tls")
+    label = site.take("")
+    internal = site.take("tls")
     if internal.text("internal") != "internal":
         raise internal.refusal("must be internal; from_labels.tls chooses another issuer or a secret")
     if not _words(label):
@@ -76,7 +81,7 @@ def _addresses(site: Labels, options: Source) -> list[tuple[str, Node | None]]:
 
 
 def _directives(labels: Labels, name: str) -> list[Labels]:
-    """Numbers before and after a name only order directives and keep them apart."""
+    """Takes the directives called `name`. Numeric prefixes and suffixes only order and distinguish them."""
     keys = dict.fromkeys(key.partition(".")[0] for key in labels.left)
     return [labels.below(key) for key in keys if re.fullmatch(rf"(\d+_)?{name}(_\d+)?", key)]
 
@@ -106,7 +111,7 @@ def _changes(labels: Labels, directive: str) -> Keys | None:
 
 
 def _handlers(site: Labels, http: Keys) -> Iterator[tuple[Source, int, Route, Keys]]:
-    """With their steps in Caddy's order of directives."""
+    """Yields a site's handlers, each with its position in Caddy's directive order."""
     if label := site.take("redir"):
         yield label, 0, Route(), _redirect(label)
     for name in ("handle", "handle_path"):

@@ -1,4 +1,4 @@
-"""A file of HTTPRoute and Gateway objects as rules: which route is attached to which listener. Pure."""
+"""Translates HTTPRoute and Gateway objects into rules, attaching each route to its listeners. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Listener:
     name: str
     host: str
     tls: Node | None
-    namespace: str = ""  # of the routes that it admits; empty: any
+    namespace: str = ""  # the namespace whose routes it accepts; empty for any
 
     @property
     def port(self) -> str:
@@ -34,7 +34,7 @@ Gateways = Mapping[tuple[str, str], Sequence[Listener]]  # by namespace and name
 
 
 def gateway_rules(documents: Sequence[Source], service: str, tls: Node | None) -> list[Rule]:
-    """`tls`: in place of the listeners' certificates. Raises Refused."""
+    """Returns the rules for a file's objects. `tls` overrides the listeners' certificates. Raises Refused."""
     objects: dict[str, dict[tuple[str, str], Source]] = {"HTTPRoute": {}, "Gateway": {}}
     for document in documents:
         document["kind"].text()
@@ -44,25 +44,25 @@ def gateway_rules(documents: Sequence[Source], service: str, tls: Node | None) -
     for key, document in objects["Gateway"].items():
         with document.strictly():
             document["spec"]["gatewayClassName"].text("")
-            gateways[key] = [_listener(each, key[0], tls) for each in document["spec"]["listeners"].elements()]
+            gateways[key] = [_listener(listener, key[0], tls) for listener in document["spec"]["listeners"].elements()]
     if len(gateways) < len(objects["Gateway"]):
         return []
     rules = bounded(_of_routes(objects["HTTPRoute"], gateways, service, tls))
-    taken = {each.host for each in rules}
-    # A listener without routes still keeps its host name from those of a wildcard.
-    empty = {host: each for each in rules for host in sorted(each.not_for - taken) if each.host in names_covering(host)}
+    taken = {rule.host for rule in rules}
+    # A listener without routes still hides its host name from wildcard routes.
+    empty = {host: rule for rule in rules for host in sorted(rule.not_for - taken) if rule.host in names_covering(host)}
     return rules + [
-        Rule(each.at, service, "none", host, Route(), {"respond": 404}, (2,), each.tls) for host, each in empty.items()
+        Rule(rule.at, service, "none", host, Route(), {"respond": 404}, (2,), rule.tls) for host, rule in empty.items()
     ]
 
 
 def _identity(document: Source) -> tuple[str, str]:
     document["apiVersion"].word(f"{GROUP}/v1", f"{GROUP}/v1beta1")
     metadata = document["metadata"]
-    for each in (document["status"], *(metadata[key] for key in _BOOKKEEPING)):
-        each.whole()
+    for field in (document["status"], *(metadata[key] for key in _BOOKKEEPING)):
+        field.whole()
     annotations = metadata["annotations"]
-    for key in metadata.node.entries("annotations"):  # some controllers take their guards from these
+    for key in metadata.node.entries("annotations"):  # some controllers configure access control in annotations
         if not key.startswith(("kubectl.kubernetes.io/", "meta.helm.sh/")):
             annotations[key].refusal(NO_EQUIVALENT)
     annotations.whole()
@@ -80,9 +80,9 @@ def _listener(given: Source, namespace: str, tls: Node | None) -> Listener:
             raise secrets.refusal("must name one secret")
         tls = tls or node_of({"certificate": names[0]}, secrets.node.place)
     allowed = given["allowedRoutes"]
-    for each in allowed["kinds"].elements():
-        each["kind"].word("HTTPRoute")
-        each["group"].word(GROUP)
+    for kind in allowed["kinds"].elements():
+        kind["kind"].word("HTTPRoute")
+        kind["group"].word(GROUP)
     admits = namespace if allowed["namespaces"]["from"].word("Same", "All") == "Same" else ""
     listener = Listener(given["name"].text(), given["hostname"].text(ANY_HOST).lower(), tls, admits)
     given["port"].word(listener.port)
@@ -100,7 +100,8 @@ def _of_routes(
             places = list(_attachments(spec, namespace, gateways, tls))
             for rule in spec["rules"].elements() or [spec.empty()]:
                 with rule.strictly():
-                    keys, label = keys_of(rule, namespace), f"{name}-{rule['name'].text('')}".rstrip("-")
+                    keys = keys_of(rule, namespace)
+                    label = f"{name}-{rule['name'].text('')}".rstrip("-")
                     for match in map(match_of, rule["matches"].elements() or [rule.empty()]):
                         for asked, host, listener, others in places:
                             rank = ("*" in asked, -len(asked) * ("*" in asked), *precedence(match), age, name)
@@ -110,7 +111,7 @@ def _of_routes(
 
 
 def _on(listener: Listener, keys: Keys) -> Keys:
-    """A redirect leaves out the default port only where it knows its scheme."""
+    """Adds the scheme to a redirect to the listener's port, since the default port is only omitted with a scheme."""
     to = keys.get("redirect")
     if to is None or to.get("scheme") or not to.get("port") or to.get("port").text != listener.port:
         return keys
@@ -120,14 +121,17 @@ def _on(listener: Listener, keys: Keys) -> Keys:
 def _attachments(
     spec: Source, namespace: str, gateways: Gateways, tls: Node | None
 ) -> Iterator[tuple[str, str, Listener, frozenset[str]]]:
-    """(the route's host name, what the listener leaves of it, the listener, the names of narrower listeners)"""
-    names = [each.text().lower() for each in spec["hostnames"].elements()] or [ANY_HOST]
+    """Yields (the route's host name, its intersection with the listener's, the listener, excluded host names).
+
+    The excluded names belong to other listeners on the same port.
+    """
+    names = [name.text().lower() for name in spec["hostnames"].elements()] or [ANY_HOST]
     served = set()
     for parent in spec["parentRefs"].elements() or [spec["parentRefs"].empty()]:
         chosen, listeners = _parent(parent, namespace, gateways, tls)
         for listener in chosen:
             wider = names_covering(listener.host)
-            others = frozenset(each.host for each in listeners if each.port == listener.port).difference(wider)
+            others = frozenset(other.host for other in listeners if other.port == listener.port).difference(wider)
             for name in names:
                 host = listener.host if name in wider else name
                 if listener.host in names_covering(host) and others.isdisjoint(names_covering(host)):
@@ -142,20 +146,21 @@ def _attachments(
 def _parent(
     parent: Source, namespace: str, gateways: Gateways, tls: Node | None
 ) -> tuple[Sequence[Listener], Sequence[Listener]]:
-    """(the listeners that it names, all of their Gateway)"""
+    """Returns the listeners that a parent reference selects, and all listeners of their Gateway."""
     parent["kind"].word("Gateway")
     parent["group"].word(GROUP)
     key = (parent["namespace"].text(namespace), parent["name"].text(""))
-    section, port = parent["sectionName"].text(""), parent["port"].text("")
+    section = parent["sectionName"].text("")
+    port = parent["port"].text("")
     if not gateways and not section and not port:
         if tls is None:
             parent.warn("is served as plain HTTP; for HTTPS, add the Gateway to the file or set from_gateway.tls")
         return [Listener("", ANY_HOST, tls)], []
     if key not in gateways:
         raise parent.refusal(f"needs the Gateway {'/'.join(key)} in this file" if parent else "is missing")
-    named = [each for each in gateways[key] if section in ("", each.name) and port in ("", each.port)]
+    named = [listener for listener in gateways[key] if section in ("", listener.name) and port in ("", listener.port)]
     if not named:
         raise parent.refusal(f"names no listener of the Gateway {key[1]}")
-    if not (chosen := [each for each in named if each.namespace in ("", namespace)]):
+    if not (chosen := [listener for listener in named if listener.namespace in ("", namespace)]):
         raise parent.refusal(f"names no listener that admits routes of the namespace {namespace}")
     return chosen, gateways[key]

@@ -1,4 +1,4 @@
-"""One rule of a Gateway API HTTPRoute as matches and keys of a route. Pure."""
+"""Translates one rule of a Gateway API HTTPRoute into a route's matches and keys. Pure."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def match_of(given: Source) -> Route:
     if not (path := given["path"]["value"].text("/")):
         raise given["path"]["value"].refusal("is empty")
     setattr(match, _PATHS[given["path"]["type"].word(*_PATHS)], path)
-    for each in (*given["headers"].elements(), *given["queryParams"].elements()):
-        each["type"].word("Exact")
+    for condition in (*given["headers"].elements(), *given["queryParams"].elements()):
+        condition["type"].word("Exact")
     match.headers.update(_pairs(given["headers"], str.lower))
     match.query.update(_pairs(given["queryParams"], str))
     return match
@@ -29,19 +29,19 @@ def match_of(given: Source) -> Route:
 def keys_of(rule: Source, namespace: str) -> Keys:
     keys = _filters(rule, namespace, *_FILTERS, "RequestMirror") | _times(rule)
     backends = [
-        _service(each, namespace)
-        | {"weight": each["weight"].parsed(_NUMBER, "1")}
-        | _filters(each, namespace, "RequestHeaderModifier")
-        for each in rule["backendRefs"].elements()
+        _service(backend, namespace)
+        | {"weight": backend["weight"].parsed(_NUMBER, "1")}
+        | _filters(backend, namespace, "RequestHeaderModifier")
+        for backend in rule["backendRefs"].elements()
     ]
-    if any(each["weight"] for each in backends):
-        places = (each.node.place for each in rule["backendRefs"].elements())
+    if any(backend["weight"] for backend in backends):
+        places = (backend.node.place for backend in rule["backendRefs"].elements())
         return keys | {"backends": list(map(node_of, backends, places))}
     return keys if "redirect" in keys else keys | {"respond": 500}
 
 
 def local_name(reference: Source, kind: str, namespace: str) -> str:
-    """Of a Service or a Secret, which stands for the app's own of that name."""
+    """Returns the name of a referenced Service or Secret, which maps to the app's service or secret of that name."""
     reference["kind"].word(kind)
     reference["group"].word("", "core")
     if reference["namespace"].text(namespace) != namespace:
@@ -55,29 +55,30 @@ def _service(reference: Source, namespace: str) -> Keys:
 
 def _pairs(given: Source, spelling: Callable[[str], str]) -> dict[str, str]:
     found: dict[str, str] = {}
-    for each in given.elements():
-        if (name := spelling(each["name"].text())) in found:
-            each.warn(f"has no effect: the first entry for {name} counts")
-        found.setdefault(name, each["value"].text())
+    for entry in given.elements():
+        if (name := spelling(entry["name"].text())) in found:
+            entry.warn(f"has no effect: the first entry for {name} counts")
+        found.setdefault(name, entry["value"].text())
     return found
 
 
 def _filters(owner: Source, namespace: str, *known: str) -> Keys:
     keys: Keys = {}
-    for each in owner["filters"].elements():
-        each["type"].text()
-        if (kind := each["type"].word(*known)) == "RequestMirror":
-            keys.setdefault("mirrors", []).extend(_mirrors(each["requestMirror"], namespace))
+    for entry in owner["filters"].elements():
+        entry["type"].text()
+        if (kind := entry["type"].word(*known)) == "RequestMirror":
+            keys.setdefault("mirrors", []).extend(_mirrors(entry["requestMirror"], namespace))
             continue
         field, key, translate = _FILTERS[kind]
-        if key in keys or not each[field]:
-            raise each.refusal(f"is the second {kind}" if key in keys else f"needs {field}")
-        keys[key] = node_of(translate(each[field]), each.node.place)
+        if key in keys or not entry[field]:
+            raise entry.refusal(f"is the second {kind}" if key in keys else f"needs {field}")
+        keys[key] = node_of(translate(entry[field]), entry.node.place)
     return keys
 
 
 def _mirrors(given: Source, namespace: str) -> list[Keys]:
-    service, fraction = _service(given["backendRef"], namespace), given["fraction"]
+    service = _service(given["backendRef"], namespace)
+    fraction = given["fraction"]
     percent = given["percent"].parsed(Integer(0, 100), "100")
     if fraction and given["percent"]:
         raise fraction.refusal("cannot be combined with percent")
@@ -107,7 +108,7 @@ def _redirect(given: Source) -> Keys:
 
 
 def _cors(given: Source) -> Keys:
-    methods = [each.text() for each in given["allowMethods"].elements()]
+    methods = [method.text() for method in given["allowMethods"].elements()]
     return {
         "origins": given["allowOrigins"].whole(),
         "methods": _ALL_METHODS if "*" in methods else methods,
@@ -122,7 +123,7 @@ def _times(rule: Source) -> Keys:
     whole_ms, try_ms = (rule["timeouts"][key].parsed(Duration(), "0") for key in ("request", "backendRequest"))
     if 0 < whole_ms < try_ms:
         raise rule["timeouts"]["backendRequest"].refusal("is longer than request")
-    whole, one_try = (f"{each}ms" if each else None for each in (whole_ms, try_ms))
+    whole, one_try = (f"{limit_ms}ms" if limit_ms else None for limit_ms in (whole_ms, try_ms))
     if not (retry := rule["retry"]):
         return {"timeout": one_try or whole}
     names = {"attempts": "attempts", "statuses": "codes", "back_off": "backoff"}

@@ -21,7 +21,7 @@ from cli.compose.tree import Node, Place
 from spec import encodings
 
 FILE_BYTES_MAX = 1 << 20
-LABELS_MAX = 2_000  # of one service, for proxies
+LABELS_MAX = 2_000  # proxy labels per service
 _GATEWAY = "an HTTPRoute"
 _ROUTER = re.compile(r"caddy(?:_\d+)?$|traefik\.(?:(?:http|tcp|udp)\.routers\.|(?:[\w-]+\.)?frontend\.rule$)")
 _ENDS = {"port", "backends", "redirect", "respond"}
@@ -29,17 +29,17 @@ _KEYS = ("from_labels", "from_gateway")
 
 
 def with_routes(read: Model) -> Model:
-    """Raises ComposeRefused with all that has no translation."""
+    """Returns the model with the imported routes. Raises ComposeRefused with everything that cannot be translated."""
     top = Source(read.tree, (), read.findings)["services"]
     services = {name: top[name] for name in top.node.value}
     asking = {
-        name: each["x-fairway"]["http"]
-        for name, each in services.items()
-        if any(each.node.at("x-fairway", "http", key) for key in _KEYS)
+        name: service["x-fairway"]["http"]
+        for name, service in services.items()
+        if any(service.node.at("x-fairway", "http", key) for key in _KEYS)
     }
-    for name, each in services.items():
-        if not each.node.at("x-fairway", "http", "from_labels"):
-            _warn_of_unread(name, each)
+    for name, service in services.items():
+        if not service.node.at("x-fairway", "http", "from_labels"):
+            _warn_of_unread(name, service)
     if not asking:
         return replace(read, warnings=list(dict.fromkeys([*read.warnings, *read.findings.warnings])))
     changed: dict[str, Node] = {}
@@ -47,15 +47,16 @@ def with_routes(read: Model) -> Model:
     with contextlib.suppress(Refused):
         implied: dict[str, Keys] = {name: {} for name in asking}
         options = {name: http["from_labels"] for name, http in asking.items()}
-        options = {name: each for name, each in options.items() if each.node.is_mapping or each.flag()}
-        labels = {name: _labels(each) for name, each in services.items()} if options else {}
+        options = {name: option for name, option in options.items() if option.node.is_mapping or option.flag()}
+        labels = {name: _labels(service) for name, service in services.items()} if options else {}
         traefik = Traefik(labels)
         given = _of_labels(traefik, Caddy(labels), options, implied), _of_gateways(asking, Path(read.folder))
         rules = bounded(_rules(itertools.chain(*given)))
         placed = placed_rules(rules)
-        warn_of_plain_http(placed, {each.at for each in rules if each.rank[0] != _GATEWAY})
-        routes, secrets = routes_of(placed), traefik.secrets
-        portless = {each.service for each in rules if each.rank[0] == Traefik.__name__ and not each.keys.keys() & _ENDS}
+        warn_of_plain_http(placed, {rule.at for rule in rules if rule.rank[0] != _GATEWAY})
+        routes = routes_of(placed)
+        secrets = traefik.secrets
+        portless = {rule.service for rule in rules if rule.rank[0] == Traefik.__name__ and not rule.keys.keys() & _ENDS}
         for name in asking:
             if name in portless:
                 implied[name].setdefault("port", _only_port(services[name]))
@@ -64,18 +65,18 @@ def with_routes(read: Model) -> Model:
         read.findings.refuse(secrets[name].place, ("secrets", name), "is defined by the file and by a middleware")
     read.findings.raise_any()
     tree = read.tree.with_entries({"services": top.node.with_entries(changed)})
-    if secrets:  # their content stays out of the tree, as that of a variable does
-        defined = {name: node_of({"environment": name}, each.place) for name, each in secrets.items()}
+    if secrets:  # keep their content out of the tree, as for secrets that come from variables
+        defined = {name: node_of({"environment": name}, secret.place) for name, secret in secrets.items()}
         tree = tree.with_entries({"secrets": Node(tree.entries("secrets") | defined, tree.place)})
     values = dict(read.values)
-    values.update((("secrets", name), each.value) for name, each in secrets.items())
+    values.update((("secrets", name), secret.value) for name, secret in secrets.items())
     return replace(read, tree=tree, values=values, warnings=read.findings.warnings)
 
 
 def _warn_of_unread(name: str, service: Source) -> None:
-    """`from_labels: false` says that this is meant."""
+    """Warns about proxy labels that are not imported. `from_labels: false` silences the warning."""
     labels = {key.lower(): owner["labels"][key] for owner in _owners(service) for key in owner.node.entries("labels")}
-    router = next((each for key, each in labels.items() if _ROUTER.match(key)), None)
+    router = next((label for key, label in labels.items() if _ROUTER.match(key)), None)
     if router is not None and ("traefik.enable" not in labels or labels["traefik.enable"].node.text.lower() != "false"):
         router.warn(f"has no effect: {name} lacks x-fairway.http.from_labels")
 
@@ -85,16 +86,19 @@ def _owners(service: Source) -> list[Source]:
 
 
 def _only_port(service: Source) -> Node | None:
-    """Where no label names a port, Traefik takes the one that the container exposes."""
+    """Returns the service's port if it exposes exactly one. Traefik uses that port when no label names one."""
     listed = [
-        each for key in ("expose", "ports") if (node := service.node.get(key)) and node.is_list for each in node.value
+        entry for key in ("expose", "ports") if (node := service.node.get(key)) and node.is_list for entry in node.value
     ]
-    ports = {str((each.get("target") or each).value).removesuffix("/tcp"): each for each in listed}
-    return next((Node(port, each.place) for port, each in ports.items() if len(ports) == 1 and port.isdecimal()), None)
+    ports = {str((entry.get("target") or entry).value).removesuffix("/tcp"): entry for entry in listed}
+    return next(
+        (Node(port, entry.place) for port, entry in ports.items() if len(ports) == 1 and port.isdecimal()), None
+    )
 
 
 def _changed(service: Source, implied: Keys, routes: list[Node]) -> Node:
-    http, extension = service["x-fairway"]["http"], service["x-fairway"].node.without("http")
+    http = service["x-fairway"]["http"]
+    extension = service["x-fairway"].node.without("http")
     if http["routes"] and not http["routes"].node.is_list:
         raise http["routes"].refusal("must be a list")
     keys = implied | http.node.without(*_KEYS).value
@@ -106,7 +110,7 @@ def _changed(service: Source, implied: Keys, routes: list[Node]) -> Node:
 
 
 def _rules(given: Iterable[tuple[str, Rule]]) -> Iterator[Rule]:
-    """The orders of two kinds of input cannot be compared, so a host name has one kind."""
+    """Yields the rules, allowing one input format per host name, since priorities of formats are not comparable."""
     kinds: dict[str, str] = {}
     for kind, rule in given:
         if kinds.setdefault(rule.host, kind) != kind:
@@ -124,15 +128,15 @@ def _of_labels(
             for key in ("tls", "middlewares", "entrypoints", "backend_tls"):
                 own[key].whole()
             found = [
-                (type(each).__name__, rule)
-                for each in readers
-                for rule in bounded(each.rules(name, own, implied[name]))
+                (type(reader).__name__, rule)
+                for reader in readers
+                for rule in bounded(reader.rules(name, own, implied[name]))
             ]
             if not found and not traefik.tcp.get(name) and not given.findings.refused:
                 given.refusal("needs traefik.http.routers or caddy labels on this service")
             yield from found
-    for each in readers:
-        each.warn_of_the_rest()
+    for reader in readers:
+        reader.warn_of_the_rest()
 
 
 def _of_gateways(asking: Mapping[str, Source], folder: Path) -> Iterator[tuple[str, Rule]]:
@@ -173,6 +177,6 @@ def _documents(file: Source, folder: Path) -> list[Source]:
     except (OSError, ValueError) as error:
         raise file.refusal(f"{name} cannot be read: {getattr(error, 'strerror', error)}") from None
     found: list[Source] = []
-    for root in filter(None, (Source(each.root, (), file.findings) for each in documents)):
+    for root in filter(None, (Source(document.root, (), file.findings) for document in documents)):
         found += root["items"].elements() if root["kind"].text() == "List" else [root]
     return found

@@ -12,8 +12,8 @@ from spec.http.service import ANY_HOST
 
 
 def warn_of_plain_http(placed: Sequence[Rule], labels: Collection[Source]) -> None:
-    """`labels`: the rules that are meant."""
-    secured = {each.host for each in placed if each.tls}
+    """Warns about rules that are served over plain HTTP. Only rules that come from `labels` are checked."""
+    secured = {rule.host for rule in placed if rule.tls}
     found: dict[tuple[Source, bool], dict[str, None]] = {}
     for rule in placed:
         if rule.at not in labels or (rule.tls and not rule.keys["allow_http"]):
@@ -38,6 +38,6 @@ def _serves_nothing(rule: Rule) -> bool:
     start = f"http://{rule.host.replace('*', 'any')}{(rule.match.exact_path or rule.match.path).rstrip('/')}"
     try:
         route = Route(redirects=keys.get("redirects"))
-        return all(redirect_of(route, start + each) for each in ("/", "/a", "/a/b.c?d=e"))
-    except (ValueError, TypeError):  # the check of the route says what is wrong
+        return all(redirect_of(route, start + path) for path in ("/", "/a", "/a/b.c?d=e"))
+    except (ValueError, TypeError):  # route validation reports the error
         return False

@@ -1,4 +1,4 @@
-"""Input that is read strictly: whatever no translation has asked for is refused, so no guard gets lost. Pure."""
+"""Reads route input strictly: any unread key is an error, so no access restriction is silently lost. Pure."""
 
 from __future__ import annotations
 
@@ -16,14 +16,16 @@ ITEMS_MAX = 64  # the longest lists of the Gateway API
 
 
 class Refused(Exception):
-    """Ends the translation of one part. The reason is in the findings already."""
+    """Aborts the translation of one part. The error has already been recorded in the findings."""
 
 
 class Source:
-    """A value with its place; false where the file has none."""
+    """Wraps a value with its location and tracks which keys were read. It is falsy if the value is absent."""
 
     def __init__(self, node: Node, path: Path, findings: Findings) -> None:
-        self.node, self.path, self.findings = node, path, findings
+        self.node = node
+        self.path = path
+        self.findings = findings
         self._asked: dict[str | int, Source] = {}
         self._whole = False
 
@@ -41,14 +43,14 @@ class Source:
     def elements(self) -> list[Source]:
         if self and (not self.node.is_list or len(self.node.value) > ITEMS_MAX):
             raise self.refusal(f"must be a list of at most {ITEMS_MAX} entries")
-        return [self._below(index, each) for index, each in enumerate(self.node.value or ())]
+        return [self._below(index, node) for index, node in enumerate(self.node.value or ())]
 
     def empty(self) -> Source:
-        """For an entry that is implied."""
+        """Returns an absent value at this location, for an implied entry."""
         return Source(Node(None, self.node.place), self.path, self.findings)
 
     def text(self, default: str | None = None) -> str:
-        """Without `default`, it is required."""
+        """Returns the scalar as a string. The value is required unless `default` is given."""
         if not self.node.is_scalar:
             raise self.refusal("must be one value, not a list or a mapping")
         if self:
@@ -67,13 +69,13 @@ class Source:
         return bool(self.parsed(Flag(), default))
 
     def word(self, *known: str) -> str:
-        """The first is the default."""
+        """Returns the value, which must be one of `known`. The first is the default."""
         if (found := self.text(known[0])) not in known:
-            raise self.refusal(f"is {found}; Fairway takes {one_of([each or repr(each) for each in known])}")
+            raise self.refusal(f"is {found}; Fairway takes {one_of([word or repr(word) for word in known])}")
         return found
 
     def whole(self) -> Node | None:
-        """With all below it, for `spec/` to check."""
+        """Returns the node and marks all its content as read, leaving validation to `spec/`."""
         self._whole = True
         return self.node if self else None
 
@@ -81,13 +83,13 @@ class Source:
         self.findings.warn(self.node.place, self.path, message)
 
     def refusal(self, message: str) -> Refused:
-        """Notes it, whether the result is raised or not."""
+        """Records an error and returns an exception that the caller may raise."""
         self.findings.refuse(self.node.place, self.path, message)
         return Refused()
 
     @contextlib.contextmanager
     def strictly(self) -> Iterator[None]:
-        """Refuses the keys that the block has not read. After a refusal, reading goes on behind the block."""
+        """Reports the keys that the block did not read. If it raises Refused, execution continues after the block."""
         with contextlib.suppress(Refused):
             yield
             self._refuse_unread()
@@ -96,14 +98,14 @@ class Source:
     def _refuse_unread(self) -> None:
         if self._whole:
             return
-        for each in self._asked.values():
-            each._refuse_unread()
+        for child in self._asked.values():
+            child._refuse_unread()
         for key in self.node.value.keys() - self._asked.keys() if self.node.is_mapping else ():
             self[key].refusal(NO_EQUIVALENT)
 
 
 class Labels:
-    """Labels by the rest of their names after a common start, in lower case."""
+    """Holds unread labels, keyed by their lower-case names without the common prefix."""
 
     def __init__(self, found: dict[str, Source], at: Source) -> None:
         self.left = found
@@ -118,12 +120,12 @@ class Labels:
         return found
 
     def below(self, name: str) -> Labels:
-        """Takes the label `name`, as "", and those below it."""
+        """Removes and returns the labels under `name`. The label `name` itself gets the key ""."""
         keys = [key for key in self.left if f"{key}.".startswith(f"{name}.")]
         return Labels({key[len(name) + 1 :]: self.left.pop(key) for key in keys}, self.at)
 
     def pass_over(self, reasons: Mapping[str, str]) -> bool:
-        """Takes the labels that an expression names, and those below them, with a warning. Whether there were any."""
+        """Discards the labels at or under each pattern with a warning, and returns whether there were any."""
         count = len(self.left)
         for pattern, why in reasons.items():
             if keys := [key for key in self.left if re.match(rf"(?:{pattern})(?:\.|$)", key)]:
@@ -132,26 +134,26 @@ class Labels:
         return len(self.left) < count
 
     def groups(self) -> dict[str, Labels]:
-        """Takes all, by the next part of their names."""
+        """Removes all labels and returns them grouped by the next component of their names."""
         return {name: self.below(name) for name in dict.fromkeys(key.partition(".")[0] for key in self.left)}
 
     @contextlib.contextmanager
     def strictly(self) -> Iterator[None]:
-        """As that of Source."""
+        """Reports the labels that the block did not read, like `Source.strictly`."""
         with contextlib.suppress(Refused):
             yield
-            for each in self.left.values():
-                each.refusal(NO_EQUIVALENT)
+            for label in self.left.values():
+                label.refusal(NO_EQUIVALENT)
 
 
 def listed(label: Source) -> list[str]:
-    return [each.strip() for each in label.text("").split(",") if each.strip()]
+    return [item.strip() for item in label.text("").split(",") if item.strip()]
 
 
 def node_of(value: Any, place: Place) -> Node:
-    """Nodes within `value` keep their own places; keys with None are left out."""
+    """Converts plain values to nodes at `place`. Existing nodes keep their locations; None entries are dropped."""
     if isinstance(value, dict):
-        return Node({key: node_of(each, place) for key, each in value.items() if each is not None}, place)
+        return Node({key: node_of(child, place) for key, child in value.items() if child is not None}, place)
     if isinstance(value, list):
-        return Node([node_of(each, place) for each in value], place)
+        return Node([node_of(child, place) for child in value], place)
     return value if isinstance(value, Node) else Node(value, place)

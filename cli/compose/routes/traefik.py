@@ -1,4 +1,4 @@
-"""The routers in `traefik.*` labels as rules. Pure."""
+"""Translates the routers in `traefik.*` labels into rules. Pure."""
 
 from __future__ import annotations
 
@@ -30,24 +30,24 @@ _TO_HTTPS = re.compile(r"(?=.*(?:redir|force|to-|only))(?=.*(?:https|ssl|tls))")
 
 
 class Traefik:
-    """The labels of a whole app: a router may use the middlewares and load balancers of any service."""
+    """Translates a whole app's labels, because a router may use any service's middlewares and load balancers."""
 
     def __init__(self, labels: Mapping[str, Labels]) -> None:
-        self._labels = {name: each.below("traefik") for name, each in labels.items()}
-        self._middlewares = {name: each.below("http.middlewares").groups() for name, each in self._labels.items()}
+        self._labels = {name: own.below("traefik") for name, own in labels.items()}
+        self._middlewares = {name: own.below("http.middlewares").groups() for name, own in self._labels.items()}
         self._balancers = _plain_balancers(self._labels)
         self._used: set[str] = set()
         self.tcp: dict[str, list[Node]] = {}  # routes by service
-        self.secrets: dict[str, Node] = {}  # that routes name, with their content
+        self.secrets: dict[str, Node] = {}  # the content of the secrets that routes refer to
 
     def rules(self, service: str, options: Source, http: Keys) -> Iterator[Rule]:
-        """`options`: those of `from_labels`. `http` gets what the labels say of the service as a whole."""
+        """Yields a service's rules, and adds service-wide settings to `http`. `options` is `from_labels`."""
         labels = self._labels[service]
         with labels.strictly():
             if not (enable := labels.take("enable")).flag("true"):
                 raise enable.refusal("is false; remove it or from_labels")
             balancers = labels.below("http.services").groups()
-            own = {name: balancer(service, each, options, http) for name, each in balancers.items()}
+            own = {name: balancer(service, group, options, http) for name, group in balancers.items()}
             routers = labels.below("http.routers").groups()
             self.tcp[service] = list(tcp_routes(labels.below("tcp"), options))
             if udp := labels.below("udp").left:
@@ -59,14 +59,15 @@ class Traefik:
                     yield from self._router(service, name, router, options, chosen(router, own, self._balancers))
 
     def warn_of_the_rest(self) -> None:
-        for each in self._middlewares.values():
-            for name in sorted(each.keys() - self._used):
-                each[name].at.warn("has no effect: no imported router uses this middleware")
+        for middlewares in self._middlewares.values():
+            for name in sorted(middlewares.keys() - self._used):
+                middlewares[name].at.warn("has no effect: no imported router uses this middleware")
 
     def _router(self, service: str, name: str, router: Labels, options: Source, to: Keys) -> Iterator[Rule]:
-        at, middlewares = router.need("rule"), router.take("middlewares")
+        at = router.need("rule")
+        middlewares = router.take("middlewares")
         rank = (-(router.take("priority").parsed(Integer(-(1 << 63), 1 << 63), "0") or len(at.text())),)
-        router.take("rulesyntax").text("")  # both are understood
+        router.take("rulesyntax").text("")  # both syntax versions are supported
         router.pass_over({"observability": "routes have metrics, and a log where access_log is set"})
         try:
             matches = matches_of(at.text())
@@ -80,11 +81,11 @@ class Traefik:
 
     def _chain(self, names: Source, options: Source, context: Context) -> list[tuple[Source, Keys]]:
         found: list[tuple[Source, Keys]] = []
-        left = deque(listed(names))
+        pending = deque(listed(names))
         for _ in range(MIDDLEWARES_MAX + 1):
-            if not left:
+            if not pending:
                 return found
-            name = local(left.popleft())
+            name = local(pending.popleft())
             self._used.add(name)
             if own := next((key for key in options.node.entries("middlewares") if local(key) == name), None):
                 found.append(_replacement(options["middlewares"][own]))
@@ -92,28 +93,28 @@ class Traefik:
             for kind, labels in self._definition(name, names, context.secure).groups().items():
                 with labels.strictly():
                     if kind == "chain":
-                        left.extendleft(reversed(listed(labels.need("middlewares"))))
+                        pending.extendleft(reversed(listed(labels.need("middlewares"))))
                     else:
                         found.append((labels.at, keys_of(name, kind, labels, context)))
         raise names.refusal(f"leads to more than {MIDDLEWARES_MAX} middlewares, or to a chain that contains itself")
 
     def _definition(self, name: str, at: Source, secure: bool) -> Labels:
-        found = [each[name] for each in self._middlewares.values() if name in each]
+        found = [defined[name] for defined in self._middlewares.values() if name in defined]
         if not found and not secure and _TO_HTTPS.match(name):  # a wrong guess lets no request in
             at.warn(f"names {name}, which no label of the app defines; it is taken as a redirect to HTTPS")
             return Labels({"redirectscheme.scheme": Source(Node("https", at.node.place), at.path, at.findings)}, at)
         if not found:
             raise at.refusal(f"names {name}, which no label of the app defines; define it in from_labels.middlewares")
-        if len({frozenset((key, one.text("")) for key, one in each.left.items()) for each in found}) > 1:
+        if len({frozenset((key, one.text("")) for key, one in definition.left.items()) for definition in found}) > 1:
             raise at.refusal(f"names {name}, which several services define in different ways")
         return Labels(dict(found[0].left), at)
 
 
 def _plain_balancers(labels: Mapping[str, Labels]) -> dict[str, Keys]:
-    """Those that one service defines by nothing but a port."""
+    """Returns the load balancers that are defined by a single service, with only a port."""
     parts: dict[str, list[tuple[str, str, Source]]] = {}
-    for service, each in labels.items():
-        for key, label in each.left.items():
+    for service, service_labels in labels.items():
+        for key, label in service_labels.left.items():
             if found := re.fullmatch(r"http\.services\.([^.]+)\.(.*)", key):
                 parts.setdefault(found[1], []).append((service, found[2], label))
     return {
@@ -133,7 +134,7 @@ def _rules(rule: Rule, match: Match) -> Iterator[Rule]:
     if not rule.keys.keys() & _GUARDS:
         rule.at.warn(f"takes {path} and the paths below it, but no longer such as {path}x")
         return
-    rest = beside(path)  # these must not fall to a router without the guard
+    rest = beside(path)  # these paths must not fall through to a router without the restriction
     rest.MergeFrom(rule.match)
     rest.ClearField("path")
     yield replace(rule, match=rest, keys={"respond": 404} if "rewrite" in rule.keys else rule.keys)
@@ -155,18 +156,27 @@ def _keys(names: Source, chain: list[tuple[Source, Keys]], to: Keys) -> Keys:
 
 
 def _without_clearing(keys: Keys, auth: Node) -> Keys:
-    """The proxy itself clears the headers that a login service sets. A removal by the route would come after it."""
-    passed, changes = auth.at("external", "headers"), keys.get("request_headers")
+    """Drops the route's removal of headers that the authentication service sets.
+
+    The proxy already strips those from client requests, and the route would remove them after authentication has set
+    them.
+    """
+    passed = auth.at("external", "headers")
+    changes = keys.get("request_headers")
     removed = changes.get("remove") if changes else None
     if not (changes and passed and passed.is_list and removed and removed.is_list):
         return keys
-    patterns = {str(each.value).lower() for each in passed.value} - {"authorization"}
-    left = [each for each in removed.value if not any(fnmatchcase(str(each.value).lower(), one) for one in patterns)]
+    patterns = {str(header.value).lower() for header in passed.value} - {"authorization"}
+    left = [
+        header
+        for header in removed.value
+        if not any(fnmatchcase(str(header.value).lower(), pattern) for pattern in patterns)
+    ]
     return keys | {"request_headers": changes.with_entries({"remove": Node(left, removed.place)})}
 
 
 def _check_order(names: Source, before: Keys, keys: Keys) -> None:
-    """The proxy has its own order: redirects, authentication, changes."""
+    """Checks the middleware order against the proxy's fixed order: redirects, authentication, request changes."""
     if "auth" in keys and not node_of(keys["auth"], names.node.place).get("basic"):
         changes = plain(before["request_headers"]) if "request_headers" in before else {}
         harmless = isinstance(changes, dict) and {"set": {}, "remove": []} | changes in (
@@ -189,7 +199,8 @@ def _replacement(given: Source) -> tuple[Source, Keys]:
 
 
 def _joined(old: Node, new: Node, key: str, at: Source) -> Node:
-    one, other = plain(old), plain(new)
+    one = plain(old)
+    other = plain(new)
     if key == "compress" and one == other:
         return old
     if key == "redirects" and old.is_list and new.is_list:
@@ -201,14 +212,15 @@ def _joined(old: Node, new: Node, key: str, at: Source) -> Node:
             and not one.keys() & other.keys()
         ):
             return old.with_entries(new.value)
-        first, last = (one, other) if key == "request_headers" else (other, one)  # responses pass them backwards
+        # Responses pass through middlewares in reverse.
+        first, last = (one, other) if key == "request_headers" else (other, one)
         if key.endswith("_headers") and (changes := _after(first, last)):
             return node_of(changes, new.place)
     raise at.refusal(f"has several middlewares that set {key}; make one of them")
 
 
 def _after(first: Keys, last: Keys) -> Keys | None:
-    """The changes of headers that do what both do in turn."""
+    """Combines two successive sets of header changes into one. Returns None if that is not possible."""
     shapes = {"set": dict, "add": dict, "remove": list}
     if not all(type(part) is shapes.get(verb) for verb, part in (*first.items(), *last.items())):
         return None

@@ -1,4 +1,4 @@
-"""Traefik's middlewares as keys of a route. Pure."""
+"""Translates Traefik middlewares into route keys. Pure."""
 
 from __future__ import annotations
 
@@ -63,16 +63,16 @@ _WITHOUT_EFFECT = {
 
 @dataclass
 class Context:
-    """What the middlewares of one router share."""
+    """Holds the state shared by one router's middlewares."""
 
-    match: Route  # its path as the middlewares so far have changed it
+    match: Route  # with the path as rewritten by the preceding middlewares
     secure: bool
     secrets: dict[str, Node]
     rewrite: Keys | None = None
     name: str = ""  # of the middleware
 
     def rewritten(self, key: str, path: str) -> Keys:
-        """A later change of the path takes the place of an earlier one, which it includes."""
+        """Records a path rewrite. It replaces any earlier rewrite, whose effect `path` already includes."""
         self.match = Route(path=path) if key == "prefix" else Route(exact_path=path)
         if self.rewrite is None:
             self.rewrite = {key: path}
@@ -83,7 +83,7 @@ class Context:
 
 
 def keys_of(name: str, kind: str, options: Labels, context: Context) -> Keys:
-    """Raises Refused."""
+    """Returns the route keys for one middleware. Raises Refused."""
     if kind not in _KINDS:
         raise options.at.refusal(f"{NO_EQUIVALENT}; write what replaces it in from_labels.middlewares.{name}")
     options.pass_over(_WITHOUT_EFFECT.get(kind, {}))
@@ -99,9 +99,10 @@ def _redirect_scheme(options: Labels, context: Context) -> Keys:
 
 
 def _replacing(options: Labels) -> tuple[Source, Keys]:
-    regex, replacement = options.need("regex"), options.take("replacement")
+    regex = options.need("regex")
+    replacement = options.take("replacement")
     texts = {"pattern": regex, "replacement": replacement}
-    return regex, {key: Node(each.text(""), each.node.place) for key, each in texts.items()}
+    return regex, {key: Node(label.text(""), label.node.place) for key, label in texts.items()}
 
 
 def _redirect_regex(options: Labels, context: Context) -> Keys:
@@ -120,14 +121,15 @@ def _replace_path_regex(options: Labels, context: Context) -> Keys:
 
 
 def _strip_prefix(options: Labels, context: Context) -> Keys:
-    match, label = context.match, options.need("prefixes")
+    match = context.match
+    label = options.need("prefixes")
     options.take("forceslash").flag()  # a request cannot have an empty path
     path = match.exact_path or match.path
-    prefix = next((each for each in listed(label) if path.startswith(each) or each.startswith(path)), None)
+    prefix = next((prefix for prefix in listed(label) if path.startswith(prefix) or prefix.startswith(path)), None)
     if prefix is None:
         return {}
     if not path or not f"{path}/".startswith(f"{prefix.rstrip('/')}/"):
-        return _stripping(label, [re.escape(each) for each in listed(label)])
+        return _stripping(label, [re.escape(prefix) for prefix in listed(label)])
     rewrite = context.rewritten("path" if match.exact_path else "prefix", path[len(prefix.rstrip("/")) :] or "/")
     return {**rewrite, "request_headers": {"set": {"x-forwarded-prefix": prefix}}}
 
@@ -153,12 +155,12 @@ def _basic_auth(options: Labels, context: Context) -> Keys:
         own = f"from_labels.middlewares.{context.name}"
         raise file.refusal(f"needs its users in a secret; write {own}: {{auth: {{basic: SECRET}}}}")
     users = options.need("users")
-    if not all(re.fullmatch(r"[^:]+:(?:\$\$?(?:2[abxy]?|apr1|1)\$|\{SHA\}).+", each) for each in listed(users)):
+    if not all(re.fullmatch(r"[^:]+:(?:\$\$?(?:2[abxy]?|apr1|1)\$|\{SHA\}).+", user) for user in listed(users)):
         raise users.refusal("must be USER:HASH, as htpasswd prints it; write each $ of a hash as $$")
     if (field := options.take("headerfield")).text("X-Forwarded-User").lower() != "x-forwarded-user":
         raise field.refusal("must be X-Forwarded-User, the header in which the proxy names the user")
     name = f"traefik-{route_name(context.name)}"
-    content = Node("".join(f"{each}\n" for each in listed(users)), users.node.place)
+    content = Node("".join(f"{user}\n" for user in listed(users)), users.node.place)
     if context.secrets.setdefault(name, content).value != content.value:
         raise users.refusal(f"needs the secret {name}, as another middleware does; rename one of them")
     changes = {"remove": ["authorization"]} if options.take("removeheader").flag() else None
@@ -172,13 +174,13 @@ def _changes(headers: dict[str, str]) -> Keys | None:
 
 def _headers(options: Labels, context: Context) -> Keys:
     request, response = (
-        {name: each.text("") for name, each in options.below(f"custom{side}headers").left.items()}
+        {name: label.text("") for name, label in options.below(f"custom{side}headers").left.items()}
         for side in ("request", "response")
     )
     response.update(pair for key, pair in _SWITCHED_HEADERS.items() if options.take(key).flag())
     response.update((name, value) for key, name in _VALUED_HEADERS.items() if (value := options.take(key).text("")))
-    more = [each for each in ("includeSubDomains", "preload") if options.take(f"sts{each.lower()}").flag()]
-    options.take("forcestsheader").flag()  # it is always sent; browsers heed it over HTTPS only
+    more = [flag for flag in ("includeSubDomains", "preload") if options.take(f"sts{flag.lower()}").flag()]
+    options.take("forcestsheader").flag()  # the header is always sent; browsers honour it only over HTTPS
     if seconds := options.take("stsseconds").parsed(_NUMBER, "0"):
         response["strict-transport-security"] = "; ".join([f"max-age={seconds}", *more])
     options.take("isdevelopment").word("false")
@@ -198,8 +200,9 @@ def _headers(options: Labels, context: Context) -> Keys:
 
 
 def _ssl_redirect(options: Labels, context: Context) -> Keys:
-    """Of version 2."""
-    permanent, temporary = options.take("sslredirect").flag(), options.take("ssltemporaryredirect").flag()
+    """Translates the SSL redirect options of Traefik 2's headers middleware."""
+    permanent = options.take("sslredirect").flag()
+    temporary = options.take("ssltemporaryredirect").flag()
     to = {"scheme": "https", "host": options.take("sslhost").text("") or None, "status": 307 if temporary else 301}
     return {"redirect": to} if (permanent or temporary) and not context.secure else {}
 
@@ -211,8 +214,10 @@ def _allow_list(options: Labels, context: Context) -> Keys:
 
 
 def _rate_limit(options: Labels, context: Context) -> Keys:
-    average, burst = options.need("average").parsed(_NUMBER), options.take("burst").parsed(_NUMBER, "1")
-    period, header = options.take("period").text("1s"), options.take("sourcecriterion.requestheadername").text("")
+    average = options.need("average").parsed(_NUMBER)
+    burst = options.take("burst").parsed(_NUMBER, "1")
+    period = options.take("period").text("1s")
+    header = options.take("sourcecriterion.requestheadername").text("")
     if burst < average:
         options.at.warn(f"has a burst of {average} in Fairway, not {burst}")
     limit = {"requests": average, "burst": max(burst, average), "per": f"{period}s" if period.isdigit() else period}
@@ -231,8 +236,8 @@ def _forward_auth(options: Labels, context: Context) -> Keys:
             raise label.refusal("must be the start of header names, such as ^X-Auth-")
         headers.append(f"{prefix[1]}*")
     method = None if options.take("preserverequestmethod").flag() else "GET"
-    asked = {"service": url[1], "port": url[2] or 80, "path": url[3] or "/", "method": method, "headers": headers}
-    return {"auth": {"external": asked}}
+    external = {"service": url[1], "port": url[2] or 80, "path": url[3] or "/", "method": method, "headers": headers}
+    return {"auth": {"external": external}}
 
 
 _KINDS: dict[str, Callable[[Labels, Context], Keys]] = {

@@ -1,4 +1,4 @@
-"""The `rule` of a Traefik router (versions 2 and 3) as alternatives of a host name and a match. Pure."""
+"""Parses a Traefik 2 or 3 router `rule` into alternatives, each with a host name and a match. Pure."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ class Match(NamedTuple):
 
 
 def matches_of(rule: str) -> list[Match]:
-    """Raises ValueError."""
+    """Returns one match for each alternative of the rule. Raises ValueError."""
     if len(rule) > CHARACTERS_MAX:
         raise ValueError(f"has more than {CHARACTERS_MAX} characters")
     tokens = deque([*_TOKEN.findall(rule), "the end"])
-    found = _expression(tokens, 0)
+    alternatives = _expression(tokens, 0)
     _expect(tokens, "the end")
-    return [_match(each) for each in found]
+    return [_match(conditions) for conditions in alternatives]
 
 
 def _skip(tokens: deque[str], token: str) -> bool:
@@ -52,7 +52,8 @@ def _expression(tokens: deque[str], depth: int) -> _Alternatives:
             raise ValueError(f"has more than {ALTERNATIVES_MAX} alternatives")
         product = [left + right for left in product for right in term]
         if not _skip(tokens, "&&"):
-            found, product = found + product, [[]]
+            found = found + product
+            product = [[]]
             if not _skip(tokens, "||"):
                 return found
 
@@ -70,7 +71,7 @@ def _term(tokens: deque[str], depth: int) -> _Alternatives:
 
 
 def _negated(term: _Alternatives) -> _Alternatives:
-    if not all(len(each) == 1 and each[0][0] in ("path", "exact_path") for each in term):
+    if not all(len(conditions) == 1 and conditions[0][0] in ("path", "exact_path") for conditions in term):
         raise ValueError(f"uses ! before more than Path and PathPrefix, which {NO_EQUIVALENT}")
     return [[("not", key, value) for ((key, _, value),) in term]]
 
@@ -87,32 +88,35 @@ def _arguments(tokens: deque[str]) -> list[str]:
 def _matcher(name: str, values: list[str]) -> _Alternatives:
     kind = name.lower()
     if kind in _SINGLE:
-        return [[(_SINGLE[kind], "", each)] for each in values]
+        return [[(_SINGLE[kind], "", value)] for value in values]
     if kind == "hostregexp":
-        return [[("host", pattern, host)] for each in values for host, pattern in hosts_of(each)]
+        return [[("host", pattern, host)] for value in values for host, pattern in hosts_of(value)]
     if kind in ("header", "headers") and len(values) == 2:
         return [[("headers", values[0].lower(), values[1])]]
-    if kind == "query" and all("=" in each and "{" not in each for each in values):
-        return [[("query", *each.partition("=")[::2]) for each in values]]
+    if kind == "query" and all("=" in value and "{" not in value for value in values):
+        return [[("query", *value.partition("=")[::2]) for value in values]]
     if kind == "query" and len(values) == 2 and "=" not in values[0]:
         return [[("query", values[0], values[1])]]
     raise ValueError(f"uses {name}({', '.join(values)}), which {NO_EQUIVALENT}")
 
 
 def _match(conditions: list[tuple[str, str, str]]) -> Match:
-    host, host_pattern, match = ANY_HOST, "", Route()
+    host = ANY_HOST
+    host_pattern = ""
+    match = Route()
     excluded = tuple(
         Route(path=value) if name == "path" else Route(exact_path=value)
         for key, name, value in conditions
         if key == "not"
     )
-    conditions = [each for each in conditions if each[0] != "not"]
+    conditions = [condition for condition in conditions if condition[0] != "not"]
     parts = {("path" if "path" in key else key, "" if key == "host" else name) for key, name, _ in conditions}
     if len(parts) < len(conditions):
         raise ValueError("has two conditions on the same part of a request, joined by &&")
     for key, name, value in conditions:
         if key == "host":
-            host, host_pattern = value.lower().removesuffix("."), name
+            host = value.lower().removesuffix(".")
+            host_pattern = name
         elif key == "method":
             match.methods.append(value.upper())
         elif key in ("headers", "query"):
@@ -123,7 +127,7 @@ def _match(conditions: list[tuple[str, str, str]]) -> Match:
 
 
 def _whole_path(pattern: str) -> str:
-    """Traefik searches the path; a route's pattern must match all of it."""
+    """Converts a Traefik pattern, which may match anywhere in the path, to one that matches the whole path."""
     if pattern.startswith("(?i)"):
         return f".*(?i:{pattern[4:]}).*"
     return f"{pattern}.*" if pattern.startswith("^") and "|" not in pattern else f".*(?:{pattern}).*"

@@ -1,4 +1,4 @@
-"""Where a Traefik router takes requests, and where it sends them: entry points, TLS and load balancers. Pure."""
+"""Translates a Traefik router's entry points, TLS settings and load balancers. Pure."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def local(name: str) -> str:
 
 
 def entry_schemes(points: Source, options: Source) -> set[str]:
-    """Raises Refused for an entry point that may be open to a private network only."""
+    """Returns the entry points' schemes. Raises Refused for an unknown entry point, which may be private."""
     own = {key.lower(): options["entrypoints"][key] for key in options.node.entries("entrypoints")}
     found = set()
     for name in listed(points):
@@ -41,10 +41,11 @@ def entry_schemes(points: Source, options: Source) -> set[str]:
 
 
 def schemes(router: Labels, options: Source) -> list[Node | None]:
-    """`tls` of a route for HTTPS, None for HTTP."""
-    points, resolver = entry_schemes(router.take("entrypoints"), options), router.take("tls.certresolver")
+    """Returns one entry per scheme that the router serves: None for HTTP, and the route's `tls` value for HTTPS."""
+    points = entry_schemes(router.take("entrypoints"), options)
+    resolver = router.take("tls.certresolver")
     tls = options["tls"].whole()
-    secure = {each == "https" for each in points} or {tls is not None}
+    secure = {scheme == "https" for scheme in points} or {tls is not None}
     domains = router.pass_over({r"tls\.domains\[\d+\]": "each host name gets a certificate of its own"})
     if (named := router.take("tls.options")).text("default").partition("@")[0] != "default":
         raise named.refusal("has no equivalent in Fairway's routes, and may require certificates of clients")
@@ -56,11 +57,11 @@ def schemes(router: Labels, options: Source) -> list[Node | None]:
         if resolver.text() != LETS_ENCRYPT:
             resolver.warn(f"is taken as the issuer {LETS_ENCRYPT}; from_labels.tls chooses another")
         tls = Node(LETS_ENCRYPT, resolver.node.place)
-    return [tls if each else None for each in sorted(secure)]
+    return [tls if is_secure else None for is_secure in sorted(secure)]
 
 
 def balancer(service: str, labels: Labels, options: Source, http: Keys) -> Keys:
-    """The keys of the routes that lead to it. `http` gets what holds for the whole Compose service."""
+    """Returns the keys for routes to this load balancer, and adds service-wide settings to `http`."""
     keys: Keys = {}
     own = labels.below("loadbalancer")
     with labels.strictly(), own.strictly():
@@ -71,9 +72,9 @@ def balancer(service: str, labels: Labels, options: Source, http: Keys) -> Keys:
             label.warn(f"is false, so the service gets {service} as the host name, not the address of its task")
             keys["rewrite"] = {"host": service}
         own.take("strategy").word("wrr")
-        asked = [own.take("sticky").flag(), own.take("sticky.cookie").flag()]
-        asked.append(any(key.startswith("sticky.cookie.") for key in own.left))
-        cookie = own.take("sticky.cookie.name").text("sticky" if any(asked) else "") or None
+        sticky_flags = [own.take("sticky").flag(), own.take("sticky.cookie").flag()]
+        sticky_flags.append(any(key.startswith("sticky.cookie.") for key in own.left))
+        cookie = own.take("sticky.cookie.name").text("sticky" if any(sticky_flags) else "") or None
         own.pass_over(_BALANCER_WITHOUT_EFFECT)
         if http.setdefault("sticky_cookie", cookie) != cookie:
             labels.at.refusal("needs another sticky_cookie than the service's other ports, which all share one")
@@ -90,7 +91,7 @@ def balancer(service: str, labels: Labels, options: Source, http: Keys) -> Keys:
 
 
 def chosen(router: Labels, own: Mapping[str, Keys], others: Mapping[str, Keys]) -> Keys:
-    """Of the load balancers of its Compose service, or of those that others define."""
+    """Returns the keys of the router's load balancer, defined by its own Compose service or by another."""
     if not (label := router.take("service")):
         if len(own) > 1:
             raise router.at.refusal(f"needs a label that names its service: {one_of(list(own))}")

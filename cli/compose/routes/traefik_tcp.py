@@ -1,4 +1,4 @@
-"""The routers in `traefik.tcp.*` labels as TCP routes. Pure."""
+"""Translates the routers in `traefik.tcp.*` labels into TCP routes. Pure."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ _PUBLISH = "TCP routes take TLS on port 443 by host name; for other connections,
 
 
 def tcp_routes(labels: Labels, options: Source) -> Iterator[Node]:
-    """`labels`: those below `traefik.tcp` of one service."""
+    """Yields the routes for one service's labels under `traefik.tcp`."""
     with labels.strictly():
-        services = {name: _service(each) for name, each in labels.below("services").groups().items()}
+        services = {name: _service(group) for name, group in labels.below("services").groups().items()}
         middlewares = labels.below("middlewares").groups()
         for name, router in labels.below("routers").groups().items():
             with router.strictly():
@@ -40,19 +40,19 @@ def _route(name: str, router: Labels, options: Source, keys: Keys, middlewares: 
         raise rule.refusal(f"must be HostSNI with host names: {_PUBLISH}")
     if "respond" in keys:
         raise rule.refusal("needs a service")
-    passes = router.take("tls.passthrough").flag()
-    if passes:
+    passthrough = router.take("tls.passthrough").flag()
+    if passthrough:
         router.take("tls").flag()
         router.pass_over({r"tls\.(certresolver|domains\[\d+\])": "the service ends TLS"})
         secure = "https" in (entry_schemes(router.take("entrypoints"), options) or {"https"})
     else:
         secure = any(key.startswith("tls") for key in router.left)
         keys["tls"] = schemes(router, options)[-1]
-    if not secure or not (passes or keys["tls"]):
+    if not secure or not (passthrough or keys["tls"]):
         raise rule.refusal(f"needs tls and an entry point for HTTPS: {_PUBLISH}")
     if names := router.take("middlewares"):
         keys["allow_from"] = _allowed(names, middlewares)
-    keys["tcp"] = {**keys.get("tcp", {}), "tls": "passthrough" if passes else "terminate"}
+    keys["tcp"] = {**keys.get("tcp", {}), "tls": "passthrough" if passthrough else "terminate"}
     hosts = re.findall("`([^`]*)`", rule.text())
     return node_of({"name": route_name(f"tcp-{name}"), "hosts": hosts, **keys}, rule.node.place)
 
