@@ -313,7 +313,7 @@ def _ports(bindings: Part) -> list[str]:
             address = place.get("HostIp") or ""
             address = f"[{address}]" if ":" in address else address
             address = "" if address in ("", "0.0.0.0", "[::]") else f"{address}:"  # noqa: S104 - it is read
-            published = f"{place['HostPort']}:" if place.get("HostPort") else ""
+            published = f"{place.get('HostPort') or ''}:" if address or place.get("HostPort") else ""
             found.append(f"{address}{published}{target}" + (f"/{protocol}" if protocol != "tcp" else ""))
     return list(dict.fromkeys(found))
 

@@ -145,7 +145,7 @@ class _Reading:
             read_only=container.get("ReadOnly"),
             init=container.get("Init"),
             stop_signal=container.get("StopSignal"),
-            stop_grace_period=duration(container.get("StopGracePeriod")).replace("10s", "") or None,
+            stop_grace_period=None if (grace := duration(container.get("StopGracePeriod"))) in ("", "10s") else grace,
             healthcheck=healthcheck(container.get("Healthcheck")),
             extra_hosts=[":".join(reversed(entry.split(" ", 1))) for entry in container.get("Hosts") or ()],
             dns=dns.get("Nameservers"),

@@ -30,7 +30,7 @@ CONTAINER: dict[str, Any] = {
         },
     },
     "HostConfig": {
-        "PortBindings": {"80/tcp": [{"HostIp": "127.0.0.1", "HostPort": "8081"}]},
+        "PortBindings": {"80/tcp": [{"HostIp": "127.0.0.1", "HostPort": "8081"}], "81/tcp": [{"HostIp": "127.0.0.1"}]},
         "RestartPolicy": {"Name": "unless-stopped"},
         "ShmSize": 64 << 20,
         "BlkioWeight": 5,
@@ -63,7 +63,7 @@ def test_a_compose_project_is_written_without_what_its_image_says(fairway: Fairw
     assert {method for method, _ in docker.asked} == {"GET"}
     assert (tmp_path / "wiki/compose.yaml").read_text() == (
         "name: wiki\n\nservices:\n  app:\n    image: wiki:2\n    environment:\n      TITLE: Home\n"
-        '    volumes: [pages:/pages]\n    ports: ["127.0.0.1:8081:80"]\n'
+        '    volumes: [pages:/pages]\n    ports: ["127.0.0.1:8081:80", "127.0.0.1::81"]\n'
         "    depends_on:\n      db:\n        condition: service_healthy\n\n"
         "  db:\n    image: db:1\n    container_name: database\n\nvolumes:\n  pages:\n"
     )

@@ -33,6 +33,7 @@ def one(**given: Any) -> dict[str, Any]:
         ({"Env": ["B=1", "A", "C="]}, {"environment": {"A": None, "B": "1", "C": ""}}),
         ({"Hosts": ["10.0.0.1 db"]}, {"extra_hosts": ["db:10.0.0.1"]}),
         ({"StopGracePeriod": 10_000_000_000}, {}),
+        ({"StopGracePeriod": 70_000_000_000}, {"stop_grace_period": "1m10s"}),
         ({"StopGracePeriod": 90_000_000_000}, {"stop_grace_period": "1m30s"}),
         ({"Healthcheck": {"Test": ["NONE"]}}, {"healthcheck": {"disable": True}}),
         (
