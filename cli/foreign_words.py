@@ -328,10 +328,13 @@ def _host_update(rest: list[str]) -> list[str]:
     """Rewrites `node update --availability STATE HOST`. Raises Hint for other forms, such as --label-add."""
     verbs = {"active": "activate", "pause": "cordon", "drain": "drain"}
     words = [part for word in rest for part in (word.split("=", 1) if word.startswith("--") else [word])]
+    if len(words) == 3 and words[1].startswith("--"):
+        words = [*words[1:], words[0]]
     if len(words) == 3 and words[0] == "--availability" and words[1] in verbs:
         return ["host", verbs[words[1]], words[2]]
-    if "--label-add" in rest or "--label-rm" in rest:
-        raise Hint(f"there is no command 'host update'; type: fairway host label {rest[-1]} NAME=VALUE")
+    if "--label-add" in words or "--label-rm" in words:
+        label = "NAME=VALUE" if "--label-add" in words else "NAME-"
+        raise Hint(f"there is no command 'host update'; type: fairway host label {words[-1]} {label}")
     raise Hint(f"there is no command 'host update'; type: fairway host drain {rest[-1] if rest else 'HOST'}")
 
 

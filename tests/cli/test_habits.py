@@ -108,6 +108,8 @@ HABITS = [
     Habit("node ps host-1", means="ps --host host-1"),
     Habit("node update --availability drain host-1", means="host drain host-1"),
     Habit("node update --availability=active host-1", means="host activate host-1"),
+    Habit("node update host-1 --availability active", means="host activate host-1"),
+    Habit("node update --label-rm=a host-1", says="type: fairway host label host-1 NAME-"),
     Habit("node update --label-add a=b host-1", says="type: fairway host label host-1 NAME=VALUE"),
     Habit("node demote host-1", says="type: fairway host drain HOST, then: fairway host rm HOST; it can join again"),
     Habit("swarm init", says="type: fairway init"),
