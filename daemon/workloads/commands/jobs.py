@@ -61,7 +61,7 @@ def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
     if not is_job(service.spec):
         hint = f"; `fairway restart {name}` runs it again" if is_migration(draft.store, service) else ""
         raise Refused(f"service {name} is not a job{hint}", Kind.NOT_POSSIBLE)
-    if service.removing:
+    if service.removing or (service.transition.retiring and not service.transition.kept_generation):
         raise Refused(f"job {name} is being removed", Kind.NOT_POSSIBLE)
     if service.stopped:
         raise Refused(f"job {name} is stopped; run `fairway start {name}` first", Kind.NOT_POSSIBLE)

@@ -223,3 +223,23 @@ def test_a_jump_of_the_clock_fails_no_release(cluster):
     cluster.hosts[0].jump_clock(3600)
     cluster.wait_released()
     assert states(cluster)[0] == (2, "done", 0)
+
+
+def test_a_migration_that_was_rolled_back_does_not_run_while_the_next_waits_for_its_database(cluster):
+    def app(release, migration="true"):
+        migrate = service(release, migration, restart="no", depends_on=["db"])
+        web = site(release, depends_on={"migrate": AFTER})
+        return compose({"db": service(release), "migrate": migrate, "web": web}, rolls_back=True)
+
+    cluster.deploy(app(1))
+    assert cluster.deploy(app(2, "exit 1"), ok=False).returncode == EXIT_ROLLED_BACK
+    witness = Witness(cluster)
+    cluster.deploy(app(3))
+    assert [release for name, release in witness.started if name == "migrate"] == ["3"]
+
+
+def test_a_job_that_a_rollback_removes_cannot_be_triggered(cluster):
+    cluster.deploy(compose({"web": site(1, SLOW)}))
+    cluster.deploy(compose({"web": site(2), "cleanup": scheduled(2)}))
+    cluster.fairway("rollback", "shop", "--detach")
+    assert "is being removed" in cluster.fairway("trigger", "--detach", "shop/cleanup", ok=False).stderr
