@@ -1,14 +1,14 @@
-"""Finds the migrations at work, which no deploy, rotation or drain cuts short. Pure."""
+"""Recognises migrations and other steps of a release, which no deploy, rotation or drain cuts short. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from daemon.state.draft import Draft
 from daemon.state.services import is_job
 from daemon.state.stop_order import dependencies_of, needs_of
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import age_key, assigned, ended
+from daemon.state.tasks import age_key, assigned, done_well, ended, next_restart
 from daemon.state.transitions import is_leaving
 from proto.objects_pb2 import HEALTH_HEALTHY, TASK_STATE_RUNNING, RestartPolicy, Service, Task
 from raft.store import Store
@@ -20,6 +20,36 @@ CANCELLED = "an operator has cancelled it"
 def is_migration(store: Store, service: Service) -> bool:
     """Returns whether another service waits for this one to complete."""
     return bool(store.table(Service).grouped(_awaited, (service.meta.tenant, service.app, service.meta.name)))
+
+
+def runs_once(draft: Draft, service: Service) -> bool:
+    """Returns whether a stored service is a migration, or may be one for which nothing waits."""
+    spec = service.spec
+    if is_job(spec):
+        return not spec.HasField("schedule") and (spec.replicas == 1 or is_migration(draft.store, service))
+    if spec.restart.condition == RestartPolicy.CONDITION_ANY:
+        return False
+    if is_migration(draft.store, service) or service.migration_generation == service.generation:
+        return True
+    return not (spec.ports or spec.HasField("http")) and has_completed_before(service, draft.tasks_of(service.meta.id))
+
+
+def has_completed_before(service: Service, tasks: Iterable[Task]) -> bool:
+    """Returns whether an earlier version of the service ran the same command to its end."""
+    completed = (task for task in tasks if task.generation < service.generation and ran_to_completion(task))
+    return any(spec_of(task).container.command == service.spec.container.command for task in completed)
+
+
+def ran_to_completion(task: Task) -> bool:
+    return done_well(task) and not task.interrupted
+
+
+def must_not_rerun(draft: Draft, service: Service, task: Task) -> bool:
+    """Returns whether the task is a migration's, or has ended by itself with no restart to follow."""
+    if spec_of(task).restart.condition == RestartPolicy.CONDITION_ANY:
+        return False
+    has_finished = ended(task) and not task.interrupted and next_restart(task, draft.now_unix_ms) is None
+    return has_finished or is_migration(draft.store, service)
 
 
 def is_migrating(draft: Draft, task: Task) -> bool:

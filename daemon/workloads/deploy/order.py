@@ -13,16 +13,16 @@ from daemon.leader.orchestration.services.revisions import keep_revision
 from daemon.state.allocator import host_port
 from daemon.state.dependencies import has_completed, migrations_of, unfinished_migrations
 from daemon.state.draft import Draft
-from daemon.state.migrations import dependent_migration, is_migration
+from daemon.state.migrations import dependent_migration, runs_once
 from daemon.state.releases import current_release, is_released, key_of, releases_of
 from daemon.state.services import is_job
 from daemon.state.stop_order import dependencies_of, needs_of
-from daemon.state.task_spec import named_mounts, spec_of
+from daemon.state.task_spec import named_mounts
 from daemon.state.tasks import assigned, data_mounts, done_well, ended, serving, wanted
 from daemon.state.transitions import as_published, drop_empty_transition, drop_kept_version, in_transition, is_balanced
 from daemon.workloads.commands.services import mark_removing
 from daemon.workloads.deploy.switch import hold_ports, hold_routes
-from proto.objects_pb2 import UPDATE_ORDER_STOP_FIRST, App, Dependency, RestartPolicy, Service, ServiceSpec
+from proto.objects_pb2 import UPDATE_ORDER_STOP_FIRST, App, Dependency, Service, ServiceSpec
 from proto.releases_pb2 import Release
 from spec.http.service import INGRESS_PORTS
 
@@ -98,25 +98,13 @@ class Order:
     def _is_at_work(self, service: Service) -> bool:
         return any(assigned(task) and not ended(task) for task in self.draft.tasks_of(service.meta.id))
 
-    def _runs_once(self, service: Service) -> bool:
-        """Returns whether a stored service is a migration, or may be one for which nothing waits."""
-        spec = service.spec
-        if is_job(spec):
-            return not spec.HasField("schedule") and (spec.replicas == 1 or is_migration(self.draft.store, service))
-        if spec.restart.condition == RestartPolicy.CONDITION_ANY:
-            return False
-        if is_migration(self.draft.store, service) or service.migration_generation == service.generation:
-            return True
-        tasks = self.draft.tasks_of(service.meta.id)
-        return any(
-            done_well(task) and not task.interrupted and spec_of(task).container.command == spec.container.command
-            for task in tasks
-            if not spec.ports and not spec.HasField("http") and task.generation < service.generation
-        )
-
     def _let_finish(self, before: Service) -> None:
         after = self._staying.get(before.meta.name)
-        if (after is None or self._has_new_version(after)) and self._is_at_work(before) and self._runs_once(before):
+        if (
+            (after is None or self._has_new_version(after))
+            and self._is_at_work(before)
+            and runs_once(self.draft, before)
+        ):
             self.draft.edit(before).migration_generation = before.generation
 
     def _must_stay(self, service: Service) -> bool:
@@ -124,7 +112,7 @@ class Order:
         if service.stopped or any(_excludes(service.spec, each.spec) for each in self._staying.values()):
             return False
         tasks = self.draft.tasks_of(service.meta.id)
-        if self._runs_once(service) or service.skipped:
+        if runs_once(self.draft, service) or service.skipped:
             has_failed = any(wanted(task) and ended(task) and not done_well(task) for task in tasks)
             return self._is_at_work(service) or (self.is_rollback and has_failed)  # for its log
         if service.spec.HasField("schedule"):
@@ -143,7 +131,7 @@ class Order:
                 transition.ClearField("kept_generation")
             elif not (transition.retiring or transition.HasField("kept_generation")):
                 transition.kept_generation = service.generation
-        elif self._runs_once(before) and not service.skipped:  # it finishes, and is not tried again
+        elif runs_once(self.draft, before) and not service.skipped:  # it finishes, and is not tried again
             service.skipped = True
             if is_job(service.spec):
                 service.generation += 1
@@ -194,7 +182,7 @@ class Order:
         gained = _held_alone(service.spec) - _held_alone(before.spec)
         if is_job(service.spec) or name in self._migrations:
             gained = set()
-        servers = (each for each in self._leaving.values() if not (is_job(each.spec) or self._runs_once(each)))
+        servers = (each for each in self._leaving.values() if not (is_job(each.spec) or runs_once(self.draft, each)))
         found = {each.meta.name for each in servers if gained & _held_alone(each.spec)}
         for old in self._leaving.values():
             if name not in self._before and _is_same_job(old.spec, service.spec):

@@ -80,7 +80,7 @@ def check_app_serving(
 
 
 def _unfinished_steps(store: Store, services: Sequence[objects.Service]) -> Iterator[str]:
-    for service in (each for each in services if each.spec.depends_on and not each.skipped):
+    for service in (each for each in services if not each.skipped):
         if any(
             serving(task) and may_be_step(task) for task in store.table(objects.Task).by("service", service.meta.id)
         ):

@@ -9,7 +9,7 @@ from functools import cached_property, partial
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
 from daemon.state.dependencies import all_dependencies, is_awaited, migrations_of, waits_for
 from daemon.state.draft import Draft
-from daemon.state.migrations import CANCELLED, is_cancelled, may_be_step
+from daemon.state.migrations import CANCELLED, has_completed_before, is_cancelled, may_be_step, ran_to_completion
 from daemon.state.releases import services_of
 from daemon.state.services import gets_traffic, is_global, is_job
 from daemon.state.tasks import age_key, done_well, end_reason, ended, kept, next_restart, serving, wanted
@@ -225,18 +225,16 @@ class Judge:
 
     def _awaits_end(self, service: objects.Service, task: objects.Task) -> bool:
         """Returns whether the task is taken for a step of the release, such as a smoke test, that has yet to end.
-        Only its earlier versions tell it from a worker; without any, it gets some time if it follows another service
-        or the app rolls back."""
+        Only its earlier versions tell it from a worker; without any, it gets some time."""
         if not may_be_step(task) or task.meta.created_unix_ms < self.release.meta.created_unix_ms:
             return False
         tasks = self.store.table(objects.Task).by("service", service.meta.id)
         earlier = [each for each in tasks if each.generation < task.generation and each.status.started_unix_ms]
-        is_patient = self.release.roll_back_on_failure
-        is_young = self.now_unix_ms - task.meta.updated_unix_ms < STEP_MS_MAX
-        if any(done_well(each) and not each.interrupted for each in earlier):
-            return is_young or (is_patient and self.now_unix_ms - task.meta.updated_unix_ms < PROGRESS_MS_MAX)
-        is_likely = is_patient or bool(service.spec.depends_on)
-        return is_likely and is_young and not any(each.interrupted or not ended(each) for each in earlier)
+        has_completed = any(map(ran_to_completion, earlier))
+        if not has_completed and any(each.interrupted or not ended(each) for each in earlier):
+            return False
+        is_patient = has_completed and (self.release.roll_back_on_failure or has_completed_before(service, earlier))
+        return self.now_unix_ms - task.meta.updated_unix_ms < (PROGRESS_MS_MAX if is_patient else STEP_MS_MAX)
 
     def _has_started(self, service: objects.Service, task: objects.Task) -> bool:
         if done_well(task) or kept(task):

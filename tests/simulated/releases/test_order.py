@@ -206,6 +206,22 @@ def test_a_step_that_nothing_depends_on_counts(cluster, is_known, rolls_back, co
     done = cluster.deploy(app(2, "sleep 20; exit 1"), ok=False)
     assert asked.call_count < 100
     assert done.returncode == code
+    assert "exit code is not known" not in done.stderr
+
+
+def test_a_new_step_counts_without_any_dependency(cluster):
+    cluster.deploy(compose({"web": service(1)}))
+    done = cluster.deploy(compose({"web": service(2), "seed": service(2, "sleep 20; exit 1", restart="no")}), ok=False)
+    assert done.returncode == EXIT_TASKS_FAILED
+
+
+def test_a_known_step_counts_although_it_takes_minutes(cluster):
+    def app(seconds, code):
+        step = service(1, "sleep $$DURATION; exit $$CODE", restart="no")
+        return compose({"seed": step | {"environment": {"DURATION": seconds, "CODE": code}}})
+
+    cluster.deploy(app(1, 0))
+    assert cluster.deploy(app(150, 1), ok=False).returncode == EXIT_TASKS_FAILED
 
 
 @pytest.mark.parametrize("options", [(), ("--timeout", "20s")])

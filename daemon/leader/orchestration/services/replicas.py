@@ -60,7 +60,7 @@ from daemon.state.draft import CHANGES_MAX, Draft
 from daemon.state.images import is_fetching_images
 from daemon.state.layers import created_generation, give_up_layers, waits_for_scan
 from daemon.state.migration import abandon_failed_move, is_move
-from daemon.state.migrations import is_migrating, is_migration
+from daemon.state.migrations import is_migrating, must_not_rerun
 from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, hindered_by
 from daemon.state.primaries import claims_role, expire_hand_overs, hand_over_first
 from daemon.state.services import (
@@ -420,21 +420,13 @@ def _template_task(draft: Draft, slots: Slots, slot: int) -> objects.Task | None
         return older
     # A task of a version that is held back would leave the slot empty.
     last = slots.last_started.get(slot) if slots.held_back else None
-    if last is not None and _runs_only_once(draft, slots.service, last):
+    if last is not None and must_not_rerun(draft, slots.service, last):
         return None
     slots.has_older = slots.has_older or last is not None
     if has_own_volumes(spec) or not slots.has_older or not slots.at_limit:
         return last
     old = [tasks[-1] for tasks in slots.wanted.values() if not slots.current(tasks[-1])]
     return min([*old, *slots.clean_template], key=age_key, default=last)
-
-
-def _runs_only_once(draft: Draft, service: objects.Service, task: objects.Task) -> bool:
-    """Returns whether the task is a migration's, or has ended by itself with no restart to follow."""
-    if spec_of(task).restart.condition == objects.RestartPolicy.CONDITION_ANY:
-        return False
-    has_finished = ended(task) and not task.interrupted and restart_plan.next_restart(task, draft.now_unix_ms) is None
-    return has_finished or is_migration(draft.store, service)
 
 
 def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, str]) -> None:
