@@ -44,6 +44,7 @@ from net.nftables.steps import ADDRESSES
 from proto.rules.addresses import METADATA_SERVICES
 
 DNS_PEERS_MAX = 3
+_TO_THIS_HOST = nft.fib_destination_type() + nft.compare(struct.pack("=I", nft.TYPE_LOCAL))
 _OF_TCP = nft.meta(nft.META_L4PROTO) + nft.compare(b"\x06")
 # Linux notes an ICMPv6 error for a socket in `connect` only where nobody waits in it: a client on this host would wait
 # for its second SYN, a second later. A reset is kept for it.
@@ -161,7 +162,7 @@ def fixed_chains(config: NetworkConfig, local: Host, tunnel: str, veths: str, dn
         "limits": (Hook("filter", FORWARD, -1), lambda family: _limits(family, veths, config.metadata_service)),
         "forward": (Hook("filter", FORWARD, 0), lambda family: _forward(family, tunnel)),
         "admit": (None, _admit),
-        "local_output": (Hook("filter", OUTPUT, 0), lambda family: (_vip_without_backends(family), _gone(family))),
+        "local_output": (Hook("filter", OUTPUT, 0), _local_output),
         "postrouting": (Hook("nat", POSTROUTING, 100), lambda family: _postrouting(family, tunnel)),
     }
     for name, (hook, rules) in parts.items():
@@ -288,8 +289,7 @@ def _balance(family: Family) -> tuple[Rule, ...]:
         rule("virtual addresses", family.only(), family.destination(), vips),
         rule(
             "published ports",
-            nft.fib_destination_type(),
-            nft.compare(struct.pack("=I", nft.TYPE_LOCAL)),
+            _TO_THIS_HOST,
             nft.verdict(nft.GOTO, f"this_host{family.suffix}"),
         ),
     )
@@ -397,16 +397,28 @@ def _output(family: Family) -> tuple[Rule, ...]:
     return (*_names_at(family), *_name_server(family), loopback, *_balance(family))
 
 
+def _ports_without_backends(family: Family, condition: bytes) -> tuple[Rule, ...]:
+    refuse = nft.verdict(nft.JUMP, f"refuse_published{family.suffix}")
+    of_one = family.only() + port_key(family, at=True) + nft.lookup(f"refused{at_suffix(family)}")
+    return (
+        rule("published ports without a ready backend", condition, port_key(family), nft.lookup("refused"), refuse),
+        rule("published ports of one address without a ready backend", condition, of_one, refuse),
+    )
+
+
+def _local_output(family: Family) -> tuple[Rule, ...]:
+    """Refuses the host's own clients before conntrack records them. An entry would outlive the refusal, and keep
+    the next connection from the same port away from a backend that has become ready."""
+    is_local = nft.connection_has(nft.CT_STATE, nft.STATE_NEW) + _OF_TCP + _TO_THIS_HOST
+    return (_vip_without_backends(family), _gone(family), *_ports_without_backends(family, is_local))
+
+
 def _input(family: Family, veths: str) -> tuple[Rule, ...]:
     new = nft.connection_has(nft.CT_STATE, nft.STATE_NEW)
-    refuse = nft.verdict(nft.JUMP, f"refuse_published{family.suffix}")
-    address_key, wildcard_key = family.only() + port_key(family, at=True), port_key(family)
-    one = nft.lookup(f"refused{at_suffix(family)}")
     return (
         *_name_server(family),
         *_docker_names(family, veths, nft.verdict(nft.DROP)),  # a packet outside of any connection is not redirected
-        rule("published ports without a ready backend", new, wildcard_key, nft.lookup("refused"), refuse),
-        rule("published ports of one address without a ready backend", new, address_key, one, refuse),
+        *_ports_without_backends(family, new),
         rule(
             "the proxy applies policies in the mesh",
             new,

@@ -66,6 +66,22 @@ def all_answered(askers: list[Asker]) -> bool:
     return all(asker.answered() for asker in askers)
 
 
+@pytest.mark.parametrize(
+    ("place", "address"),
+    [("host", "127.0.0.1"), ("host", HOST), ("host", underlay_ipv6(HOST)), ("outside", HOST), ("task", HOST)],
+)
+def test_a_refusal_does_not_stick_to_the_port_of_a_client(world: World, place: str, address: str) -> None:
+    namespace = {"host": world.hosts[1].namespace, "outside": world.client, "task": world.tasks["one1"]}[place]
+    dial = partial(socket.create_connection, (address, 8082), DEADLINE_SECONDS, ("", 20_000 + len(address)))
+    # Its service has no UDP port, whose return would delete all such entries.
+    world.apply(endpoints=tuple(replace(each, ready=False) if each.task_id == "one1" else each for each in ENDPOINTS))
+    with pytest.raises(ConnectionRefusedError):
+        within_namespace(namespace, dial)
+    world.apply()
+    with within_namespace(namespace, dial) as connection:
+        assert connection.recv(100)
+
+
 def test_a_service_that_comes_later(world: World, askers: list[Asker]) -> None:
     world.apply(frontends=FRONTENDS[1:])
     assert not any(asker.answered() for asker in askers)
