@@ -16,7 +16,7 @@ import pytest
 from net.addresses import DOCKER_DNS_ADDRESS, GATEWAY_ADDRESS, PEER_DNS_ADDRESS
 from net.dns import messages as message
 from net.dns.resolv_conf import write_resolv_conf
-from net.model import Frontend, LocalTask
+from net.model import Frontend, LocalTask, Port
 from net.netlink.namespaces import within_namespace
 from net.policy import Policy, Selector
 from tests.net import resolvers
@@ -299,6 +299,16 @@ def test_another_program_may_have_port_53_of_every_address(world: World) -> None
     finally:
         for each in theirs:
             each.close()
+        world.apply()
+
+
+def test_the_host_gets_answers_while_a_published_port_53_has_no_task(world: World) -> None:
+    idle = Frontend("id-dns", "dns", "shop", "default", "10.120.0.53", (Port("tcp", 53, 53),), ("A",))
+    before = exchange(world.hosts[0].namespace, "web.shop.fairway.internal", tcp=True)
+    try:
+        world.apply(frontends=(*FRONTENDS, idle))
+        assert exchange(world.hosts[0].namespace, "web.shop.fairway.internal", tcp=True) == before
+    finally:
         world.apply()
 
 
