@@ -19,4 +19,5 @@ TRASH_LEVEL = 13  # the trash, anonymous volumes in the store, the age of data
 LIFE_CYCLE_LEVEL = 14  # host names of slots, silent ports, stopped services
 LAYER_LEVEL = 15  # writable layers that pass from task to task
 ORDER_LEVEL = 16  # the order of a release, held schedules, grants for previews
-FEATURE_LEVEL = 16
+STALL_LEVEL = 17  # lost tasks that stay until they are replaced, tasks that start without a leader
+FEATURE_LEVEL = 17
