@@ -116,6 +116,7 @@ class HostReport(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     SEQUENCE_FIELD_NUMBER: _builtins.int
+    KEPT_WAITING_FIELD_NUMBER: _builtins.int
     NETWORK_REVISION_FIELD_NUMBER: _builtins.int
     TASKS_FIELD_NUMBER: _builtins.int
     DESCRIPTION_FIELD_NUMBER: _builtins.int
@@ -146,6 +147,8 @@ class HostReport(_message.Message):
     FAULTS_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """counts up within a session, from 1"""
+    kept_waiting: _builtins.bool
+    """the leader took, or is taking, more than a heartbeat to answer a report"""
     network_revision: _builtins.int
     """store revision that the host's balancers and DNS stand at"""
     images_changed: _builtins.bool
@@ -236,6 +239,7 @@ class HostReport(_message.Message):
         self,
         *,
         sequence: _builtins.int = ...,
+        kept_waiting: _builtins.bool = ...,
         network_revision: _builtins.int = ...,
         tasks: _abc.Iterable[Global___TaskReport] | None = ...,
         description: _nodes_pb2.NodeDescription | None = ...,
@@ -267,7 +271,7 @@ class HostReport(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "disk_age", b"disk_age", "encryption", b"encryption", "faults", b"faults", "life", b"life", "symptoms", b"symptoms", "trash", b"trash", "written", b"written"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "digests", b"digests", "disk_age", b"disk_age", "encryption", b"encryption", "fairway_version", b"fairway_version", "faults", b"faults", "feature_level", b"feature_level", "finds", b"finds", "heartbeat_ms", b"heartbeat_ms", "images", b"images", "images_changed", b"images_changed", "life", b"life", "loads", b"loads", "machine_id", b"machine_id", "network_revision", b"network_revision", "sequence", b"sequence", "site_key", b"site_key", "started_unix_ms", b"started_unix_ms", "symptoms", b"symptoms", "tasks", b"tasks", "trash", b"trash", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "conditions", b"conditions", "conditions_changed", b"conditions_changed", "description", b"description", "digests", b"digests", "disk_age", b"disk_age", "encryption", b"encryption", "fairway_version", b"fairway_version", "faults", b"faults", "feature_level", b"feature_level", "finds", b"finds", "heartbeat_ms", b"heartbeat_ms", "images", b"images", "images_changed", b"images_changed", "kept_waiting", b"kept_waiting", "life", b"life", "loads", b"loads", "machine_id", b"machine_id", "network_revision", b"network_revision", "sequence", b"sequence", "site_key", b"site_key", "started_unix_ms", b"started_unix_ms", "symptoms", b"symptoms", "tasks", b"tasks", "trash", b"trash", "volumes", b"volumes", "volumes_discarded", b"volumes_discarded", "volumes_unchanged", b"volumes_unchanged", "volumes_unchanged_known", b"volumes_unchanged_known", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -715,6 +715,7 @@ class Node(_message.Message):
     CONDITIONS_FIELD_NUMBER: _builtins.int
     AWAITED_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
     WAS_SHUT_DOWN_FIELD_NUMBER: _builtins.int
+    DATA_WAIT_S_FIELD_NUMBER: _builtins.int
     MISSED_FIELD_NUMBER: _builtins.int
     HELD_FIELD_NUMBER: _builtins.int
     REMOVE_AFTER_MS_FIELD_NUMBER: _builtins.int
@@ -757,6 +758,8 @@ class Node(_message.Message):
     """not back since the whole cluster stopped: its tasks wait for it until then; 0: no"""
     was_shut_down: _builtins.bool
     """before its last change of state; `life` forgets that as soon as it boots"""
+    data_wait_s: _builtins.int
+    """`timing.host_data_wait_s` of the leader that marked it down"""
     missed: _builtins.bool
     """they waited in vain: it gets a share of the tasks again when it is back"""
     held: _builtins.bool
@@ -835,6 +838,7 @@ class Node(_message.Message):
         conditions: _abc.Iterable[Global___NodeCondition] | None = ...,
         awaited_until_unix_ms: _builtins.int = ...,
         was_shut_down: _builtins.bool = ...,
+        data_wait_s: _builtins.int | None = ...,
         missed: _builtins.bool = ...,
         held: _builtins.bool = ...,
         remove_after_ms: _builtins.int = ...,
@@ -849,11 +853,13 @@ class Node(_message.Message):
         disk_age: _storage_pb2.DiskAge | None = ...,
         disk_setback: _storage_pb2.DiskSetback | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "disk_age", b"disk_age", "disk_setback", b"disk_setback", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_data_wait_s", b"_data_wait_s", "data_wait_s", b"data_wait_s", "description", b"description", "disk_age", b"disk_age", "disk_setback", b"disk_setback", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "copies", b"copies", "cordons", b"cordons", "description", b"description", "disk_age", b"disk_age", "disk_setback", b"disk_setback", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "refused_address", b"refused_address", "refused_address_reason", b"refused_address_reason", "remove_after_ms", b"remove_after_ms", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "was_shut_down", b"was_shut_down", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_data_wait_s", b"_data_wait_s", "address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "copies", b"copies", "cordons", b"cordons", "data_wait_s", b"data_wait_s", "description", b"description", "disk_age", b"disk_age", "disk_setback", b"disk_setback", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "refused_address", b"refused_address", "refused_address_reason", b"refused_address_reason", "remove_after_ms", b"remove_after_ms", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "was_shut_down", b"was_shut_down", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__data_wait_s: _TypeAlias = _typing.Literal["data_wait_s"]  # noqa: Y015
+    _WhichOneofArgType__data_wait_s: _TypeAlias = _typing.Literal["_data_wait_s", b"_data_wait_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__data_wait_s) -> _WhichOneofReturnType__data_wait_s | None: ...
 
 Global___Node: _TypeAlias = Node  # noqa: Y015
 

@@ -42,6 +42,10 @@ class RaftStatus:
         """Returns whether its state is damaged, or it has begun a new log and no leader has filled it yet."""
         return self.damaged or (self.role == "learner" and not self.voters)
 
+    @property
+    def leads_alone(self) -> bool:
+        return self.role == "leader" and len(self.voters) == 1 and not self.error
+
     def majority_silent_s(self) -> float:
         """Returns how long ago a leader last heard from a majority, or 0 on other members.
 

@@ -1,4 +1,4 @@
-"""Describes an overloaded leader for `status` and `doctor`. Pure."""
+"""Describes an overloaded leader for `status`, `doctor` and alerts. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def overload_texts(overload: Overload) -> Iterator[tuple[str, str]]:
         yield (
             f"many hosts fell silent at once ({overload.hosts_unheard} of {overload.hosts_expected} are not heard): "
             f"their tasks are not replaced for up to {_seconds(overload.hold_left_ms)}",
-            "check the network between them and the leader; `fairway host rm --force` ends the wait for a lost host",
+            "check the CPU of the leader's host, and the network between it and the others",
         )
 
 

@@ -15,7 +15,7 @@ from daemon.leader.leadership import Leadership, Term
 from daemon.node.config.sections import Config
 from daemon.node.errors import Kind, NotLeading, Refused
 from daemon.node.identity.identity import Identity
-from daemon.node.rpc.errors import NO_LEADER
+from daemon.node.rpc.errors import NO_LEADER, ONLY_VOTER_SLOW
 from daemon.node.rpc.peers import Peers
 from daemon.node.rpc.relay import host_method, relay
 from daemon.node.rpc.service import Receive, Send
@@ -57,7 +57,7 @@ class VoterContext:
         """Returns the current term. Raises Refused if this host is not the leader."""
         current = self.leadership.current
         if current is None:
-            raise NotLeading(NO_LEADER)
+            raise NotLeading(self.why_no_leader())
         return current
 
     async def serve_own_session(self, receive: Receive, send: Send) -> None:
@@ -69,8 +69,12 @@ class VoterContext:
         try:
             await self.member.read_barrier(READ_TIMEOUT_S)
         except NotServed as error:
-            raise NotLeading(NO_LEADER) from error
+            raise NotLeading(self.why_no_leader()) from error
         return self.store
+
+    def why_no_leader(self) -> str:
+        status = self.member.status()
+        return ONLY_VOTER_SLOW if set(status.voters) == {self.identity.node_id} and not status.error else NO_LEADER
 
     async def is_up_to_date(self) -> bool:
         """Returns whether `store` holds everything committed before this call, so that a follower can answer. Raises

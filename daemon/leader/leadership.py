@@ -90,8 +90,8 @@ class Term:
             busy=self.is_busy(),
             pause_left_ms=int(self.process_clock.pause_left_s * 1000) if self.process_clock.behind else 0,
             hold_left_ms=hold_left_ms,
-            hosts_unheard=self.liveness.unheard,
-            hosts_expected=self.liveness.expected,
+            hosts_unheard=self.liveness.silence.unheard,
+            hosts_expected=self.liveness.silence.expected,
         )
 
 
@@ -125,6 +125,7 @@ class Leadership:
             timing.host_return_s,
             timing.host_hold_s,
             zones_down_s={zone.name: zone.host_down_ms / 1000 for zone in timing.zones},
+            data_wait_s=timing.host_data_wait_s,
         )
         self._voter_replace_ms = timing.voter_replace_ms
         self._changed = Signal()
@@ -227,6 +228,7 @@ class Leadership:
                     self._sockets,
                     sessions.heartbeats_s,
                     self._address_of,
+                    sessions.hang_up,
                 )
                 self.current = leading = Term(
                     sessions,
@@ -241,7 +243,7 @@ class Leadership:
                     cleanup,
                 )
                 self._notify()
-                nursery.start_soon(process_clock.run)
+                nursery.start_soon(process_clock.run, sessions.backlog.take)
                 for loop in [loop for build in (self._loops, *of_features) for loop in build(leading)]:
                     nursery.start_soon(loops.run, loop)
         finally:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 import trio
 
 from daemon.leader import copies
+from daemon.leader.backlog import Backlog, Direction
 from daemon.leader.distribution.holding import RecentHosts, hold_s_for
 from daemon.leader.distribution.outboxes import Outbox, Outboxes
 from daemon.leader.feature_level.plan import why_too_old
@@ -64,7 +65,8 @@ class Session:
     instruction_count: int = 0  # sent
     pulse_key: bytes = field(default_factory=lambda: secrets.token_bytes(heartbeats.KEY_BYTES), repr=False)
     pulse_number: int = 0  # of the last accepted heartbeat datagram
-    sent_at_heartbeat: tuple[int, int] = (0, 0)  # reports and instructions, by that time
+    inbound: Direction = field(default_factory=Direction)
+    outbound: Direction = field(default_factory=Direction)
 
     def notify(self) -> None:
         self.outbox.notify()
@@ -104,6 +106,7 @@ class Sessions:
         self.last_heard_s: dict[str, float] = {}
         self.heartbeats_s: dict[str, float] = {}  # by node id, as each has reported; 0: as configured
         self.loads = Loads(clock)
+        self.backlog = Backlog()
         self.symptoms: dict[str, list[Symptom]] = {}  # by node id, as reported in this term
         self.faults: dict[str, list[ReportedFault]] = {}  # by node id, of the hosts that have any
         self.written: dict[str, dict[str, int]] = {}  # by node id: the bytes of each tenant outside sized volumes
@@ -159,22 +162,22 @@ class Sessions:
                     del self._sessions[node_id]
 
     def answer_heartbeat(self, data: bytes) -> bytes | None:
-        """Answers a heartbeat datagram, or ignores it and returns None unless host and leader have each received all
-        that the other sent. With a lengthened heartbeat, all that was sent by the previous datagram is enough,
-        because a busy leader's streams lag."""
+        """Answers a heartbeat datagram, or returns None if it is not authentic and new."""
         session = self._sessions.get(heartbeats.sender_of(data))
         pulse = heartbeats.read_heartbeat(session.pulse_key, data) if session is not None else None
         if session is None or pulse is None or pulse.number <= session.pulse_number or session.scope.cancel_called:
             return None
         node_id = session.node_id
-        received = session.received_sequence, pulse.instruction_count
-        sent = pulse.report_sequence, session.instruction_count
-        in_step = received == sent and not session.outbox.is_due()
-        moves = received[0] >= session.sent_at_heartbeat[0] and received[1] >= session.sent_at_heartbeat[1]
-        if not in_step and not (moves and self.heartbeats_s.get(node_id)):
-            return None
-        session.pulse_number, session.sent_at_heartbeat = pulse.number, sent
-        self.last_heard_s[node_id] = self._clock()
+        now_s = self._clock()
+        session.pulse_number = pulse.number
+        session.inbound.note(pulse.report_sequence, session.received_sequence, now_s)
+        session.outbound.note(session.instruction_count, pulse.instruction_count, now_s)
+        directions = session.inbound, session.outbound
+        if any(direction.is_stuck(now_s) for direction in directions):
+            return heartbeats.write_answer(session.pulse_key, heartbeats.STUCK)
+        self.backlog.note(node_id, is_waiting=any(direction.lags for direction in directions))
+        self.last_heard_s[node_id] = now_s
+        in_step = all(direction.sent == direction.received for direction in directions) and not session.outbox.is_due()
         revision = self._outboxes.withdrawn_revision(node_id) if in_step else 0
         if session.told_heartbeat_ms != heartbeat_ms_of(self._store, node_id):
             session.notify()
@@ -198,11 +201,14 @@ class Sessions:
         if waited_s is not None and self._clock() < waited_s + UNDECIDED_HEARTBEATS * self._heartbeat_s:
             raise Refused("the leader does not know yet whether this machine is a copy", Kind.UNAVAILABLE)
 
-    def end(self, node_id: str) -> None:
-        """Ends a host's session, for instance because it was removed."""
-        session = self._sessions.pop(node_id, None)
-        if session is not None:
+    def hang_up(self, node_id: str) -> None:
+        """Ends a host's session, so that it reports everything in its next one."""
+        if (session := self._sessions.pop(node_id, None)) is not None:
             session.scope.cancel()
+
+    def end(self, node_id: str) -> None:
+        """Ends a host's session and forgets the host, for instance because it was removed."""
+        self.hang_up(node_id)
         self._origins.pop(node_id, None)
         self._undecided_s.pop(node_id, None)
         self.last_heard_s.pop(node_id, None)
@@ -249,6 +255,7 @@ class Sessions:
             self.last_heard_s[session.node_id] = self._clock()
             self.heartbeats_s[session.node_id] = min(report.heartbeat_ms / 1000, heartbeats.HEARTBEAT_S_MAX)
             session.received_sequence = report.sequence
+            self.backlog.note(session.node_id, is_waiting=report.kept_waiting)
             if report.HasField("symptoms"):
                 self.symptoms[session.node_id] = deepcopy(report.symptoms).symptoms[:SYMPTOMS_MAX]
             if report.faults.faults:

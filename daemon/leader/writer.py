@@ -20,6 +20,7 @@ import trio
 
 from daemon.node.effects import note_effect
 from daemon.node.errors import Kind, NotLeading, Refused
+from daemon.node.rpc.errors import ONLY_VOTER_SLOW
 from daemon.state.draft import Draft, Plan
 from proto.process import clock
 from proto.store_pb2 import Transaction, TransactionResult
@@ -44,6 +45,9 @@ BATCH_BYTES_MAX = 512 * 1024  # of transactions, unless one alone is larger
 NO_LEADER = (
     "this host does not lead the cluster now, or has lost its majority; nothing was changed. "
     "Try again, or see `fairway status` on another host"
+)
+UNKNOWN_AND_SLOW = (
+    "the change may or may not have been committed: the only voter is overloaded; check before trying again"
 )
 UNKNOWN = (
     "the change may or may not have been committed: this host lost its majority, or stopped leading, before it "
@@ -250,5 +254,6 @@ class Writer:
             except (NotLeader, Unavailable) as error:
                 if open_outcome:  # an earlier attempt may still have been committed
                     raise Refused(UNKNOWN, Kind.UNAVAILABLE) from error
-                raise NotLeading(NO_LEADER) from error
-        raise Refused(UNKNOWN, Kind.UNAVAILABLE)
+                is_slow = isinstance(error, Unavailable) and self._member.status().leads_alone
+                raise NotLeading(ONLY_VOTER_SLOW if is_slow else NO_LEADER) from error
+        raise Refused(UNKNOWN_AND_SLOW if self._member.status().leads_alone else UNKNOWN, Kind.UNAVAILABLE)

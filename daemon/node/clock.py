@@ -47,17 +47,17 @@ class ProcessClock:
         self.pause_left_s = min(max(self.pause_left_s + (-gap_s if self.behind else gap_s), 0), self._pause_s_max)
         return self._passed_s
 
-    def tick(self, late_s: float) -> None:
-        """Records that a timer fired `late_s` seconds late."""
+    def tick(self, late_s: float, *, has_backlog: bool = False) -> None:
+        """Records that a timer fired `late_s` seconds late. Timers may be punctual while calls pile up."""
         self.now()
-        self._contrary_ticks = self._contrary_ticks + 1 if (late_s >= LATE_S_MIN) != self.behind else 0
+        self._contrary_ticks = self._contrary_ticks + 1 if (has_backlog or late_s >= LATE_S_MIN) != self.behind else 0
         if self._contrary_ticks >= (PUNCTUAL_TICKS_MIN if self.behind else LATE_TICKS_MIN):
             self.behind, self._contrary_ticks = not self.behind, 0
             logger.warning("this leader is behind with its work" if self.behind else "this leader has caught up")
 
-    async def run(self) -> None:
+    async def run(self, has_backlog: Callable[[], bool] = bool) -> None:
         """Ticks until cancelled."""
         while True:
             due_s = ticker.next_tick(self._tick_s)
             await trio.sleep_until(due_s)
-            self.tick(trio.current_time() - due_s)
+            self.tick(trio.current_time() - due_s, has_backlog=has_backlog())

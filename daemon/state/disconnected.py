@@ -1,4 +1,4 @@
-"""Finds the slots and hosts that are disconnected with kept tasks (`on_disconnect: keep`). Pure."""
+"""Finds the slots and hosts that are disconnected: with kept tasks (`on_disconnect: keep`), or many at once. Pure."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.tasks import alive, kept
 from proto import objects_pb2 as objects
 from raft.store import Store
+
+MANY_HOSTS_MIN = 3
 
 
 def kept_slots(tasks: Iterable[objects.Task]) -> set[int]:
@@ -24,6 +26,19 @@ def disconnected_hosts(store: Store) -> set[str]:
     zones = {node.meta.labels.get(ZONE_LABEL) for node in filter(None, map(nodes.get, keeping))} - {None}
     down = nodes.where(_is_down) if keeping else ()
     return {node.meta.id for node in down if node.meta.id in keeping or node.meta.labels.get(ZONE_LABEL) in zones}
+
+
+def mass_return_unix_ms(store: Store) -> int:
+    """Returns when a host last came up, if over a third of the hosts were down together and some still are. Otherwise
+    returns 0."""
+    nodes = store.table(objects.Node)
+    if not (down := nodes.where(_is_down)):
+        return 0
+    lost_unix_ms = max(node.state_since_unix_ms for node in down)
+    ready = (node for node in nodes if node.state == objects.NODE_STATE_READY)
+    returns_unix_ms = [node.state_since_unix_ms for node in ready if node.state_since_unix_ms > lost_unix_ms]
+    count = len(down) + len(returns_unix_ms)
+    return max(returns_unix_ms, default=0) if count >= MANY_HOSTS_MIN and 3 * count > len(nodes) else 0
 
 
 def _is_down(node: objects.Node) -> bool:

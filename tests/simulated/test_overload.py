@@ -27,7 +27,7 @@ FLOATING = "198.18.9.9"
 @pytest.fixture
 def large(make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch) -> Cluster:
     monkeypatch.setattr("daemon.node.rpc.heartbeats.HEARTBEATS_PER_SECOND", 2)
-    monkeypatch.setattr("daemon.leader.liveness.plan.HOLD_HOSTS_MIN", 6)
+    monkeypatch.setattr("daemon.leader.liveness.hold.HOLD_HOSTS_MIN", 6)
     cluster = make_cluster(hosts=1, workers=5, timing=TimingConfig(host_hold_s=HOLD_S))
     deploy_site(cluster)
     cluster.sleep(HEARTBEAT_S)

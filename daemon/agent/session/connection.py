@@ -1,15 +1,17 @@
 """Maintains a host's one session with the leader: finds the leader, sends reports, and receives assignments.
 
-The session ends on silence, on any error, and as soon as this host learns of another leader. It is then reopened,
-forever, with a bounded wait between tries: a host without its cluster has nothing else to do.
+The session ends on any error, and as soon as this host learns of another leader. It is then reopened, forever, with a
+bounded wait between tries: a host without its cluster has nothing else to do.
 
-No host can swamp a slow leader: it has at most one report with changes in flight, and batches further changes. In a
-large cluster the leader assigns a longer heartbeat interval, and all of the host's waits grow with it.
+A slow leader gets less work, not more. A host has at most one report with changes and one heartbeat in flight on the
+stream. It keeps its session with a silent leader, and asks other hosts whether another one leads. Its waits grow with
+the size of the cluster.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -19,6 +21,7 @@ from typing import Protocol
 import grpc
 import trio
 
+from daemon.agent.session.datagram_path import WAIT_HEARTBEATS, DatagramPath
 from daemon.agent.session.transport import BROKEN, Transport
 from daemon.node.errors import Refused
 from daemon.node.rpc import heartbeats
@@ -36,13 +39,15 @@ FIND_TIMEOUT_S = 1.0
 VOTERS_MAX = 7
 CANDIDATES_MAX = 16  # that are asked in one try
 RETRY_S_MIN = 0.05
-RETRY_S_MAX = 1.0
+RETRY_S_USUAL, RETRY_S_MAX = 1.0, 8.0  # the longest pause in a small cluster, and in any
+RETRIES_PER_SECOND = 10  # of all hosts together
 RETRY_HEARTBEATS_MAX = 2  # in a large cluster
 SENT_TIMES_MAX = 1_000
 REPORT_INTERVAL_S_MIN = 0.02  # changes that come closer together share a report
 MOVED = "this host has another address now"
-PULSE_WAIT_HEARTBEATS = 0.25  # for the answer
-PULSE_PAUSE_S_MIN, PULSE_PAUSE_S_MAX = 4.0, 120.0  # after an unanswered datagram: a firewall may drop them all
+SILENT = "the leader is silent"
+PATIENCE_S_MAX = 60.0  # with a silent leader
+ANSWER_HEARTBEATS_MAX = 8  # for which the answer to a datagram is awaited
 
 
 @dataclass(frozen=True)
@@ -83,7 +88,14 @@ class SessionHost(Protocol):
 @dataclass
 class _Session:
     line: Transport
-    silence: trio.CancelScope  # ends it
+    nursery: trio.Nursery
+    heard_s: float = field(default_factory=trio.current_time)
+    silence: trio.CancelScope = field(default_factory=trio.CancelScope)  # expires when the leader falls silent
+    heard_again: trio.CancelScope = field(default_factory=trio.CancelScope)  # ends the search for another leader
+    heartbeat_sequence: int = 0  # of the heartbeat on the stream that is not acknowledged, if any
+    answer_took_s: float = 0.0  # on the stream, if there was one since the last report
+    acknowledged_s: float = -math.inf  # when the newest acknowledged heartbeat or report was sent
+    opened_s: float = math.inf
     sequence: int = 0  # of the last report
     sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=SENT_TIMES_MAX))  # not acknowledged
     changes_sequence: int = 0  # of the last one that was more than a heartbeat
@@ -93,13 +105,11 @@ class _Session:
     instruction_count: int = 0
     pulse_key: bytes = field(default=b"", repr=False)
     pulse_number: int = 0
-    pulses_from_s: float = float("-inf")
-    pulse_backoff: Backoff[float] = field(default_factory=lambda: Backoff(PULSE_PAUSE_S_MIN, PULSE_PAUSE_S_MAX))
-    pulse_missed: bool = False  # and the stream has not answered since
+    datagrams: DatagramPath = field(default_factory=DatagramPath)
 
 
 class LeaderConnection:
-    """Keeps a session open; `connected` says whether one is."""
+    """Keeps a session open; `connected` says whether the leader is heard in it."""
 
     def __init__(
         self,
@@ -138,6 +148,7 @@ class LeaderConnection:
         self._lengthened_ms = 0  # the heartbeat, where it is longer than configured
         self._heartbeat_assigned = False
         self._fell_silent = False  # the last session
+        self._successor: Leader | None = None  # named by another host while the leader was silent
 
     @property
     def _heartbeat_s(self) -> float:
@@ -146,6 +157,10 @@ class LeaderConnection:
     @property
     def _silence_s_max(self) -> float:
         return max(self._configured_silence_ms_max, heartbeats.SILENCE_HEARTBEATS_MAX * self._lengthened_ms) / 1000
+
+    @property
+    def _retry_s_max(self) -> float:
+        return min(max(self._host_count() / RETRIES_PER_SECOND, RETRY_S_USUAL), RETRY_S_MAX)
 
     def _longer(self, heartbeat_ms: int) -> int:
         return heartbeat_ms if heartbeat_ms > self._configured_ms else 0
@@ -163,10 +178,11 @@ class LeaderConnection:
         while True:
             if not self._heartbeat_assigned:
                 self._lengthened_ms = self._longer(heartbeats.lengthened_heartbeat_ms(self._host_count()))
-            leader = await self._find()
+            leader = self._known_leader() or self._successor or await self._find(failures)
             self._fell_silent = False
-            opened = leader is not None and await self._session(leader)
-            failures = 0 if opened else failures + 1
+            self._successor = None
+            has_lasted = leader is not None and await self._session(leader)
+            failures = 0 if has_lasted else failures + 1
             if leader is not None and self._lengthened_ms:
                 await self._peers.forget_unconnected(leader.node_id)
             with trio.move_on_after(self._retry_s(failures)):
@@ -178,7 +194,7 @@ class LeaderConnection:
         if self._lengthened_ms and (failures or not self._fell_silent):
             least_s, most_s = RETRY_S_MIN, self._heartbeat_s * min(max(failures - 1, 1), RETRY_HEARTBEATS_MAX)
         else:
-            most_s = delay_after(failures + 1, RETRY_S_MIN, RETRY_S_MAX)
+            most_s = delay_after(failures + 1, RETRY_S_MIN, self._retry_s_max)
             least_s = most_s / 2
         return random.uniform(least_s, most_s)  # noqa: S311
 
@@ -187,31 +203,33 @@ class LeaderConnection:
         self.error = MOVED
         self._scope.cancel()
 
-    async def _find(self) -> Leader | None:
-        known = self._known_leader()
-        if known is not None:
-            return known
-        found: list[Leader] = []
+    async def _find(self, failures: int) -> Leader | None:
         candidates = self._candidates()
+        # A call that expires in a slow host's queue has cost it work for nothing.
+        patience_s = RETRY_S_MAX if len(candidates) == 1 else self._retry_s_max
+        if (found := await self._ask_all(candidates, delay_after(failures + 1, FIND_TIMEOUT_S, patience_s))) is None:
+            self.error = "no host that can be reached knows of a leader"
+        return found
+
+    async def _ask_all(self, candidates: list[Leader], timeout_s: float) -> Leader | None:
+        found: list[Leader] = []
         best, others = candidates[:VOTERS_MAX], candidates[VOTERS_MAX:]
         others = random.sample(others, min(len(others), CANDIDATES_MAX - VOTERS_MAX))
         async with trio.open_nursery() as nursery:
             if not self._lengthened_ms:
                 for candidate in best + others:
-                    nursery.start_soon(self._ask, candidate, found, nursery.cancel_scope)
+                    nursery.start_soon(self._ask, candidate, timeout_s, found, nursery.cancel_scope)
             else:  # in turn, so that each voter is asked by its share of the hosts
                 random.shuffle(best)
                 for candidate in sorted(best, key=lambda each: each == self.leader) + others[:1]:
-                    await self._ask(candidate, found, nursery.cancel_scope)
+                    await self._ask(candidate, timeout_s, found, nursery.cancel_scope)
                     if found:
                         break
-        if not found:
-            self.error = "no host that can be reached knows of a leader"
         return found[0] if found else None
 
-    async def _ask(self, candidate: Leader, found: list[Leader], scope: trio.CancelScope) -> None:
+    async def _ask(self, candidate: Leader, timeout_s: float, found: list[Leader], scope: trio.CancelScope) -> None:
         stub = self._peers.host(candidate.node_id, candidate.address, candidate.api_port)
-        timeout_s = max(FIND_TIMEOUT_S, self._lengthened_ms / 2000)
+        timeout_s = max(timeout_s, self._lengthened_ms / 2000)
         try:
             reply: FindLeaderReply = await call(
                 stub.FindLeader(FindLeaderRequest(), timeout=timeout_s)  # type: ignore[arg-type]
@@ -227,12 +245,14 @@ class LeaderConnection:
             scope.cancel()
 
     async def _session(self, leader: Leader) -> bool:
-        """Runs one session, and returns whether the leader answered at all."""
+        """Runs one session, and returns whether it lasted long enough to end the back-off."""
         self.leader = leader
-        session = _Session(self._open_transport(leader), trio.move_on_after(self._silence_s_max))
+        line = self._open_transport(leader)
         try:
             async with trio.open_nursery() as nursery:
                 self._scope = nursery.cancel_scope
+                session = _Session(line, nursery)
+                nursery.start_soon(self._watch_silence, session, leader)
                 nursery.start_soon(session.line.run)
                 nursery.start_soon(self._end_with_leadership, leader, nursery.cancel_scope)
                 nursery.start_soon(self._send, session, nursery.cancel_scope)
@@ -241,8 +261,8 @@ class LeaderConnection:
         except* BROKEN as group:
             self._note(group.exceptions[0])
         finally:
-            opened, self.connected = self.connected, False
-        return opened
+            self.connected = False
+        return trio.current_time() - session.opened_s >= self._retry_s_max - RETRY_S_USUAL
 
     def _note(self, error: BaseException) -> None:
         self.error = (error.details() or error.code().name) if isinstance(error, grpc.aio.AioRpcError) else str(error)
@@ -265,19 +285,48 @@ class LeaderConnection:
                 scope.cancel()
 
     async def _receive(self, session: _Session) -> None:
-        with session.silence:
-            while (instruction := await session.line.read()) is not None:
-                self._note_heartbeat(session, instruction)
-                session.silence.deadline = trio.current_time() + self._silence_s_max
-                session.instruction_count += 1
-                session.pulse_key = instruction.pulse_key or session.pulse_key
-                self.connected, self.error, self.is_copy = True, "", False
-                self._note_acknowledged(session, instruction)
-                await self._host.instructed(instruction)
-            self.error = "the leader ended the session"
-        if session.silence.cancelled_caught:
-            self.error, self._fell_silent = "the leader is silent", True
-            logger.info("session with the leader ended: it is silent")
+        while (instruction := await session.line.read()) is not None:
+            self._note_heartbeat(session, instruction)
+            self._note_heard(session)
+            session.instruction_count += 1
+            session.pulse_key = instruction.pulse_key or session.pulse_key
+            self._note_acknowledged(session, instruction)
+            await self._host.instructed(instruction)
+        self.error = "the leader ended the session"
+
+    def _note_heard(self, session: _Session) -> None:
+        session.heard_s = trio.current_time()
+        session.opened_s = min(session.opened_s, session.heard_s)
+        session.silence.deadline = session.heard_s + self._silence_s_max
+        session.heard_again.cancel()
+        self.connected, self.error, self.is_copy = True, "", False
+
+    async def _watch_silence(self, session: _Session, leader: Leader) -> None:
+        """Ends the session if the leader is silent and there is a reason to try anew."""
+        while not self._fell_silent:
+            with trio.move_on_at(session.heard_s + self._silence_s_max) as session.silence:
+                await trio.sleep_forever()
+            if trio.current_time() < session.heard_s + self._silence_s_max:
+                continue
+            self.connected, self.error = False, SILENT
+            with trio.CancelScope() as session.heard_again:
+                if not session.datagrams.is_blocked:  # else nothing could tell that the stream is stuck
+                    with trio.move_on_after(PATIENCE_S_MAX):
+                        await self._wait_for_successor(leader)
+                self._fell_silent = True
+        logger.info("session with the leader ended: it is silent")
+        session.nursery.cancel_scope.cancel()
+
+    async def _wait_for_successor(self, leader: Leader) -> None:
+        """Returns when another host names another leader, or another address of this one."""
+        pauses = Backoff(RETRY_S_USUAL / 4, self._retry_s_max)
+        while True:
+            others = [candidate for candidate in self._candidates() if candidate != leader]
+            named = self._known_leader() or await self._ask_all(others, FIND_TIMEOUT_S)
+            if named not in (None, leader):
+                self._successor = named
+                return
+            await trio.sleep(pauses.next())
 
     def _note_heartbeat(self, session: _Session, instruction: HostInstruction) -> None:
         """Applies a shorter heartbeat interval at once, and a longer one from the report that confirms it."""
@@ -294,36 +343,42 @@ class LeaderConnection:
             sent_s = session.sent_s.popleft()[1]
         if sent_s is None:
             return
-        self._host.acknowledged(sent_s, instruction.leader_unix_ms)
-        if session.pulse_missed and trio.current_time() - sent_s > self._heartbeat_s * PULSE_WAIT_HEARTBEATS:
-            # The leader was slow, and no firewall in the way: the stream would only cost it more.
-            session.pulses_from_s = float("-inf")
-            session.pulse_backoff.reset()
-        session.pulse_missed = False
+        self._acknowledge(session, sent_s, instruction.leader_unix_ms)
+        session.answer_took_s = trio.current_time() - sent_s
+        if 0 < session.heartbeat_sequence <= instruction.acknowledged_sequence:
+            session.heartbeat_sequence = 0
+            session.datagrams.note_stream_answer(trio.current_time())
 
     async def _send(self, session: _Session, scope: trio.CancelScope) -> None:
         report = self._host.first_report()
         report.heartbeat_ms = self._lengthened_ms
         address, heartbeat = report.address, HostReport()
         while True:
-            if report != heartbeat:
-                session.changes_sequence, session.committed = session.sequence + 1, trio.Event()
-            heartbeat = HostReport(network_revision=report.network_revision, heartbeat_ms=report.heartbeat_ms)
-            report.sequence = session.sequence = session.sequence + 1
-            session.sent_s.append((session.sequence, trio.current_time()))
             try:
-                await session.line.write(report)
+                if report != heartbeat:
+                    session.changes_sequence, session.committed = session.sequence + 1, trio.Event()
+                    heartbeat = HostReport(network_revision=report.network_revision, heartbeat_ms=report.heartbeat_ms)
+                    await self._write(session, report)
+                elif not await self._send_datagram(session) and not session.heartbeat_sequence:
+                    session.heartbeat_sequence = session.sequence + 1
+                    await self._write(session, report)
             except BROKEN:
                 return  # the stream has ended; the reader learns why
             report = await self._next_report(session, heartbeat)
-            while report == heartbeat and await self._send_datagram(session):
-                report = await self._next_report(session, heartbeat)
             if self._host.address() != address:
                 # The existing connection is bound to the old address.
                 self.error = MOVED
                 await self._peers.forget(self.leader.node_id if self.leader else "")
                 scope.cancel()
                 return
+
+    async def _write(self, session: _Session, report: HostReport) -> None:
+        now_s = trio.current_time()
+        report.sequence = session.sequence = session.sequence + 1
+        session.sent_s.append((session.sequence, now_s))
+        report.kept_waiting = max(session.answer_took_s, now_s - session.sent_s[0][1]) >= self._heartbeat_s
+        session.answer_took_s = 0.0
+        await session.line.write(report)
 
     async def _next_report(self, session: _Session, heartbeat: HostReport) -> HostReport:
         """Returns a report once there are changes and the previous ones are committed, or at the next heartbeat."""
@@ -341,25 +396,43 @@ class LeaderConnection:
         return report
 
     async def _send_datagram(self, session: _Session) -> bool:
-        """Sends a heartbeat datagram in place of one on the stream, and returns whether the leader acknowledged it."""
-        sent_s = trio.current_time()
-        if not session.pulse_key or sent_s < session.pulses_from_s:
+        """Sends a heartbeat datagram, and returns whether that takes the place of one on the stream."""
+        path = session.datagrams
+        if not session.pulse_key or trio.current_time() < path.paused_until_s:
             return False
+        instruction_count = session.instruction_count
+        was_in_step = not session.sent_s
+        with trio.move_on_after(self._heartbeat_s * WAIT_HEARTBEATS):
+            session.nursery.start_soon(self._exchange_datagrams, session, answered := trio.Event())
+            await answered.wait()
+        if answered.is_set() or path.expects_late_answer(trio.current_time(), self._heartbeat_s):
+            return True
+        # A leader before 0.18.0 ignores a datagram that crosses a message on the stream.
+        if was_in_step and session.instruction_count == instruction_count:
+            path.note_missed()
+        return False
+
+    async def _exchange_datagrams(self, session: _Session, answered: trio.Event) -> None:
+        sent_s = trio.current_time()
         session.pulse_number += 1
         pulse = heartbeats.HeartbeatDatagram(session.pulse_number, session.sequence, session.instruction_count)
         data = heartbeats.write_heartbeat(session.pulse_key, self._node_id, pulse)
-        unacknowledged = bool(session.sent_s)
-        answered = await session.line.pulse(data, self._heartbeat_s * PULSE_WAIT_HEARTBEATS)
-        answer = heartbeats.read_answer(session.pulse_key, answered or b"")
+        reply = await session.line.pulse(data, self._heartbeat_s * ANSWER_HEARTBEATS_MAX)
+        answer = heartbeats.read_answer(session.pulse_key, reply or b"")
+        if answer == heartbeats.STUCK:
+            self._fell_silent = True
+            raise ConnectionAbortedError("the stream to the leader is stuck")
         if answer is None or answer.number != pulse.number:
-            if unacknowledged or session.instruction_count != pulse.instruction_count:
-                return False  # it has crossed a message on the stream, which says nothing of its path
-            session.pulse_missed, session.pulses_from_s = True, sent_s + session.pulse_backoff.delay
-            session.pulse_backoff.increase()
-            return False
-        session.pulse_backoff.reset()
-        session.silence.deadline = trio.current_time() + self._silence_s_max
-        self._host.acknowledged(sent_s, answer.leader_unix_ms)
+            return
+        answered.set()
+        session.datagrams.note_answer(sent_s, trio.current_time(), self._heartbeat_s)
+        self._note_heard(session)
+        self._acknowledge(session, sent_s, answer.leader_unix_ms)
         if session.instruction_count == pulse.instruction_count:  # else the stream has delivered something newer
             await self._host.instructed(HostInstruction(cluster_network_revision=answer.cluster_network_revision))
-        return True
+
+    def _acknowledge(self, session: _Session, sent_s: float, leader_unix_ms: int) -> None:
+        """Passes an acknowledgement on, unless a later one has overtaken it."""
+        if sent_s >= session.acknowledged_s:
+            session.acknowledged_s = sent_s
+            self._host.acknowledged(sent_s, leader_unix_ms)

@@ -11,19 +11,16 @@ from collections.abc import Callable, Mapping
 
 import trio
 
+from daemon.leader.liveness.hold import Hold, Silence, count_silence, is_blind, next_hold
 from daemon.leader.liveness.plan import (
     HOSTS_BYTES_MAX,
-    Hold,
     Limits,
     LivenessSignals,
     hosts_to_probe,
     idle_wait_s,
     is_at_rest,
-    is_blind,
     is_not_ready,
-    next_hold,
     plan_liveness,
-    unheard_and_expected,
 )
 from daemon.leader.liveness.prober import HostProber
 from daemon.leader.loops import CLOSE_POLL_S
@@ -37,6 +34,7 @@ from proto.rules.paths import AddressOf, as_given
 logger = logging.getLogger(__name__)
 
 SWEEP_HOSTS = 16  # per round
+BLIND_PROBES_MAX = 16  # a sample, which tells overload from a partition
 PAUSE_S_PER_SUSPECT = 0.001
 PAUSE_S_MAX = 1.0
 
@@ -56,7 +54,9 @@ class LivenessController:
         sockets: Sockets,
         heartbeats_s: Mapping[str, float],
         address_of: AddressOf = as_given,
+        on_down: Callable[[str], None] = lambda _node_id: None,
     ) -> None:
+        self._on_down = on_down
         self._writer, self._limits, self._clock, self._nursery = writer, limits, clock, nursery
         self._prober = prober = HostProber(clock, limits.down_s, sockets, address_of)
 
@@ -66,7 +66,7 @@ class LivenessController:
         self._signals = LivenessSignals(
             last_heard_s, clock(), prober.answered_s, refused, first, prober.unanswered_s, heartbeats_s, dials_in
         )
-        self.unheard = self.expected = 0  # hosts, at the last round
+        self.silence = Silence()  # at the last round
         self._hold: Hold | None = None
         self._changed = writer.store.table(Node).follow()
         self._watched = set(writer.store.table(Node).by_id())  # until each is ready and in session, or at rest
@@ -84,7 +84,7 @@ class LivenessController:
         suspects = self._suspects(limits)
         self._update_hold(suspects, limits)
         blind = is_blind(self._hold, limits, clock())
-        silent = [] if blind else hosts_to_probe(store, signals, limits, clock(), suspects)
+        silent = hosts_to_probe(store, signals, limits, clock(), suspects)[: BLIND_PROBES_MAX if blind else None]
         self._prober.probe_hosts(self._nursery, silent, lambda node: (signals.down_s(node, limits) - limits.down_s) / 2)
         node_ids, full = [node.meta.id for node in suspects], False
 
@@ -100,6 +100,7 @@ class LivenessController:
             node = store.get(Node, before.meta.id)
             if node is not None and node.state == NODE_STATE_DOWN != before.state:
                 logger.warning("host %s is down: %s", node.meta.name, node.state_message)
+                self._on_down(node.meta.id)
         if full:
             return 0
         self._stop_watching(node_ids, limits)
@@ -141,9 +142,9 @@ class LivenessController:
 
     def _update_hold(self, suspects: list[Node], limits: Limits) -> None:
         now_s, held = self._clock(), bool(self.hold_left_s())
-        self.unheard, self.expected = unheard_and_expected(self._writer.store, suspects, self._signals, limits, now_s)
-        self._hold = next_hold(self._hold, self.unheard, self.expected, limits, now_s)
+        self.silence = silence = count_silence(self._writer.store, suspects, self._signals, limits, now_s)
+        self._hold = next_hold(self._hold, silence, limits, now_s)
         if self.hold_left_s() and not held:
             logger.warning(
-                "%d of %d hosts are not heard: their tasks are not replaced yet", self.unheard, self.expected
+                "%d of %d hosts are not heard: their tasks are not replaced yet", silence.unheard, silence.expected
             )

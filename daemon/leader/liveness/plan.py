@@ -16,16 +16,12 @@ bounded time their tasks are not placed elsewhere, or all would end up on the ho
 stored with the node, so that a later leader honours it. A host that returns after it gets its share of the tasks by
 rebalancing.
 
-When over a third of a large cluster is silent, the fault is more likely the leader's or the network's, and the rest
-could hardly take all those tasks. This starts a hold, during which no task is replaced for silence. Hosts whose
-kernels do not answer are still marked down, so that they get no traffic, but their tasks wait for them as after a
-power cut. A leader that hears under a third is blind, and changes nothing: otherwise the first hosts to return would
-find no endpoints.
+While many hosts are silent at once, none of their tasks is replaced (hold.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import filterfalse
 
@@ -35,14 +31,14 @@ from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.task_steps import lose_with_host, waits_for_host
 from daemon.state.tasks import ended
 from proto import objects_pb2 as objects
-from proto.rules.levels import WORKLOADS_LEVEL
+from proto.rules.levels import STALL_LEVEL, WORKLOADS_LEVEL
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
 
 UPGRADE_S_MAX = 120.0  # for a build that hangs, and the way back from it (daemon/operations/upgrade/trial.py)
 # A peer keeps a WireGuard session that this host lost in a reboot for 15 s, then tries a handshake every 5 s.
 TUNNEL_RETURN_S_MAX = 30.0
-HOLD_HOSTS_MIN = 50
 HOSTS_BYTES_MAX = PLAN_BYTES_MAX // 2  # of a transaction; the rest is for the tasks of its last host
 _HELD = "one of many hosts that fell silent at once; its tasks wait for it"
 _STOPPED = {
@@ -63,6 +59,7 @@ class Limits:
     hold_s: float = 0.0
     heartbeat_s: float = 0.0  # where it is lengthened
     zones_down_s: Mapping[str, float] = field(default_factory=dict)  # in place of `down_s`, and no shorter
+    data_wait_s: int | None = None  # stored with a host that goes down, for the orchestrator
 
     def in_cluster_of(self, host_count: int) -> Limits:
         """Returns the limits for this cluster size: hosts of a large one take longer to return, whatever their
@@ -70,16 +67,6 @@ class Limits:
         heartbeat_s = lengthened_heartbeat_ms(host_count) / 1000
         longer_s = max(SILENCE_HEARTBEATS_MAX * heartbeat_s - self.down_s, 0)
         return replace(self, restart_s=self.restart_s + longer_s, heartbeat_s=heartbeat_s)
-
-
-@dataclass(frozen=True)
-class Hold:
-    """Suspends task replacement until `until_s` at the latest. `needed_s` and `blind_s` are when over one third and
-    over two thirds of the hosts were last silent."""
-
-    until_s: float
-    needed_s: float
-    blind_s: float
 
 
 @dataclass(frozen=True)
@@ -174,6 +161,8 @@ def plan_liveness(
             after.was_shut_down = state == objects.NODE_STATE_DOWN and node.life.stop == objects.DaemonLife.STOP_HOST
         if state == objects.NODE_STATE_DOWN:
             after.missed = node.missed or bool(node.awaited_until_unix_ms and not until_unix_ms)
+            if limits.data_wait_s is not None and feature_level_of(draft.store) >= STALL_LEVEL:
+                after.data_wait_s = limits.data_wait_s
             _mark_tasks_lost(draft, after, answers)
         elif state == objects.NODE_STATE_READY and node.missed:
             after.missed, missed = False, True
@@ -213,32 +202,6 @@ def idle_wait_s(
     return max(limits.down_s / 2 - (now_s - earliest_s), 0.0)
 
 
-def unheard_and_expected(
-    store: Store, suspects: Collection[objects.Node], signals: LivenessSignals, limits: Limits, now_s: float
-) -> tuple[int, int]:
-    """Returns how many hosts are overdue, and how many are expected. `suspects` must include all overdue ones."""
-    nodes = store.table(objects.Node)
-    unheard = sum(
-        (node.held and signals.silent_s(node.meta.id, now_s) >= now_s - signals.started_s)
-        or (not _is_given_up(node) and signals.is_overdue(node, now_s, limits))
-        for node in suspects
-    )
-    return unheard, len(nodes) - len(nodes.where(_is_given_up))
-
-
-def next_hold(hold: Hold | None, unheard: int, expected: int, limits: Limits, now_s: float) -> Hold | None:
-    """Starts, extends or ends the hold. It outlasts its cause by `restart_s`; an expired one is kept that long too,
-    so that it does not start again."""
-    if expected >= HOLD_HOSTS_MIN and 3 * unheard > expected:
-        hold = hold or Hold(now_s + limits.hold_s, now_s, float("-inf"))
-        return Hold(hold.until_s, now_s, now_s if 3 * unheard > 2 * expected else hold.blind_s)
-    return hold if hold is not None and now_s <= hold.needed_s + limits.restart_s else None
-
-
-def is_blind(hold: Hold | None, limits: Limits, now_s: float) -> bool:
-    return hold is not None and now_s < min(hold.until_s, hold.blind_s + limits.restart_s)
-
-
 def is_not_ready(node: objects.Node) -> bool:
     return node.state != objects.NODE_STATE_READY
 
@@ -249,7 +212,7 @@ def _is_joining(node: objects.Node, signals: LivenessSignals, limits: Limits, no
     return is_new and 0 <= now_unix_ms - node.state_since_unix_ms < limits.restart_s * 1000
 
 
-def _is_given_up(node: objects.Node) -> bool:
+def is_given_up(node: objects.Node) -> bool:
     return not host_is_up(node) and not node.held
 
 
@@ -301,7 +264,7 @@ def _awaited_until(node: objects.Node, signals: LivenessSignals, limits: Limits,
 
 def _held_until(node: objects.Node, hold_left_s: float, now_unix_ms: int) -> int:
     """Returns until when tasks wait for a host that is down during a hold. A later leader does not restart the wait."""
-    if not hold_left_s or _is_given_up(node):
+    if not hold_left_s or is_given_up(node):
         return 0
     until_unix_ms = node.awaited_until_unix_ms if node.held else now_unix_ms + int(hold_left_s * 1000)
     return until_unix_ms if now_unix_ms < until_unix_ms else 0

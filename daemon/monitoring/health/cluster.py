@@ -15,12 +15,16 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from proto.data_backups_pb2 import BackupTarget
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
+from proto.nodes_pb2 import Overload
 from proto.webhooks_pb2 import Webhook
 from spec import alerts as names
 from spec.formatting import names_text
+from spec.overload import overload_texts
 
 
 def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterator[Problem]:
+    for reason, advice in overload_texts(context.overload or Overload()):
+        yield Problem(names.LEADER_OVERLOADED, cluster, reason, advice)
     missing = sorted(node_id for node_id, heard in context.voters.items() if not heard)
     count = len(context.voters)
     if missing and doctor.is_majority_at_risk(count, count - len(missing)):

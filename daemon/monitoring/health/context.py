@@ -15,7 +15,9 @@ from proto.alerts_pb2 import Alert, Symptom
 from proto.http_pb2 import Certificate
 from proto.image_updates_pb2 import ImageUpdate
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
+from proto.nodes_pb2 import Overload
 from raft.store import Store
+from spec.alerts import LEADER_OVERLOADED
 
 AWAY_MS_MAX = 900_000  # of a host that was drained, or is under maintenance
 RESTART_MS_MAX = 300_000  # of a host that announced its shutdown
@@ -37,6 +39,12 @@ class HealthContext:
     authorities: tuple[int, int] = (0, 0)
     images: Mapping[str, ImageUpdate] = field(default_factory=dict)
     was_redundant: bool = False  # at least three hosts have voted in this leader's term
+    overload: Overload | None = None  # of the leader
+
+    @cached_property
+    def overload_causes(self) -> list[tuple[str, str]]:
+        clusters = self.store.table(objects.Cluster) if self.overload is not None else ()
+        return [(cluster.meta.id, LEADER_OVERLOADED) for cluster in clusters]
 
     @cached_property
     def failing_paths(self) -> Mapping[str, set[FailingPath]]:

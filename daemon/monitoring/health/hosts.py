@@ -37,7 +37,15 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
         yield Problem(names.HOST_DOWN, node, reason, advice, True, excused, node=name, since_unix_ms=since_unix_ms)
     elif node.state == objects.NODE_STATE_SILENT:
         reason = f"the host is silent, and its tasks keep running: {node.state_message}"
-        yield Problem(names.HOST_SILENT, node, reason, doctor.SILENT_ADVICE, node=name, since_unix_ms=since_unix_ms)
+        yield Problem(
+            names.HOST_SILENT,
+            node,
+            reason,
+            doctor.SILENT_ADVICE,
+            causes=context.overload_causes,
+            node=name,
+            since_unix_ms=since_unix_ms,
+        )
     unsure = planned or node.state != objects.NODE_STATE_READY
     told = _was_filled_by_task(node, context)
     if broken := [each for each in node.conditions if each.kind in _UNHEALTHY]:

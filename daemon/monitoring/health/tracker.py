@@ -83,6 +83,8 @@ class HealthTracker:
         context = HealthContext(
             self._store, clock.unix_ms(), symptoms, voters, self._authorities, images, self._was_redundant
         )
+        if self.leading is not None and (self.leading.is_busy() or self.leading.liveness.silence.suggests_overload):
+            context.overload = self.leading.overload()
         due |= context.failing_paths.keys() | context.blocked_paths.service_ids()
         due.update(with_invalid_certificates(context))
         tasks = self._store.table(objects.Task)

@@ -289,6 +289,11 @@ class TimingConfig:
         check.between(0, 3600),
         "after a power failure of all hosts: how long tasks wait for their hosts to return before they start elsewhere",
     )
+    host_data_wait_s: int = _setting(
+        120,
+        check.between(0, 86_400),
+        "how long a service's only task waits for a host that is down, if it has data there outside named volumes",
+    )
     host_hold_s: int = _setting(
         300,
         check.between(0, 3600),

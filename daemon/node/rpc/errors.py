@@ -76,6 +76,12 @@ NO_LEADER = (
 )
 
 
+ONLY_VOTER_SLOW = (
+    "the cluster's only voter is overloaded or still starting; nothing was changed. If this lasts, check its CPU, "
+    "memory and disk"
+)
+
+
 # By exactly this sentence hosts of release 0.1 learn that they were removed, and their leaders send no code: never
 # change it.
 _REMOVED_TEXT = "this host was removed from the cluster"

@@ -1,8 +1,8 @@
 """Encodes the heartbeats of an idle session as datagrams, which cost a fraction of a gRPC message. Pure.
 
-A heartbeat datagram carries the host's position in the session's stream. The leader answers only if its own end has
-reached that position, so datagrams never hide a stuck stream. Without an answer, the host sends its heartbeat on the
-stream. Both datagrams are signed with a per-session key that the leader sends on the stream.
+A heartbeat datagram carries the host's position in the session's stream. The leader compares that with its own, so
+datagrams never hide a stuck stream. Both datagrams are signed with a per-session key that the leader sends on the
+stream.
 """
 
 from __future__ import annotations
@@ -33,6 +33,9 @@ class Answer(NamedTuple):
     number: int  # of the heartbeat datagram
     cluster_network_revision: int
     leader_unix_ms: int
+
+
+STUCK = Answer(0, 0, 0)  # asks for a new session; to hosts before 0.18.0 it is no answer
 
 
 def lengthened_heartbeat_ms(host_count: int) -> int:

@@ -52,10 +52,12 @@ class Forwarder:
         fault: Callable[[], str],
         peers: Peers,
         node_id: str,
+        why_no_leader: Callable[[], str] = lambda: NO_LEADER,
     ) -> None:
         """Takes `fault`, which returns why this host takes no part in consensus, or "" if it does."""
         self._leads = leads
         self._fault = fault
+        self._why_no_leader = why_no_leader
         self._leader = leader
         self._peers = peers
         self._node_id = node_id
@@ -189,7 +191,7 @@ class Forwarder:
             if self._lost_s is None:
                 self._lost_s = now_s
             if fault or now_s >= self._lost_s + ELECTION_S_MAX:
-                raise Refused(STOPPED.format(fault=fault) if fault else NO_LEADER, Kind.UNAVAILABLE)
+                raise Refused(STOPPED.format(fault=fault) if fault else self._why_no_leader(), Kind.UNAVAILABLE)
             await trio.sleep(POLL_INTERVAL_S)
 
 

@@ -16,6 +16,7 @@ from daemon.network.sites.peer_addresses import PeerAddresses
 from daemon.node.config.sections import Config
 from daemon.node.host.state_advice import state_advice, with_advice
 from daemon.node.host.view import HostView
+from daemon.node.rpc.errors import NO_LEADER
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX
 from daemon.node.rpc.peers import Peers
 from daemon.server.api.leader_proxy import Forwarder
@@ -63,6 +64,7 @@ class LeaderLink:
             lambda: _fault(voter, agent.view) if voter is not None else "",
             peers,
             node_id,
+            lambda: voter.why_no_leader() if voter is not None else NO_LEADER,
         )
 
     def leader(self) -> Leader | None:

@@ -11,8 +11,9 @@ import trio
 import trio.testing
 
 from daemon.agent.reports import Reports
-from daemon.agent.session.connection import Leader, LeaderConnection
+from daemon.agent.session.connection import PATIENCE_S_MAX, Leader, LeaderConnection
 from daemon.agent.session.transport import LocalTransport
+from daemon.leader.backlog import STUCK_S
 from daemon.leader.copies import Origin
 from daemon.leader.loops import Loop, Loops
 from daemon.leader.sessions import Sessions
@@ -34,9 +35,11 @@ class Path(LocalTransport):
             lambda receive, send: world.sessions.serve(NODE, receive, send), world.sessions.answer_heartbeat
         )
         self._world = world
+        world.opened += 1
 
     async def read(self) -> HostInstruction | None:
         instruction = await super().read()
+        await trio.sleep(self._world.delay_s)
         if self._world.stream_stuck:
             await trio.sleep_forever()
         return instruction
@@ -48,6 +51,9 @@ class Path(LocalTransport):
 
     async def pulse(self, data: bytes, seconds_max: float) -> bytes | None:
         self._world.pulses.append(data)
+        await trio.sleep(min(self._world.delay_s, seconds_max))
+        if self._world.delay_s > seconds_max:
+            return None
         answer = await super().pulse(data, seconds_max) if self._world.datagrams_pass else None
         if answer is None:
             await trio.sleep(seconds_max)
@@ -61,8 +67,8 @@ class World:
         self.model, self.reports = ClusterModel(1), Reports()
         self.sessions = Sessions(SimpleNamespace(store=self.model.store), trio.current_time, lambda: 1)
         self.stream_stuck, self.datagrams_pass, self.was_removed = False, True, False
-        self.written = self.all_stand_at = 0
-        self.acknowledged_s = 0.0
+        self.opened = self.written = self.all_stand_at = 0
+        self.acknowledged_s = self.delay_s = 0.0
         self.pulses: list[bytes] = []
         self.next_report, self.wait_report = self.reports.next, self.reports.wait
         leader = Leader(NODE, self.address(), 7443)
@@ -148,16 +154,18 @@ def test_where_datagrams_are_dropped_the_stream_carries_the_heartbeats() -> None
 
 
 @pytest.mark.parametrize("sender", ["leader", "host"])
-def test_a_stream_that_loses_a_message_is_silence_at_both_ends(sender: str) -> None:
+@pytest.mark.parametrize(("datagrams_pass", "seconds"), [(True, STUCK_S + 1.5), (False, 3.5)])
+def test_a_stream_that_loses_a_message_is_replaced(sender: str, datagrams_pass: bool, seconds: float) -> None:
     async def body(world: World) -> None:
+        world.datagrams_pass = datagrams_pass
+        await trio.sleep(2)
         world.stream_stuck = True
         if sender == "leader":
             world.model.apply(TransactionBuilder().put(objects.Policy(meta=objects.Meta(id="policy"))))
         else:
             world.reports.images(["sha256:new"])
-        await trio.sleep(3)
-        assert not world.connection.connected
-        assert world.sessions.silent_ms(NODE) >= 3000
+        await trio.sleep(seconds)
+        assert not world.connection.connected and world.opened == 2
 
     in_session(body)
 
@@ -249,3 +257,26 @@ def test_a_worker_that_has_moved_is_accepted_before_it_counts_as_down() -> None:
         assert 30 < trio.current_time() < 60
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+@pytest.mark.parametrize("delay_s", [0.4, 2, 6])
+def test_a_slow_leader_keeps_its_session_and_gets_no_more_work(delay_s: float) -> None:
+    async def body(world: World) -> None:
+        world.delay_s = delay_s
+        written = world.written
+        await trio.sleep(120)
+        assert world.connection.connected and world.opened == 1
+        assert world.written <= written + 2
+
+    in_session(body)
+
+
+def test_a_silent_leader_is_given_up_in_the_end() -> None:
+    async def body(world: World) -> None:
+        world.delay_s = 1000
+        await trio.sleep(4)
+        assert not world.connection.connected and world.opened == 1
+        await trio.sleep(PATIENCE_S_MAX)
+        assert world.opened == 2
+
+    in_session(body)

@@ -17,6 +17,7 @@ from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.errors import Ambiguous, NotLeader, NotServed, Unavailable
 from raft.member import Member
+from raft.status import RaftStatus
 from raft.store import Store
 from raft.transaction import TransactionBuilder, resolved
 
@@ -28,6 +29,9 @@ class Answers:
         self.store = Store()
         self.request_ids: list[str] = []
         self._answers: Iterator[NotServed | TransactionResult] = iter(answers)
+
+    def status(self) -> RaftStatus:
+        return RaftStatus("leader", voters=("a",))
 
     async def propose(self, transaction: Transaction, _timeout_s: float) -> TransactionResult:
         await trio.lowlevel.checkpoint()
@@ -54,6 +58,12 @@ def test_a_change_that_was_not_proposed_changed_nothing() -> None:
     with pytest.raises(NotLeading) as refused:
         commit(NotLeader(None))
     assert refused.value.message == NO_LEADER
+
+
+@pytest.mark.parametrize("answer", [Ambiguous("late"), Unavailable("the queue is full")])
+def test_an_only_voter_that_is_slow_misses_no_majority(answer: NotServed) -> None:
+    with pytest.raises(Refused, match="only voter is overloaded"):
+        commit(*[answer] * 10)
 
 
 @pytest.mark.parametrize("then", [NotLeader("b"), Unavailable("stopped")])

@@ -1,0 +1,48 @@
+"""Tells a slow leader from a firewall that drops heartbeat datagrams. Pure.
+
+Behind such a firewall, heartbeats must go on the stream at once. A slow leader would get slower from that.
+"""
+
+from __future__ import annotations
+
+import math
+
+from proto.process.backoff import Backoff
+
+WAIT_HEARTBEATS = 0.25  # for an answer that is on time
+GAP_HEARTBEATS_MAX = 2  # between two answers of a slow leader
+SLOW_HEARTBEATS = 30  # for which the leader counts as slow after a late answer
+PAUSE_S_MIN, PAUSE_S_MAX = 4.0, 120.0  # between tries while datagrams are dropped
+
+
+class DatagramPath:
+    """Holds what one session has learned. `is_blocked` means that the stream has overtaken the last datagram."""
+
+    def __init__(self) -> None:
+        self.is_blocked = False
+        self.paused_until_s = -math.inf
+        self._backoff = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
+        self._answered_s = -math.inf
+        self._slow_until_s = -math.inf
+        self._is_in_doubt = False
+
+    def note_answer(self, sent_s: float, now_s: float, heartbeat_s: float) -> None:
+        self.is_blocked = self._is_in_doubt = False
+        self.paused_until_s = -math.inf
+        self._backoff.reset()
+        self._answered_s = now_s
+        if now_s - sent_s >= WAIT_HEARTBEATS * heartbeat_s:
+            self._slow_until_s = now_s + SLOW_HEARTBEATS * heartbeat_s
+
+    def expects_late_answer(self, now_s: float, heartbeat_s: float) -> bool:
+        return now_s < min(self._slow_until_s, self._answered_s + GAP_HEARTBEATS_MAX * heartbeat_s)
+
+    def note_missed(self) -> None:
+        self._is_in_doubt = True
+
+    def note_stream_answer(self, now_s: float) -> None:
+        if self._is_in_doubt:
+            self._is_in_doubt = False
+            self.is_blocked = True
+            self.paused_until_s = now_s + self._backoff.delay
+            self._backoff.increase()

@@ -1,0 +1,48 @@
+"""Notices streams that lag. gRPC does not show its queues, so this goes by what hosts say. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+STUCK_S = 8.0  # of the leader's process clock, for which a stream may deliver nothing of what is under way
+WAITING_HOSTS_MIN = 2
+
+
+@dataclass
+class Direction:
+    """Follows one direction of a session's stream from one heartbeat datagram to the next."""
+
+    sent: int = 0
+    received: int = 0
+    moved_s: float = 0.0
+    lags: bool = False  # a message has been under way since the datagram before
+
+    def note(self, sent: int, received: int, now_s: float) -> None:
+        self.lags = received < self.sent
+        if not self.lags or received > self.received:
+            self.moved_s = now_s
+        self.sent = sent
+        self.received = received
+
+    def is_stuck(self, now_s: float) -> bool:
+        return now_s - self.moved_s >= STUCK_S
+
+
+@dataclass
+class Backlog:
+    """Collects the hosts that were heard, and those of them that the leader keeps waiting."""
+
+    _heard: set[str] = field(default_factory=set)
+    _waiting: set[str] = field(default_factory=set)
+
+    def note(self, node_id: str, *, is_waiting: bool) -> None:
+        self._heard.add(node_id)
+        if is_waiting:
+            self._waiting.add(node_id)
+
+    def take(self) -> bool:
+        """Returns whether most hosts have waited since the last call. A few may have slow links."""
+        most_wait = len(self._waiting) >= WAITING_HOSTS_MIN and 2 * len(self._waiting) > len(self._heard)
+        self._heard.clear()
+        self._waiting.clear()
+        return most_wait

@@ -1,0 +1,102 @@
+"""Decides when a leader that hears from few hosts doubts itself rather than them. Pure.
+
+When many hosts are silent, the fault is more likely the leader's or the network's, and the rest could hardly take all
+those tasks. This starts a hold, during which no task is replaced for silence. Hosts whose kernels do not answer are
+still marked down, so that they get no traffic, but their tasks wait for them as after a power cut. A leader that hears
+under a third of a large cluster is blind, and changes nothing: otherwise the first hosts to return would find no
+endpoints.
+
+In a small cluster, a third of the hosts are silent after any election. So a hold needs the evidence of probes there.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from daemon.leader.liveness.plan import Limits, LivenessSignals, is_given_up
+from daemon.state.disconnected import MANY_HOSTS_MIN
+from proto.objects_pb2 import Node
+from raft.store import Store
+
+HOLD_HOSTS_MIN = 50  # of a large cluster
+ANSWERING_HOSTS_MIN = 2
+SHORT_HOLD_S = 30.0
+
+
+@dataclass(frozen=True)
+class Silence:
+    """Counts the hosts that are expected to report, and those of them that do not."""
+
+    expected: int = 0
+    unheard: int = 0
+    answering: int = 0  # unheard for a while, although their kernels answer and they have announced no stop
+    unanswered: int = 0  # their probes fail
+
+    @property
+    def is_large_scale(self) -> bool:
+        return self.expected >= HOLD_HOSTS_MIN and 3 * self.unheard > self.expected
+
+    @property
+    def suggests_overload(self) -> bool:
+        most_answer = self.answering >= ANSWERING_HOSTS_MIN and self.answering > self.unanswered
+        return most_answer and 3 * self.unheard > self.expected
+
+    @property
+    def suggests_partition(self) -> bool:
+        return self.unanswered > 0 and self.unheard >= MANY_HOSTS_MIN and 3 * self.unheard > 2 * self.expected
+
+
+@dataclass(frozen=True)
+class Hold:
+    """Suspends the replacement of tasks until `until_s` at the latest."""
+
+    until_s: float
+    needed_s: float  # when it last had a cause
+    blind_s: float = -math.inf  # when over two thirds of a large cluster were last silent
+    answering: int = 0  # at that round
+
+
+def count_silence(
+    store: Store, suspects: Iterable[Node], signals: LivenessSignals, limits: Limits, now_s: float
+) -> Silence:
+    """Counts the silent hosts. `suspects` must include all overdue ones."""
+    unheard = answering = unanswered = 0
+    term_s = now_s - signals.started_s
+    for node in suspects:
+        silent_s = signals.silent_s(node.meta.id, now_s)
+        if is_given_up(node) or not ((node.held and silent_s >= term_s) or signals.is_overdue(node, now_s, limits)):
+            continue
+        unheard += 1
+        if node.life.stop or node.life.upgrading:
+            continue
+        if node.held or signals.probe_failed(node.meta.id):
+            unanswered += silent_s <= term_s  # the loss of the former leader explains the silence of the others
+        elif signals.answers(node, now_s, limits):
+            answering += min(silent_s, term_s) > limits.restart_s / 2
+    nodes = store.table(Node)
+    return Silence(len(nodes) - len(nodes.where(is_given_up)), unheard, answering, unanswered)
+
+
+def next_hold(hold: Hold | None, silence: Silence, limits: Limits, now_s: float) -> Hold | None:
+    """Starts, extends or ends the hold. It outlasts its cause by `restart_s`; an expired one is kept that long too,
+    so that it does not start again."""
+    are_returning = hold is not None and now_s < hold.until_s and 0 < silence.answering < hold.answering
+    is_slow = silence.suggests_overload or are_returning
+    if not (is_slow or silence.is_large_scale or silence.suggests_partition):
+        lasts = hold is not None and now_s <= hold.needed_s + limits.restart_s
+        return hold if lasts else None
+    short_until_s = now_s + min(limits.hold_s, SHORT_HOLD_S)
+    hold = hold or Hold(now_s + limits.hold_s if silence.is_large_scale else short_until_s, now_s)
+    is_blinded = silence.is_large_scale and 3 * silence.unheard > 2 * silence.expected
+    return Hold(
+        until_s=max(hold.until_s, short_until_s) if is_slow else hold.until_s,
+        needed_s=now_s,
+        blind_s=now_s if is_blinded else hold.blind_s,
+        answering=silence.answering,
+    )
+
+
+def is_blind(hold: Hold | None, limits: Limits, now_s: float) -> bool:
+    return hold is not None and now_s < min(hold.until_s, hold.blind_s + limits.restart_s)
