@@ -175,9 +175,16 @@ def settle(draft: Draft, volume: Volume) -> None:
 
 def _is_displaced(draft: Draft, old: Volume, new: Volume) -> bool:
     """Returns whether the slot has changed hosts for another reason than an update that starts first or renews."""
+    if old.meta.created_unix_ms > new.meta.created_unix_ms and _was_never_ready(draft, old):
+        return False  # the slot's lost task has returned first
     node = draft.store.get(Node, old.node_id) or Node()
     is_open = node.state == NODE_STATE_READY and node.availability == AVAILABILITY_ACTIVE
     return old.node_id != new.node_id and (not is_open or old.anonymous.generation == new.anonymous.generation)
+
+
+def _was_never_ready(draft: Draft, volume: Volume) -> bool:
+    task = draft.get(Task, volume.anonymous.task_id)
+    return task is not None and not (task.status.up_unix_ms or task.inherits)
 
 
 def name_if_free(draft: Draft, volume: Volume) -> None:

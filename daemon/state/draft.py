@@ -17,6 +17,7 @@ from typing import Any, TypeVar, TypeVarTuple
 from google.protobuf.message import Message
 
 from daemon.state.allocator import LeasePool
+from daemon.state.disconnected import mass_return_unix_ms
 from daemon.state.pools import Pools
 from daemon.state.rehearsal import is_rehearsal
 from daemon.state.tasks import order_unix_ms, resumable
@@ -108,6 +109,10 @@ class Draft:
         for task in self.store.table(objects.Task).where(resumable):
             found.setdefault((task.service_id, task.slot, task.run), []).append(task)
         return found
+
+    @cached_property
+    def mass_return_unix_ms(self) -> int:
+        return mass_return_unix_ms(self.store)
 
     def newest_task_unix_ms(self, service_id: str) -> int:
         """Returns the time of a service's newest stored task, as `age_key` sorts them; 0 if it has none."""

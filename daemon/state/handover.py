@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from daemon.node.config.sections import TimingConfig
 from daemon.state.anonymous_volumes import holder_of, is_renewed
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
@@ -20,6 +21,7 @@ from daemon.state.tasks import (
     data_mounts,
     ended,
     gone,
+    has_layer_data,
     has_local_data,
     has_local_mounts,
     may_stay_for_layer,
@@ -27,8 +29,6 @@ from daemon.state.tasks import (
     wanted,
 )
 from proto import objects_pb2 as objects
-
-REBOOT_WAIT_MS_MAX = 120_000
 
 Mounts = Mapping[str, Sequence[objects.Mount]]
 
@@ -77,24 +77,28 @@ def data_host(
     if before is not None and has_local_mounts(before):
         places.append((before.node_id, None if gone(before) else before))
     awaited = {node_id for node_id, _ in places}
+    with_data = {volume.node_id for volume in anonymous if not volume.anonymous.blank}
     if (owner := layer_owner(draft, task, image_digest)) is not None:
         places.append((owner.node_id, None if gone(owner) else owner))
         if has_local_data(owner):
             awaited.add(owner.node_id)
+        if has_layer_data(owner):
+            with_data.add(owner.node_id)
     for node_id, _ in places:
         node = nodes.get(node_id, objects.Node())
         is_open = node.state == objects.NODE_STATE_READY and node.availability == objects.AVAILABILITY_ACTIVE
-        if is_open or (node_id in awaited and (is_temporarily_cordoned(node) or _may_reboot(draft, task, node, owner))):
+        may_return = (node_id in with_data or node.was_shut_down) and _waits_for_return(draft, task, node)
+        if is_open or (node_id in awaited and (is_temporarily_cordoned(node) or may_return)):
             return node_id, next((holder for host, holder in places if host == node_id and holder is not None), None)
     return "", None
 
 
-def _may_reboot(draft: Draft, task: objects.Task, node: objects.Node, owner: objects.Task | None) -> bool:
-    """Returns whether a service's only task waits for its host, which was shut down or has data in a layer."""
-    has_layer = owner is not None and owner.status.written == objects.TaskStatus.WRITTEN_DATA
-    if node.state != objects.NODE_STATE_DOWN or not (has_layer or node.was_shut_down):
+def _waits_for_return(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
+    """Returns whether a service's only task still waits for a host that is down."""
+    if node.state != objects.NODE_STATE_DOWN:
         return False
-    until_unix_ms = node.state_since_unix_ms + REBOOT_WAIT_MS_MAX
+    wait_s = node.data_wait_s if node.HasField("data_wait_s") else TimingConfig.host_data_wait_s
+    until_unix_ms = node.state_since_unix_ms + 1000 * wait_s
     is_active = node.availability == objects.AVAILABILITY_ACTIVE
     if waits := is_active and may_stay_for_layer(spec_of(task)) and draft.now_unix_ms < until_unix_ms:
         draft.wake_at(until_unix_ms)

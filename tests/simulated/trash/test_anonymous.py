@@ -82,7 +82,7 @@ def test_a_task_leaves_a_dead_host_and_why_names_the_old_data(cluster):
     filled(cluster, named={})
     cluster.fairway("host", "activate", leader)
     (home := Data(cluster, NAME).home).cut_power()
-    assert wait_entries(cluster, 1, 120)[0]["reason"] == "left behind" and read(cluster, "db/rows") is None
+    assert wait_entries(cluster, 1, 240)[0]["reason"] == "left behind" and read(cluster, "db/rows") is None
     why = cluster.fairway("why", "db/s")
     assert f"in the trash on {home.name}" in why.stdout
     cluster.make_whole()

@@ -29,6 +29,8 @@ from spec.formatting import names_text
 from spec.rehearsal import HELD_BACK
 from spec.volumes.storage import CSI
 
+RETURN_WAIT_MS = 10_000  # from the last return of a host; longer than hosts pause between attempts
+
 
 def resolve_image(draft: Draft, service: objects.Service) -> objects.Service:
     """Records the image's digest in the service once it is known; until then its tasks stay pending."""
@@ -88,7 +90,7 @@ def candidate_of(
         return f"waits for {nodes[home].meta.name}, which has its data and is in maintenance"
     if home and nodes[home].state == objects.NODE_STATE_DOWN:
         if not volumes:  # else those decide
-            return f"waits for {nodes[home].meta.name}, which has its data and may be rebooting"
+            return f"waits for {nodes[home].meta.name}, which has its data and may be back soon"
     elif before is not None and not wanted(before):
         return waits_to_inherit(before, nodes)
     node_id = ""
@@ -219,11 +221,18 @@ def assign(
 
 
 def _waits_for_report(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
-    """Returns a reason to wait if a returned host has yet to report whether the slot's lost task still runs."""
+    """Returns a reason to wait if a returned host has yet to report whether the slot's lost task still runs,
+    or if many hosts are returning. The first of them would otherwise get the tasks of all others."""
     for stored in draft.resumable_tasks.get((task.service_id, task.slot, task.run), ()):
         other, node = draft.get(objects.Task, stored.meta.id), nodes.get(stored.node_id)
-        if other is not None and resumable(other) and node is not None and node.state != objects.NODE_STATE_DOWN:
+        if other is None or node is None or not resumable(other):
+            continue
+        if node.state != objects.NODE_STATE_DOWN:
             return f"waits until {node.meta.name} has reported whether the previous task is still running"
+        returned_unix_ms = draft.mass_return_unix_ms
+        if 0 < returned_unix_ms <= draft.now_unix_ms < returned_unix_ms + RETURN_WAIT_MS:
+            draft.wake_at(returned_unix_ms + RETURN_WAIT_MS)
+            return f"waits a moment for {node.meta.name}, since other hosts are returning"
     return ""
 
 

@@ -3,9 +3,11 @@
 A task that runs when its host goes down is lost, and all planners treat it as ended. Its `absence` records what may
 still happen to it:
 - While it is `resumable`, its host is not told to stop it (daemon/leader/distribution/host_state.py). That ends for
-  good as soon as another task of its slot has a host, or one of its volumes may have changed hosts.
+  good as soon as another task of its slot is ready, or one of its volumes may have changed hosts. A job's task is
+  replaced as soon as another has a host.
 - A host that is back reports such a task. Until then its slot gets no other task. If the task still runs, or has ended
-  in the meantime, it takes its place again, and the pending task of its slot is dropped.
+  in the meantime, it takes its place again, and its replacement is dropped. A replacement that is starting gives way
+  only to a task that is ready.
 - While it is `reachable`, only its host's daemon is down. It stays an endpoint, and gets new connections as long
   as its service has no other ready task, or, if it was the primary, no other primary.
 - While it is `kept`, its slot is left out of all plans (daemon/state/disconnected.py). A drain of its host ends that.
@@ -29,12 +31,17 @@ from daemon.state.tasks import (
     gone,
     kept,
     named_volumes,
+    order_unix_ms,
     resumable,
     serving,
+    succeeded,
     wanted,
 )
+from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
+from proto.rules.levels import STALL_LEVEL
 from proto.storage_pb2 import Claim
+from raft.cluster_level import feature_level_of
 
 REPORT_WAIT_MS_MAX = 60_000  # from a host's return
 
@@ -121,7 +128,7 @@ def _is_in_range(task: objects.Task, service: objects.Service) -> bool:
 def _has_place(draft: Draft, task: objects.Task, service: objects.Service, in_slot: list[objects.Task]) -> bool:
     """Returns whether the service still needs the task and no other task has taken over from it."""
     rivals = filter(wanted, in_slot) if kept(task) else in_slot  # a failed rollout may have left newer ones
-    if any(assigned(each) and age_key(each) > age_key(task) for each in rivals):
+    if any(_has_replaced(draft, rival, task) for rival in _successors(task, rivals)):
         return False
     if task.shares_with:
         owner = draft.get(objects.Task, task.shares_with)
@@ -134,6 +141,18 @@ def _has_place(draft: Draft, task: objects.Task, service: objects.Service, in_sl
         return wanted(task) and run.number == service.run_count and run.outcome != objects.JobRun.OUTCOME_STOPPED
     versions = {service.generation, *(each.generation for each in in_slot if wanted(each))}
     return _is_in_range(task, service) and (wanted(task) or task.generation in versions)
+
+
+def _successors(task: objects.Task, in_slot: Iterable[objects.Task]) -> list[objects.Task]:
+    return [other for other in in_slot if assigned(other) and age_key(other) > age_key(task)]
+
+
+def _has_replaced(draft: Draft, successor: objects.Task, lost: objects.Task) -> bool:
+    spec = spec_of(lost)
+    if is_job(spec) or stops_first(spec) or not lost.absence.was_ready or feature_level_of(draft.store) < STALL_LEVEL:
+        return True
+    reported = lost.absence.reported
+    return bool(successor.status.ready or succeeded(successor) or (reported.state and not reported.ready))
 
 
 def _is_accounted_for(draft: Draft, task: objects.Task) -> bool:
@@ -151,7 +170,12 @@ def _resume(draft: Draft, task: objects.Task, service: objects.Service, in_slot:
             draft.delete(each)
     if is_job(service.spec):
         reopen_run(draft.edit(service), task.run)
+    replacements = [other for other in _successors(task, in_slot) if other.generation == task.generation]
+    for replacement in replacements:
+        stop_task(draft, replacement, "not needed: the task that it was to replace is back")
     resumed = draft.edit(task)
+    if replacements:  # the slot's next task inherits from the newest one
+        resumed.order_unix_ms = max(map(order_unix_ms, replacements)) + 1
     resumed.status.CopyFrom(task.absence.reported)
     resumed.desired = objects.DESIRED_STATE_RUNNING
     for name in ("absence", "desired_message", "interrupted"):
