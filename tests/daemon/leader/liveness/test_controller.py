@@ -13,7 +13,8 @@ import trio.testing
 
 from daemon.leader.liveness import plan as liveness_plan
 from daemon.leader.liveness.controller import SWEEP_HOSTS, LivenessController
-from daemon.leader.liveness.plan import Limits, is_blind, plan_liveness
+from daemon.leader.liveness.hold import is_blind
+from daemon.leader.liveness.plan import Limits, plan_liveness
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.process.sockets import Sockets
