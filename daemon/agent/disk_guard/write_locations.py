@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
 from pathlib import Path
 
 import trio
 
 from daemon.agent.disk_guard.model import Location, LocationInfo
-from daemon.agent.tasks.volumes import volume_ids
+from daemon.agent.disk_guard.stored_volumes import StoredVolumes
 from daemon.agent.volumes.anonymous import folder_id
 from daemon.node.config.sections import Config
 from daemon.node.host.view import HostView
@@ -22,8 +21,6 @@ from proto.process import clock
 from runtime.errors import RuntimeFailure
 from runtime.logs.ids import of_init
 from runtime.runtime import Runtime
-from spec.volumes.storage import LOCAL, driver_of
-from spec.volumes.trash import is_listed
 from storage import mount_plan
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
@@ -34,7 +31,7 @@ CONTAINERD_S_MAX = 0.5  # a writable layer that it does not name in time is aske
 class WriteLocations:
     def __init__(self, config: Config, view: HostView, runtime: Runtime, volumes: LocalVolumes) -> None:
         self._config, self._view, self._runtime, self._volumes = config, view, runtime, volumes
-        self._pools = {each.name: each.path for each in config.storage.pools}
+        self._stored = StoredVolumes(config.storage, view)
         self._began_unix_ms = clock.unix_ms()
         self._containerd: Path | None = None
         self._layers: dict[tuple[str, int], Path | None] = {}  # by container id and the host's restarts of its task
@@ -54,7 +51,7 @@ class WriteLocations:
         tasks, self.is_complete = list(tasks), False
         with trio.move_on_after(CONTAINERD_S_MAX), contextlib.suppress(RuntimeFailure):
             await self._ask_containerd(tasks)
-        found = dict(self._stored_volumes(tasks))
+        found = self._stored.locations(tasks)
         for task in tasks:
             found.update(self._of_task(task))
         return found
@@ -78,26 +75,6 @@ class WriteLocations:
             except RuntimeFailure:  # it is not created yet
                 complete = False
         self.is_complete = complete
-
-    def _stored_volumes(self, tasks: list[objects.Task]) -> Iterator[tuple[Location, LocationInfo]]:
-        writers: dict[str, list[str]] = {}
-        for task in tasks:
-            writable = {mount.source for mount in task.spec.container.mounts if not mount.read_only}
-            for name, volume_id in volume_ids(task, self._view).items():
-                if name in writable:
-                    writers.setdefault(volume_id, []).append(task.meta.id)
-        for volume in self._view.volumes:
-            if driver_of(volume.storage) == LOCAL and is_listed(volume):
-                root, volume_id = self._pools.get(volume.pool, self._config.storage.volumes_folder), volume.meta.id
-                ids, fresh = tuple(writers.get(volume_id, ())), volume.fresh and not volume.HasField("source")
-                owned = LocationInfo(root, root / volume_id / "data", tenant_of(volume), ids, volume.meta.name, fresh)
-                if volume.HasField("anonymous"):
-                    yield (
-                        Location(DiskStop.PLACE_ANONYMOUS_VOLUME, volume_id),
-                        replace(owned, name=volume.anonymous.target),
-                    )
-                else:
-                    yield Location(DiskStop.PLACE_VOLUME, volume_id), owned
 
     def _of_task(self, task: objects.Task) -> Iterator[tuple[Location, LocationInfo]]:
         task_id, config = task.meta.id, self._config
