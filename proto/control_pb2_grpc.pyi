@@ -147,6 +147,7 @@ from proto.membership_api_pb2 import JoinClusterReply as JoinClusterReply
 from proto.membership_api_pb2 import JoinClusterRequest as JoinClusterRequest
 from proto.membership_api_pb2 import LocalStatusReply as LocalStatusReply
 from proto.membership_api_pb2 import LocalStatusRequest as LocalStatusRequest
+from proto.membership_api_pb2 import Outage as Outage
 from proto.membership_api_pb2 import ReconnectReply as ReconnectReply
 from proto.membership_api_pb2 import ReconnectRequest as ReconnectRequest
 from proto.permissions_pb2 import AllowReply as AllowReply

@@ -283,16 +283,79 @@ Global___ReconnectReply: _TypeAlias = ReconnectReply  # noqa: Y015
 class LocalStatusRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    WITH_OUTAGE_FIELD_NUMBER: _builtins.int
+    with_outage: _builtins.bool
+    """a host without a leader then takes up to a second to ask the voters"""
     def __init__(
         self,
+        *,
+        with_outage: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["with_outage", b"with_outage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LocalStatusRequest: _TypeAlias = LocalStatusRequest  # noqa: Y015
+
+@_typing.final
+class Outage(_message.Message):
+    """of a host without a leader"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class WaitingTask(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        NAME_FIELD_NUMBER: _builtins.int
+        REASON_FIELD_NUMBER: _builtins.int
+        name: _builtins.str
+        reason: _builtins.str
+        def __init__(
+            self,
+            *,
+            name: _builtins.str = ...,
+            reason: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "reason", b"reason"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    RUNNING_TASKS_FIELD_NUMBER: _builtins.int
+    WAITING_TASKS_FIELD_NUMBER: _builtins.int
+    SILENT_VOTERS_FIELD_NUMBER: _builtins.int
+    NEEDED_VOTER_COUNT_FIELD_NUMBER: _builtins.int
+    needed_voter_count: _builtins.int
+    """how many of those a majority needs"""
+    @_builtins.property
+    def running_tasks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """names"""
+
+    @_builtins.property
+    def waiting_tasks(self) -> _containers.RepeatedCompositeFieldContainer[Global___Outage.WaitingTask]: ...
+    @_builtins.property
+    def silent_voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """names of the hosts that have a vote and do not answer"""
+
+    def __init__(
+        self,
+        *,
+        running_tasks: _abc.Iterable[_builtins.str] | None = ...,
+        waiting_tasks: _abc.Iterable[Global___Outage.WaitingTask] | None = ...,
+        silent_voters: _abc.Iterable[_builtins.str] | None = ...,
+        needed_voter_count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["needed_voter_count", b"needed_voter_count", "running_tasks", b"running_tasks", "silent_voters", b"silent_voters", "waiting_tasks", b"waiting_tasks"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Outage: _TypeAlias = Outage  # noqa: Y015
 
 @_typing.final
 class LocalStatusReply(_message.Message):
@@ -339,6 +402,7 @@ class LocalStatusReply(_message.Message):
     IDENTITY_LOST_FIELD_NUMBER: _builtins.int
     IS_COPY_FIELD_NUMBER: _builtins.int
     NOT_WORKING_FIELD_NUMBER: _builtins.int
+    OUTAGE_FIELD_NUMBER: _builtins.int
     phase: _builtins.str
     """"new", "starting" (a member), "member", "removed" """
     cluster_id: _builtins.str
@@ -368,6 +432,10 @@ class LocalStatusReply(_message.Message):
     def not_working(self) -> _containers.RepeatedScalarFieldContainer[Global___LocalStatusReply.Part.ValueType]:
         """of a member; an upgrade judges the new daemon by it"""
 
+    @_builtins.property
+    def outage(self) -> Global___Outage:
+        """if it was asked for, and this host has no leader"""
+
     def __init__(
         self,
         *,
@@ -389,10 +457,11 @@ class LocalStatusReply(_message.Message):
         identity_lost: _builtins.bool = ...,
         is_copy: _builtins.bool = ...,
         not_working: _abc.Iterable[Global___LocalStatusReply.Part.ValueType] | None = ...,
+        outage: Global___Outage | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["outage", b"outage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auto_join", b"auto_join", "cluster_feature_level", b"cluster_feature_level", "cluster_id", b"cluster_id", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "identity_lost", b"identity_lost", "is_copy", b"is_copy", "leader_id", b"leader_id", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "not_working", b"not_working", "phase", b"phase", "quorum", b"quorum", "raft_role", b"raft_role", "revision", b"revision", "task_count", b"task_count", "uptime_ms", b"uptime_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auto_join", b"auto_join", "cluster_feature_level", b"cluster_feature_level", "cluster_id", b"cluster_id", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "identity_lost", b"identity_lost", "is_copy", b"is_copy", "leader_id", b"leader_id", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "not_working", b"not_working", "outage", b"outage", "phase", b"phase", "quorum", b"quorum", "raft_role", b"raft_role", "revision", b"revision", "task_count", b"task_count", "uptime_ms", b"uptime_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

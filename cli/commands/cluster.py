@@ -208,7 +208,7 @@ def status(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
     host = None
     if cluster.is_local:
-        host = cluster.ask_local("show the status").Status(control_pb2.LocalStatusRequest())
+        host = cluster.ask_local("show the status").Status(control_pb2.LocalStatusRequest(with_outage=True))
         if host.phase not in ("member", "starting"):
             return _without_cluster(options, host)
     try:
@@ -220,6 +220,8 @@ def status(options: argparse.Namespace) -> int:
             output.print_json({"cluster": None, "host": output.plain(host)})
         else:
             _print_host(host)
+            if host.HasField("outage"):
+                _print_outage(host.outage)
         raise
     if options.output == "json":
         output.print_json(plain_status(reply, nodes, alerts, host))
@@ -361,3 +363,12 @@ def _print_host(host: control_pb2.LocalStatusReply) -> None:
     if host.message:
         parts.append(host.message)
     print(f"{'This host:':<12}{', '.join(parts)}", flush=True)
+
+
+def _print_outage(outage: control_pb2.Outage) -> None:
+    rows = [("Running", ", ".join(outage.running_tasks) or "nothing")]
+    rows += [("Waiting", f"{each.name}: {harmless(each.reason)}") for each in outage.waiting_tasks]
+    if count := outage.needed_voter_count:
+        some = f"{count} of " if count < len(outage.silent_voters) else ""
+        rows.append(("To start", f"{some}{', '.join(outage.silent_voters)}, so that a majority of the voters answers"))
+    print(details_text(rows, 12), flush=True)

@@ -15,7 +15,9 @@ from collections.abc import Callable, Collection, Sequence
 import trio
 
 from daemon.agent.conditions import ClockWatch
+from daemon.agent.disconnected.boot import Boot
 from daemon.agent.disconnected.contact import Contact
+from daemon.agent.disconnected.pinned import may_be_pinned
 from daemon.agent.disconnected.restarts import Restarts
 from daemon.agent.floating_addresses.agent import FloatingAgent
 from daemon.agent.images.agent import ImageAgent
@@ -80,6 +82,7 @@ class Agent:
         now_unix_ms: Callable[[], int],
         withdraw_wait_ms_max: int,
         contact: Contact | None = None,
+        boot: Boot | None = None,
     ) -> None:
         self.removed_from_cluster = trio.Event()
         self.view = view
@@ -96,6 +99,7 @@ class Agent:
         self._now_unix_ms = now_unix_ms
         self._withdraw_wait_ms_max = withdraw_wait_ms_max
         self._contact = contact
+        self._boot = boot
         self._restarts = Restarts(view, contact, now_unix_ms) if contact is not None else None
         self._host: TaskHost | None = None
         self._followers: Sequence[Callable[[], None]] = ()
@@ -221,6 +225,12 @@ class Agent:
         """Returns the runners of the running tasks."""
         return [each for each in self._runners.values() if each.status.state == objects.TASK_STATE_RUNNING]
 
+    def runs(self, task_id: str) -> bool:
+        """Returns whether the task's container is known to run."""
+        if task_id in self._runners:
+            return self._runners[task_id].runs
+        return task_id in self._containers and self._containers[task_id].state == "running"
+
     def unfinished_runners(self) -> dict[str, TaskRunner] | None:
         """Returns the runners of the tasks that may still run, by id, or None until this host knows them."""
         if not (self._containers_known and (self.view.complete or self._trusts_saved_view)):
@@ -299,6 +309,8 @@ class Agent:
     async def stop_for_shutdown(self) -> None:
         """Stops the running containers, each after those that depend on it, and starts no others."""
         self._shuts_down = True
+        if self._boot is not None:
+            self._boot.shuts_down = True
         apps: dict[tuple[str, str], list[TaskRunner]] = {}
         for runner in self._runners.values():
             apps.setdefault((runner.task.meta.tenant, runner.task.app), []).append(runner)
@@ -369,6 +381,7 @@ class Agent:
 
     def _start_runner(self, task: objects.Task) -> None:
         assert self._host is not None and self._nursery is not None
+        container = self._containers.get(task.meta.id)
         runner = TaskRunner(
             task,
             self._host,
@@ -376,14 +389,17 @@ class Agent:
             self._now_unix_ms,
             self._withdraw_wait_ms_max,
             self._restarts,
+            self._boot if self._boot is not None and container is not None and self._boot.covers(task) else None,
         )
-        container = self._containers.get(task.meta.id)
         if (end := self._notes.end(task.meta.id)) is not None:
             runner.status.CopyFrom(end)
         elif container is not None and container.state == "stopped" and self._notes.unstarted(task.meta.id):
             container = dataclasses.replace(container, state="created")
         runner.observe(container)
         self._runners[task.meta.id] = runner
+        if not (self.view.complete or runner.runs):  # at once, or a dependant would rely on the saved status
+            runner.status.ready, runner.status.pid = False, 0
+            self.view.note_status(task.meta.id, runner.status)
         self._nursery.start_soon(self._run_task, runner)
 
     async def _run_task(self, runner: TaskRunner) -> None:
@@ -401,8 +417,8 @@ class Agent:
             self._notes.note_end(runner.task.meta.id, runner.status)
         self._reports.task(runner.task.meta.id, runner.status, runner.gone, self._now_unix_ms())
         self.view.note_status(runner.task.meta.id, runner.status)
-        if is_kept(runner.task.spec):  # after a reboot, it must be known whether it had started or ended
-            self._unsaved.set()
+        if is_kept(runner.task.spec) or may_be_pinned(runner.task.spec):
+            self._unsaved.set()  # after a reboot, it must be known whether it had started or ended
 
     async def _follow_events(self) -> None:
         async for event in self._runtime.subscribe():

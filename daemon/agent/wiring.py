@@ -69,6 +69,7 @@ def cut_off(parts: Parts) -> Iterator[Feature]:
     neighbours = EndpointMonitor(
         parts.view, node_id, parts.contact, parts.peers, sockets, agent.ready_tasks, agent.endpoints_corrected
     )
+    parts.boot.is_confirmed = neighbours.is_confirmed
     parts.view.status_watchers.append(lambda *_: neighbours.own_task_changed())
     yield Feature(background_loops={"neighbours": neighbours.run}, host_handlers=[neighbours])
 

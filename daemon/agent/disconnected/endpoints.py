@@ -2,6 +2,7 @@
 
 The host probes the kernels of the hosts that have endpoints, and asks the daemons of its own zone which of their
 tasks are ready. This can only remove endpoints, or restore those that were ready or belong to kept tasks.
+After a boot it asks the daemons of all zones, and also restores the endpoints that a shutdown has withdrawn.
 
 The hosts of a site reconnect one by one, and the leader marks the kept tasks of the later ones as away. For these
 endpoints, probing continues for a while.
@@ -24,7 +25,8 @@ from daemon.node.host.view import HostView
 from daemon.node.rpc.caller import Caller, require_node
 from daemon.node.rpc.peers import Peers
 from daemon.state.pending_reasons import ZONE_LABEL
-from proto.objects_pb2 import Endpoint, Node
+from daemon.state.tasks import wanted
+from proto.objects_pb2 import Endpoint, Frontend, Node
 from proto.process import ticker
 from proto.process.grpc_trio import call
 from proto.process.sockets import Sockets
@@ -60,6 +62,8 @@ class EndpointMonitor:
         self._misses: Counter[str] = Counter()
         self._asked_s: dict[str, float] = {}
         self._disconnected_s = -math.inf  # when the host was last without a leader
+        self._booted = False
+        self._restorable: set[str] = set()  # ids of services, after a boot
 
     async def list_ready_tasks(self, request: ListReadyTasksRequest, caller: Caller) -> ListReadyTasksReply:
         require_node(caller)
@@ -72,7 +76,7 @@ class EndpointMonitor:
         while True:
             heartbeat_s = self._contact.heartbeat_s
             await ticker.sleep(2 * heartbeat_s if self._contact.left_s > 2 * heartbeat_s else heartbeat_s)
-            if not self._contact.alone or not self._has_sites():
+            if not self._contact.alone or not (self._has_sites() or self._has_booted()):
                 continue
             logger.warning("no leader answers: this host asks its neighbours which tasks are ready")
             try:
@@ -87,6 +91,15 @@ class EndpointMonitor:
         zones = {node.meta.labels.get(ZONE_LABEL) for node in self._view.nodes}
         return len(zones) > 1 or any(item.endpoint.kept for _, item in self._view.items_of("endpoint"))
 
+    def _has_booted(self) -> bool:
+        """Returns whether this daemon has never heard a leader, and tasks of its saved view have lost their process."""
+        statuses = () if self._view.complete else [task.status for task in self._view.tasks if wanted(task)]
+        return any(each.host_restarts or (each.started_unix_ms and not each.pid) for each in statuses)
+
+    def is_confirmed(self, endpoint: Endpoint) -> bool:
+        """Returns whether the endpoint's host has itself said that it is ready."""
+        return endpoint.task_id in self._ready.get(endpoint.node_id, ())
+
     async def _probe_while_leaderless(self) -> None:
         while True:
             began_s, alone = trio.current_time(), self._contact.alone
@@ -96,6 +109,9 @@ class EndpointMonitor:
                 self._disconnected_s = began_s
             elif not node_ids or began_s > self._disconnected_s + RETURN_S_MAX:
                 return
+            if self._booted != self._has_booted():
+                self._booted = not self._booted
+                self._restorable = _uniform_services(self._view) if self._booted else set()
             self._correct()
             nodes = list(filter(None, map(self._view.node, sorted(node_ids - {self._node_id}))))
             nodes.sort(key=lambda node: (self._asked_s.get(node.meta.id, -math.inf), not self._is_near(node)))
@@ -120,7 +136,8 @@ class EndpointMonitor:
         ready = self._ready.get(endpoint.node_id)
         if ready is None or not (endpoint.away or self._contact.alone):
             return endpoint.ready
-        return (endpoint.ready or endpoint.kept) and endpoint.task_id in ready
+        may_serve = endpoint.ready or endpoint.kept or endpoint.service_id in self._restorable
+        return may_serve and endpoint.task_id in ready
 
     def _is_near(self, node: Node) -> bool:
         own = self._view.node(self._node_id) or Node()
@@ -135,7 +152,7 @@ class EndpointMonitor:
                 self._ready[node_id] = frozenset()
             return
         del self._misses[node_id]
-        if not self._is_near(node):
+        if not (self._is_near(node) or self._booted):
             self._ready.pop(node_id, None)
             return
         place = node_id, node.address, node.api_port
@@ -149,3 +166,10 @@ class EndpointMonitor:
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # an older build
                 self._ready.pop(node_id, None)
+
+
+def _uniform_services(view: HostView) -> set[str]:
+    """Returns the ids of the services in which every ready task gets traffic: they have one version and no primary."""
+    versions = {(item.endpoint.service_id, item.endpoint.generation) for _, item in view.items_of("endpoint")}
+    counts = Counter(service_id for service_id, _ in versions)
+    return {each for each in counts if counts[each] == 1 and not (view.frontend(each) or Frontend()).follows_primary}

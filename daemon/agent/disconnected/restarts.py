@@ -8,6 +8,7 @@ from copy import deepcopy
 import trio
 
 from daemon.agent.disconnected.contact import Contact
+from daemon.agent.disconnected.pinned import may_be_pinned
 from daemon.node.host.view import HostView
 from daemon.state.services import is_ordered
 from daemon.state.tasks import Restart, alive, next_restart
@@ -19,11 +20,11 @@ POLL_INTERVAL_S = 0.25
 
 
 def waits_for(task: objects.Task, here: Iterable[objects.Task]) -> str:
-    """Returns the name of another kept task on this host that must start first, or "". Pure."""
+    """Returns the name of another kept or pinned task on this host that must start first, or "". Pure."""
     conditions = {each.service: each.condition for each in task.spec.depends_on}
     in_order = is_ordered(task.spec) and not task.spec.stateful.unordered_restarts
     for other in here:
-        if (other.meta.tenant, other.app) != (task.meta.tenant, task.app) or not (alive(other) and is_kept(other.spec)):
+        if (other.meta.tenant, other.app) != (task.meta.tenant, task.app) or not _comes_up(other):
             continue
         if other.service_id == task.service_id:
             behind = in_order and other.slot < task.slot and not other.status.ready
@@ -36,6 +37,19 @@ def waits_for(task: objects.Task, here: Iterable[objects.Task]) -> str:
         if behind:
             return other.meta.name
     return ""
+
+
+def _comes_up(task: objects.Task) -> bool:
+    has_run = task.status.state == objects.TASK_STATE_RUNNING
+    return alive(task) and (is_kept(task.spec) or (has_run and may_be_pinned(task.spec)))
+
+
+def restart_after(task: objects.Task, end: objects.TaskStatus, attempt: int, now_unix_ms: int) -> Restart | None:
+    """Returns the restart that the task's policy calls for after this end, if any. Pure."""
+    over = deepcopy(task)
+    over.status.CopyFrom(end)
+    over.attempt, over.status.finished_unix_ms = attempt, now_unix_ms
+    return next_restart(over, now_unix_ms)
 
 
 class Restarts:
@@ -51,10 +65,7 @@ class Restarts:
         A copy of a host restarts nothing, since the original runs the task."""
         if await self._contact.leader_answers() or self._contact.is_copy():
             return None
-        over = deepcopy(task)
-        over.status.CopyFrom(end)
-        over.attempt, over.status.finished_unix_ms = attempt, self._now_unix_ms()
-        return next_restart(over, self._now_unix_ms())
+        return restart_after(task, end, attempt, self._now_unix_ms())
 
     async def wait_turn(self, task: objects.Task, progress: Callable[[str], None]) -> None:
         told = ""

@@ -12,7 +12,7 @@ class Step(enum.Enum):
     """Names what the host does next; each step is safe to repeat."""
 
     START = "make image, volumes and network ready, create the container and start it"
-    RESTART = "a kept task has ended while no leader is there: remove its container, wait, and start it again"
+    RESTART = "a kept or pinned task has ended without a leader: remove its container, wait, and start it again"
     RECORD_VANISHED = "the container of a task that ran is not there: note the failure"
     RECORD_EXIT = "the container has ended: note how"
     WATCH = "it runs as it should: wait until something changes"

@@ -1,7 +1,7 @@
 """Drives one task of this host from assignment to removal: observe, plan (plan.py), apply, repeat.
 
-A task that ends stays ended, and the leader decides on a replacement. Only a kept task is restarted, and only while
-no leader answers. A runner can start at any point of a task's life, as it does after a restart of the daemon.
+A task that ends stays ended, and the leader decides on a replacement. Only a kept or pinned task is restarted, and
+only while no leader answers. A runner can start at any point of a task's life, as after a restart of the daemon.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Protocol
 
 import trio
 
+from daemon.agent.disconnected.boot import Boot
 from daemon.agent.disconnected.restarts import Restarts
 from daemon.agent.task_failure import TaskFailure
 from daemon.agent.tasks.plan import ENDED, Container, Observation, Step, next_step
@@ -121,6 +122,7 @@ class TaskRunner:
         now_unix_ms: Callable[[], int],
         withdraw_wait_ms_max: int,
         restarts: Restarts | None = None,
+        boot: Boot | None = None,
     ) -> None:
         self.task = task
         self.status = objects.TaskStatus()
@@ -141,6 +143,7 @@ class TaskRunner:
         self._grace_ms = 0
         self._ends_with_host = False
         self._restarts = restarts if is_kept(task.spec) else None
+        self._boot = None if is_kept(task.spec) else boot
         self._restart: Restart | None = None  # that is due
         self._attempt = task.attempt
         self._withdrawn = False
@@ -171,14 +174,19 @@ class TaskRunner:
             self._reported(self)
 
     @property
+    def runs(self) -> bool:
+        return self._container is Container.RUNNING
+
+    @property
     def serves(self) -> bool:
-        return is_ready_for_clients(self.status, self.task.spec) and self._container is Container.RUNNING
+        return is_ready_for_clients(self.status, self.task.spec) and self.runs
 
     @property
     def _may_restart(self) -> bool:
         """Returns whether the host may restart the task. It then stays RUNNING: the leader never moves a state back."""
         wanted = self._desired == objects.DESIRED_STATE_RUNNING and not self._ended_by_operator
-        return self._restarts is not None and wanted and not self._stopped_for_disk
+        boots = self._boot is not None and (self._restart is not None or not self._boot.is_over)
+        return (self._restarts is not None or boots) and wanted and not self._stopped_for_disk
 
     @property
     def _stopped_for_disk(self) -> bool:
@@ -308,13 +316,13 @@ class TaskRunner:
                 self._container, self._observed, self._cleaned = Container.ABSENT, None, True
 
     async def _end_or_restart(self, state: objects.TaskState.ValueType, message: str, ran: bool = True) -> None:
-        if self._restarts is not None and self._may_restart:
+        if self._may_restart:
             end = deepcopy(self.status)
             end.state, end.message, end.started_unix_ms = state, message, end.started_unix_ms if ran else 0
             self.status.ready, self.status.pid, self.status.end_unseen = False, 0, False
             self.status.primary = False
             self._progress(message)
-            self._restart = await self._restarts.after(self.task, end, self._attempt)
+            self._restart = await self._restart_after(end)
             if self._restart is not None:
                 logger.warning("task %s is restarted without a leader: %s", self.task.meta.name, message)
                 self._attempt, self._failing = self._restart.attempt, ""
@@ -323,8 +331,14 @@ class TaskRunner:
             self.status.end_unseen = end.end_unseen
         self._end(state, message)
 
+    async def _restart_after(self, end: objects.TaskStatus) -> Restart | None:
+        if self._boot is not None:
+            return await self._boot.after(self.task, end, self._attempt, lambda: self._may_restart, self._progress)
+        assert self._restarts is not None
+        return await self._restarts.after(self.task, end, self._attempt)
+
     async def _start_again(self) -> None:
-        assert self._restarts is not None and self._restart is not None
+        assert self._restart is not None
         if not is_worth_keeping(self.status, self._attempt):
             self.status.ClearField("written")
         self.status.up_unix_ms = 0
@@ -333,7 +347,8 @@ class TaskRunner:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cancel_when_unwanted, nursery.cancel_scope)
             await trio.sleep(max(self._restart.not_before_unix_ms - self._now_unix_ms(), 0) / 1000)
-            await self._restarts.wait_turn(self.task, self._progress)
+            if self._restarts is not None:
+                await self._restarts.wait_turn(self.task, self._progress)
             nursery.cancel_scope.cancel()
         if not self._may_restart:
             return

@@ -14,7 +14,7 @@ from daemon.agent.volumes.lease_renewal import RenewalThread, Renewer
 from daemon.agent.volumes.primary import POLL_INTERVAL_S, Primary, usable
 from daemon.agent.volumes.role import RETRY_S, Copy, Role, VolumeHost, format_error
 from daemon.state.claims import copy_on, retained_copies
-from proto.objects_pb2 import Volume
+from proto.objects_pb2 import TASK_STATE_RUNNING, Volume
 from proto.process import clock
 from proto.process.signals import Signal
 from proto.storage_pb2 import Claim
@@ -32,7 +32,7 @@ class HostVolumes:
         self._changed = Signal()
         self._leased: dict[str, Claim] = {}
         self._wanted: dict[str, Volume] = {}
-        self._from_saved: dict[str, Volume] = {}  # that kept tasks need before a leader was heard
+        self._from_saved: dict[str, Volume] = {}  # that kept and pinned tasks need before a leader was heard
 
     def changed(self) -> None:
         """Signals that the view has changed."""
@@ -42,7 +42,8 @@ class HostVolumes:
         """Mounts a volume for a task, until that task is cleaned up. Raises StorageFailure."""
         name = f"volume {volume.meta.name}"
         task = self.host.view.item(f"task/{task_id}")
-        if not self.host.view.complete and task is not None and is_kept(task.task.spec) and _stays_here(volume):
+        restarts = task is not None and (is_kept(task.task.spec) or task.task.status.state == TASK_STATE_RUNNING)
+        if not self.host.view.complete and restarts and _stays_here(volume):
             self._from_saved[volume.meta.id] = volume
             self._changed.set()
         try:

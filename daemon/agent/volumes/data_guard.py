@@ -15,13 +15,14 @@ import trio
 from daemon.agent.tasks.volumes import OpenVolume, TaskVolume
 from daemon.agent.volumes.rehearsal_data import RehearsalData
 from daemon.agent.volumes.role import RETRY_S, VolumeHost
-from proto.objects_pb2 import Volume
+from proto.objects_pb2 import TASK_STATE_RUNNING, Volume
 from proto.process import ticker
 from proto.process.signals import Signal
 from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import VolumeReport
 from spec.volumes.storage import SEARCHING, missing_words
 from spec.volumes.trash import is_named
+from spec.zones import is_kept
 from storage import replica
 from storage.errors import StorageFailure
 from storage.replica import Missing
@@ -80,12 +81,17 @@ class DataGuard:
                 _check_found(volume)
                 return await self._open_claimed(task_id, volume, progress)
             except StorageFailure as error:
-                if not isinstance(cause := error.__cause__ or error, Missing):
+                if not isinstance(cause := error.__cause__ or error, Missing) or self._is_booting(task_id):
                     raise
                 if (words := missing_words(volume, str(cause))) != told:
                     progress(told := words)
             with trio.move_on_after(RETRY_S):
                 await changed.wait()
+
+    def _is_booting(self, task_id: str) -> bool:
+        """Returns whether the host restarts a pinned task. That must fail rather than wait, as it counts as running."""
+        item = self._host.view.item(f"task/{task_id}")
+        return item is not None and item.task.status.state == TASK_STATE_RUNNING and not is_kept(item.task.spec)
 
     async def folder(self, volume: Volume) -> Path:
         """Returns the data folder of a volume without a claim. Raises Missing or StorageFailure."""

@@ -71,8 +71,8 @@ def refusal(error: grpc.aio.AioRpcError, asked: str) -> Refused:
 
 NO_LEADER = (
     "no leader: this host hears no majority of the cluster's voters, so it refuses to answer for the cluster "
-    "and to change anything. Containers go on running. It comes back by itself when it reaches the others; if they "
-    "all have new addresses, run `fairway reconnect ADDRESS...` on it"
+    "and to change anything. That stops no container, but after a boot some wait for a leader. Start the missing "
+    "voters; `fairway status` on this host names them"
 )
 
 

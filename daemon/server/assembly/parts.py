@@ -15,6 +15,7 @@ from daemon.access.exchange import Exchange
 from daemon.access.revocation_cache import RevocationCache
 from daemon.agent.agent import Agent
 from daemon.agent.disconnected import secret_cache
+from daemon.agent.disconnected.boot import Boot
 from daemon.agent.disconnected.contact import Contact
 from daemon.agent.floating_addresses.agent import FloatingAgent
 from daemon.agent.floating_addresses.failsafe import Failsafe, leader_of
@@ -55,6 +56,7 @@ from daemon.network.sites.agent import TunnelAgent
 from daemon.network.sites.roster import stored_roster
 from daemon.node.config.sections import Config
 from daemon.node.config.settings import proxy_settings
+from daemon.node.errors import Refused
 from daemon.node.host.description import own_permissions
 from daemon.node.host.disk_space import ImageSpace
 from daemon.node.host.saved_view import SavedView
@@ -143,6 +145,7 @@ class Parts:
         self.contact = Contact(
             view, config.timing.heartbeat_ms, self._majority_silent_s, lambda: self.link.connection.is_copy
         )
+        self.boot = Boot(view, self.contact, self._has_own_files, clock.unix_ms)
         self.agent = agent = Agent(
             runtime,
             network_agent,
@@ -167,6 +170,7 @@ class Parts:
             clock.unix_ms,
             config.timing.withdraw_wait_ms_max,
             self.contact,
+            self.boot,
         )
         self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter, self.peer_addresses)
         self.address_search = AddressSearch(
@@ -305,6 +309,13 @@ class Parts:
     def _read_own_files(self, task_id: str) -> ReadTaskFilesReply:
         identity, store = self.identity, require_voter(self.voter).store
         return read_contents(store, identity.cluster_id, identity.cluster_key, identity.node_id, task_id)
+
+    def _has_own_files(self, task_id: str) -> bool:
+        try:
+            self._read_own_files(task_id)
+        except Refused:
+            return False
+        return True
 
     async def _ask_renewal(self, request: RenewCertificateRequest) -> RenewCertificateReply:
         identity = self.identity

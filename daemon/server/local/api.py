@@ -35,6 +35,7 @@ from daemon.server.local.disaster import LocalDisaster, set_aside
 from daemon.server.local.leaving import WAS_A_COPY, ask_to_leave
 from daemon.server.local.lost_identity import LostIdentity
 from daemon.server.local.lost_state import Repairs, lacks_state
+from daemon.server.local.outage import describe_outage
 from daemon.server.local.own_images import own_images
 from daemon.server.local.role_change import RoleChange
 from daemon.server.machine import Machine
@@ -394,7 +395,7 @@ class LocalApi:
             raise Refused(f"cannot {what} on {', '.join(others)}: only this host can be asked now", Kind.UNAVAILABLE)
         return parts
 
-    async def status(self, _request: control.LocalStatusRequest, caller: Caller) -> control.LocalStatusReply:
+    async def status(self, request: control.LocalStatusRequest, caller: Caller) -> control.LocalStatusReply:
         reply = control.LocalStatusReply(
             phase=self._membership.phase,
             fairway_version=fairway_version(),
@@ -405,6 +406,8 @@ class LocalApi:
         parts = self._membership.parts
         if parts is not None:
             _describe_member(reply, parts)
+            if request.with_outage and not (reply.quorum or reply.is_copy):
+                reply.outage.CopyFrom(await describe_outage(parts))
         elif reply.phase not in _MEMBER_PHASES and (self._config.join.addresses or self._membership.copy_problem):
             reply.auto_join, reply.is_copy = True, bool(self._membership.copy_problem)
             reply.message = (

@@ -1,9 +1,11 @@
-"""With `on_disconnect: keep`, a host's silence replaces no task; and no other task starts twice (sites.md)."""
+"""With `on_disconnect: keep`, a host's silence replaces no task; and no other task starts twice (sites.md), unless
+its host starts it without a leader and no other host has run its slot since (task-lifecycle.md)."""
 
 from __future__ import annotations
 
+from daemon.agent.disconnected.pinned import may_be_pinned
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import serving, wanted
+from daemon.state.tasks import age_key, serving, wanted
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.watch import ChangeBatch
@@ -45,4 +47,20 @@ class Kept:
 
     def _observed(self, event: str, life: Life) -> None:
         if event == "started" and life.task.meta.id in self._served:
-            self._record.check(Rule.KEPT, is_kept(life.task.spec), f"{life.name} starts a second time")
+            may_restart = is_kept(life.task.spec) or self._is_pinned(life)
+            self._record.check(Rule.KEPT, may_restart, f"{life.name} starts a second time")
+
+    def _is_pinned(self, life: Life) -> bool:
+        task = life.task
+        own = life.host.daemon.parts.view.item(f"task/{task.meta.id}")
+        if own is None or own.task.status.state != objects.TASK_STATE_RUNNING or not may_be_pinned(task.spec):
+            return False
+        if self._record.cluster.node(life.host) is None:
+            return True  # an operator has given its host up
+        return not any(
+            (each.task.service_id, each.task.slot) == (task.service_id, task.slot)
+            and each.task.generation == task.generation
+            and each.task.node_id != task.node_id
+            and age_key(each.task) > age_key(task)
+            for each in self._record.lives.values()
+        )

@@ -1,0 +1,86 @@
+"""Restarts pinned tasks from the start of the daemon until it first hears a leader.
+
+A task waits with its old container in place. A volume moves only after the containers of its tasks are removed, so
+that container proves to the next boot that the saved view is still right about the task.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import trio
+
+from daemon.agent.disconnected import pinned
+from daemon.agent.disconnected.contact import Contact
+from daemon.agent.disconnected.restarts import POLL_INTERVAL_S, restart_after, waits_for
+from daemon.node.host.view import HostView
+from daemon.state.tasks import Restart, alive, done_well, wanted
+from proto.objects_pb2 import TASK_STATE_RUNNING, Dependency, Endpoint, Task, TaskStatus
+
+NO_FILES = "only a voter has its secrets and configs"
+
+
+class Boot:
+    """Makes restart decisions for pinned tasks. `has_files` says whether this host's own store has the secrets and
+    configs of the task with an id."""
+
+    def __init__(
+        self, view: HostView, contact: Contact, has_files: Callable[[str], bool], now_unix_ms: Callable[[], int]
+    ) -> None:
+        self.is_confirmed: Callable[[Endpoint], bool] = lambda _: False  # as in EndpointMonitor
+        self.shuts_down = False
+        self._view = view
+        self._contact = contact
+        self._has_files = has_files
+        self._now_unix_ms = now_unix_ms
+
+    @property
+    def is_over(self) -> bool:
+        return self._view.complete
+
+    def covers(self, task: Task) -> bool:
+        """Returns whether the host may restart a task whose container it still has."""
+        return not self.is_over and task.status.state == TASK_STATE_RUNNING and not pinned.obstacle(task, self._view)
+
+    async def after(
+        self, task: Task, end: TaskStatus, attempt: int, is_wanted: Callable[[], bool], progress: Callable[[str], None]
+    ) -> Restart | None:
+        """Waits until the task is due. Returns None if its restart policy ends it, or `is_wanted` turns false."""
+        if (restart := restart_after(task, end, attempt, self._now_unix_ms())) is None:
+            return None
+        due_s = trio.current_time() + (restart.not_before_unix_ms - self._now_unix_ms()) / 1000
+        needed = [
+            (dependency, self._endpoints_of(frontend.service_id))
+            for dependency, frontend in pinned.dependencies(task, self._view)
+            if not frontend.idle
+        ]
+        told = ""
+        while is_wanted() and not self._contact.is_copy():
+            if trio.current_time() >= due_s and self._contact.alone and not self.shuts_down:
+                if not (why := self._why_wait(task, needed)):
+                    return replace(restart, not_before_unix_ms=0, message="it starts without a leader")
+                if why != told:
+                    progress(told := why)
+            await trio.sleep(POLL_INTERVAL_S)
+        return None
+
+    def _endpoints_of(self, service_id: str) -> list[Endpoint]:
+        return [item.endpoint for _, item in self._view.items_of("endpoint") if item.endpoint.service_id == service_id]
+
+    def _why_wait(self, task: Task, needed: list[tuple[Dependency, list[Endpoint]]]) -> str:
+        here = [each for each in self._view.tasks if (each.meta.tenant, each.app) == (task.meta.tenant, task.app)]
+        for dependency, endpoints in needed:
+            if not self._is_met(dependency, endpoints, here):
+                return f"it starts after {dependency.service}"
+        if member := waits_for(task, (each for each in here if each.service_id == task.service_id)):
+            return f"it starts after {member}"
+        return NO_FILES if task.spec.container.files and not self._has_files(task.meta.id) else ""
+
+    def _is_met(self, dependency: Dependency, endpoints: list[Endpoint], here: list[Task]) -> bool:
+        """Returns whether the dependency is up on any host, or the task ran without it before."""
+        own = [each for each in here if each.service == dependency.service and wanted(each) and not done_well(each)]
+        needs_health = dependency.condition == dependency.CONDITION_HEALTHY
+        if any(each.status.ready if needs_health else each.status.pid for each in filter(alive, own)):
+            return True
+        return any(map(self.is_confirmed, endpoints)) or not (own or endpoints)

@@ -1,0 +1,79 @@
+"""Decides which tasks a host may start from its saved view, and which services they wait for. Pure.
+
+A task is pinned if no leader can give its slot or its volumes to another host while this one is silent. To start it
+again is then as safe as to let it run through a partition.
+"""
+
+from __future__ import annotations
+
+from daemon.agent.tasks.volumes import volume_ids
+from daemon.node.host.view import HostView
+from daemon.state import constraints
+from daemon.state.backups import is_staging, waits_for_restore
+from daemon.state.claims import has_held_data
+from daemon.state.services import has_own_volumes, is_job
+from daemon.state.tasks import named_volumes
+from daemon.state.volumes import is_changing
+from proto.objects_pb2 import Cluster, Dependency, Frontend, RestartPolicy, ServiceSpec, Task, Volume
+from proto.rules.levels import STALL_LEVEL
+from proto.rules.primary import has_primary_probe
+from proto.storage_pb2 import Claim
+from spec.volumes.storage import BLOCK, IMAGE, LOCAL, driver_of, fails_over
+
+_HOST_KEYS = ("node.id", "node.hostname")
+
+
+def may_be_pinned(spec: ServiceSpec) -> bool:
+    """Returns False for a spec whose tasks are never pinned. It is cheaper than `obstacle`."""
+    return not is_job(spec) and bool(has_own_volumes(spec) or spec.constraints or named_volumes(spec))
+
+
+def obstacle(task: Task, view: HostView) -> str:
+    """Returns why only a leader may start the task again, or "" if its host may."""
+    if (view.cluster or Cluster()).feature_level < STALL_LEVEL:
+        return f"a start without a leader needs feature level {STALL_LEVEL}"
+    spec = task.spec
+    if is_job(spec) or spec.restart.condition != RestartPolicy.CONDITION_ANY:
+        return "it may be meant to run only once"
+    if spec.container.init_tasks:
+        return "its init tasks would run again"
+    if has_primary_probe(spec) or spec.floating_addresses:
+        return "another host may have its primary role or floating address"
+    if task.shares_with:
+        return "it shares namespaces with another task"
+    names, ids = named_volumes(spec), volume_ids(task, view)
+    for name in names:
+        volume = view.volume(ids.get(name, ""))
+        if volume is None or _can_leave(volume):
+            return f"another host may have taken over volume {name}"
+        if _is_busy(volume):
+            return f"an operation on volume {name} is unfinished"
+    names_host = any(each.equal and each.key in _HOST_KEYS for each in constraints.parse_all(spec.constraints))
+    return "" if names or names_host or has_own_volumes(spec) else "another host may have replaced it"
+
+
+def _can_leave(volume: Volume) -> bool:
+    """Returns whether a leader would fail the volume over, or create it again on another host."""
+    if driver_of(volume.storage) not in (LOCAL, IMAGE, BLOCK) or fails_over(volume.storage):
+        return True
+    return bool(volume.claim.lease_ms) or volume.unchanged or not has_held_data(volume)
+
+
+def _is_busy(volume: Volume) -> bool:
+    if volume.HasField("claim") and (volume.claim.state != Claim.STATE_ACTIVE or volume.claim.revoked):
+        return True
+    is_restored = is_staging(volume) or bool(volume.backup_status.loading or waits_for_restore(volume))
+    return is_restored or is_changing(volume) or volume.HasField("search") or volume.removing or volume.discard
+
+
+def dependencies(task: Task, view: HostView) -> list[tuple[Dependency, Frontend]]:
+    """Returns the services that must be up first. A migration does not run again, so its own take its place."""
+    frontends = {each.service: each for each in view.frontends_of(task.meta.tenant, task.app)}
+    found = []
+    for each in task.spec.depends_on:
+        if each.condition != each.CONDITION_COMPLETED:
+            found.append(each)
+        elif each.service in frontends:
+            names = frontends[each.service].depends_on
+            found += (Dependency(service=name, condition=each.CONDITION_HEALTHY) for name in names)
+    return [(each, frontends.get(each.service, Frontend())) for each in found]

@@ -1,0 +1,58 @@
+"""Describes a host without a leader: what runs on it, what waits, and which voters to start."""
+
+from __future__ import annotations
+
+import grpc
+import trio
+
+from daemon.agent.disconnected.pinned import obstacle
+from daemon.agent.session.connection import Leader
+from daemon.node.host.view import HostView
+from daemon.server.assembly.parts import Parts
+from daemon.state.tasks import done_well, end_reason, ended, wanted
+from daemon.state.tenants import name_in_cluster
+from proto.control_pb2 import Outage
+from proto.host_pb2 import FindLeaderRequest
+from proto.objects_pb2 import TASK_STATE_RUNNING, Task
+from proto.process.grpc_trio import call
+from spec.zones import is_kept
+
+ANSWER_S_MAX = 1.0
+_SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
+
+
+async def describe_outage(parts: Parts) -> Outage:
+    outage, view = Outage(), parts.view
+    names = {node.meta.id: node.meta.name for node in view.nodes if node.voter}
+
+    async def ask(voter: Leader) -> None:
+        stub = parts.peers.host(voter.node_id, voter.address, voter.api_port)
+        try:
+            await call(stub.FindLeader(FindLeaderRequest(), timeout=ANSWER_S_MAX))  # type: ignore[arg-type]
+        except grpc.aio.AioRpcError as error:
+            if error.code() in _SILENCE:
+                outage.silent_voters.append(names[voter.node_id])
+
+    async with trio.open_nursery() as nursery:
+        for voter in parts.places.voters():
+            if voter.node_id in names:
+                nursery.start_soon(ask, voter)
+    outage.silent_voters.sort()
+    spare_count = max(len(names) - 1, 0) // 2
+    outage.needed_voter_count = max(len(outage.silent_voters) - spare_count, 0)
+    for task in sorted(view.tasks, key=name_in_cluster):
+        if parts.agent.runs(task.meta.id):
+            outage.running_tasks.append(name_in_cluster(task))
+        elif wanted(task) and not done_well(task):
+            outage.waiting_tasks.add(name=name_in_cluster(task), reason=_why_waiting(task, view))
+    return outage
+
+
+def _why_waiting(task: Task, view: HostView) -> str:
+    if not (view.complete or is_kept(task.spec)) and (why := obstacle(task, view)):
+        return why
+    if ended(task):
+        return f"only a leader can start it again; {end_reason(task)}"
+    if view.complete or task.status.state == TASK_STATE_RUNNING:
+        return task.status.message or "it is about to start"
+    return "only a leader can start it"
