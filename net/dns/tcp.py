@@ -74,7 +74,7 @@ class _Connection:
         self._stream = stream
         self._asker = asker
         self._writing = trio.Lock()
-        self._forwarded = trio.CapacityLimiter(FORWARDED_PER_CONNECTION_MAX)
+        self._forwarded = trio.Semaphore(FORWARDED_PER_CONNECTION_MAX)
 
     async def answer_all(self, nursery: trio.Nursery) -> None:
         """Answers until the client closes, is idle for too long, or sends something other than a query."""
@@ -107,7 +107,7 @@ class _Connection:
         elif (kept := self._upstream.kept(found)) is not None:
             await self._send(kept)
         else:
-            await self._forwarded.acquire_on_behalf_of(found)
+            await self._forwarded.acquire()
             nursery.start_soon(self._forward, found)
         return True
 
@@ -115,7 +115,7 @@ class _Connection:
         try:
             await self._send(await self._upstream.ask(passed, self._asker))
         finally:
-            self._forwarded.release_on_behalf_of(passed)
+            self._forwarded.release()
 
     async def _send(self, answer: bytes) -> None:
         async with self._writing:

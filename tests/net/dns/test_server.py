@@ -302,6 +302,19 @@ def test_queries_over_tcp_need_not_wait_for_each_other() -> None:
     run(body)
 
 
+def test_identical_queries_over_tcp_are_both_answered() -> None:
+    async def body() -> None:
+        async with serving(code(message.SERVER_FAILURE)) as served, await connect() as stream:
+            served.upstream_server.may_answer = trio.Event()
+            slow, quick = message.write_query(0, "slow.example.com", 1), message.write_query(1, NAME, 1)
+            await stream.send_all(b"".join(map(framed, (slow, slow, quick))))
+            await read_framed(stream, 1)
+            served.upstream_server.may_answer.set()
+            assert [answer[:2] for answer in await read_framed(stream, 2)] == [slow[:2]] * 2
+
+    run(body)
+
+
 def test_queries_over_tcp_may_come_in_pieces() -> None:
     async def body() -> None:
         async with serving(addresses("203.0.113.7")), await connect() as stream:
