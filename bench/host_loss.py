@@ -45,15 +45,16 @@ def measure(_sides: Sequence[str]) -> Report:
             report.notes += [f"{way}: failures by reason: {each['reasons']}" for each in results if each["failed"]]
             failed = [each["failed"] for each in results]
             slowest = [each["latency_ms_max"] / 1000 for each in results]
-            bars = {ROUTE: ("none", f"under {ROUTE_SECONDS_MAX} s"), PUBLISHED: ("none", "")}.get(way, ("", ""))
+            time_bar = f"under {ROUTE_SECONDS_MAX} s" if way == ROUTE else ""
             report.rows += [
-                _row(f"{way}: failed requests", "", failed, bars[0], not max(failed)),
-                _row(f"{way}: slowest answer", "s", slowest, bars[1], max(slowest) < ROUTE_SECONDS_MAX),
+                _row(f"{way}: failed requests", "", failed, "none", not max(failed)),
+                _row(f"{way}: slowest answer", "s", slowest, time_bar, max(slowest) < ROUTE_SECONDS_MAX),
             ]
     report.notes += [
         f"{REPLICAS} tasks of nginx; {RUNS} power cuts each, every second one of the leader. Bars hold for every run.",
         f"The client opens a connection for each request, and waits {TIMEOUT_SECONDS:g} s for its answer.",
         "For the first route, nginx closes each connection after one answer.",
+        "On an open connection, a request waits until the lost task is replaced, and is then repeated.",
     ]
     return report
 

@@ -21,6 +21,8 @@ from spec.http.service import HASHING
 
 EVERY_PATH = {"prefix": "/"}
 NOT_READY = answer(503, "this route is not ready yet\n")
+# A retry policy cannot limit one of its conditions to some methods. The router adds this header to it, and removes it.
+RETRY_READS = header("x-envoy-retry-on", "%CEL(request.method in ['GET', 'HEAD'] ? 'reset' : '')%")
 _NOT_SENT = "connect-failure,refused-stream,reset-before-request"
 _IDEMPOTENT = ("GET", "HEAD", "OPTIONS", "PUT", "DELETE")
 _REDIRECTS = {

@@ -174,7 +174,7 @@ CALLS = (
         "retries",
         "retries",
         Part(_RETRIES, short="attempts", prepare=lambda retries: setattr(retries, "attempts", 2)),
-        "Repeat failed requests. Default: only those that reached no task",
+        "Repeat failed requests. Default: those that reached no task, and [some reads](traffic.md#default-retries)",
     ),
     Field("max_body_size", "body_bytes_max", Size(1), "Larger requests get 413; default: no limit"),
     Field("rate_limit", "rate_limit", Part(_RATE, short="requests"), "Further requests get 429", needs_value=True),
