@@ -75,7 +75,8 @@ class DesiredIndex:
         self._by_service: dict[str, dict[str, Endpoint]] = defaultdict(dict)
         # These counters hold no zero counts.
         self.addresses: Counter[str] = Counter()  # of endpoints
-        self.endpoint_hosts: Counter[str] = Counter()  # node ids
+        self.endpoint_hosts: Counter[str] = Counter()  # node ids, of the endpoints that are not suspended
+        self.suspended: Counter[str] = Counter()  # ids of services with a suspended endpoint
         self.ipv6_only: Counter[str] = Counter()  # ids of services with a port that takes no IPv4
         self._ipv4_only: Counter[str] = Counter()
         self.ipv4_only: set[str] = set()  # ids of services with a task that takes no IPv6, or whose last one took none
@@ -87,6 +88,12 @@ class DesiredIndex:
         self._networks = ChangeTracker[NetworkInfo](model.NETWORK_KEY)
 
     def endpoints_of(self, service_id: str) -> Collection[Endpoint]:
+        """Returns the endpoints that names and new connections may lead to."""
+        members = self.members_of(service_id)
+        return [each for each in members if not each.suspended] if service_id in self.suspended else members
+
+    def members_of(self, service_id: str) -> Collection[Endpoint]:
+        """Returns all endpoints of a service, including the suspended ones."""
         return self._by_service.get(service_id, {}).values()
 
     def reused(self, addresses: Collection[str], change: Change) -> set[str]:
@@ -155,7 +162,10 @@ class DesiredIndex:
         change.services.add(endpoint.service_id)
         change.memberships.append((endpoint.networks, endpoint.address, step))
         count(self.addresses, (endpoint.address,), step)
-        count(self.endpoint_hosts, (endpoint.node_id,), step)
+        if endpoint.suspended:
+            count(self.suspended, (endpoint.service_id,), step)
+        else:
+            count(self.endpoint_hosts, (endpoint.node_id,), step)
         if endpoint.ipv4_only:
             count(self._ipv4_only, (endpoint.service_id,), step)
         if endpoint.ipv6_only:

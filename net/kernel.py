@@ -5,14 +5,15 @@
 
 from __future__ import annotations
 
+import ipaddress
 import logging
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
 from net.addresses import ipv6_of, site_interface, tunnel_interface
+from net.conntrack.challenges import End, send_challenges
 from net.conntrack.connections import Connections
-from net.conntrack.demoted import reset_connections
 from net.conntrack.policy import cut_forbidden
 from net.conntrack.untranslated import forget_untranslated, publishes_datagrams
 from net.desired_changes import Change, DesiredIndex
@@ -54,6 +55,7 @@ class Kernel:
         self._generation = -1  # of nftables after our last transaction; -1: compare with the kernel first
         self._overlay_known = False
         self.host_ports = HostPorts()
+        self.challenged: list[End] = []  # by the last `apply`
 
     def _can_log(self, tunnel: str) -> bool:
         """Returns whether the kernel supports packet sampling. One that does not must still get the other chains."""
@@ -92,14 +94,16 @@ class Kernel:
             self._overlay_known = True
         # Clear reused addresses before traffic is sent to them, or the new task's connections would be cut too.
         reused = index.reused(change.gone, change)
-        messages = self._forget([], [address for address in change.gone if address in reused])
+        messages = self._forget(desired, [], [address for address in change.gone if address in reused])
         if self._apply_ruleset(steps, generation) or publishes_datagrams(steps):
             messages += forget_untranslated(desired)
         messages += self._forget(
-            change.withdrawn + change.vanished, [address for address in change.gone if address not in reused]
+            desired, change.withdrawn + change.vanished, [address for address in change.gone if address not in reused]
         )
         if change.demoted:
-            messages += reset_connections(_of_both(self.overlay.ipv6_prefix, change.demoted))
+            messages += self._connections.end_balanced(_of_both(self.overlay.ipv6_prefix, change.demoted))
+        self.challenged = self._connections.take_ends()
+        send_challenges(self.challenged)
         if self._plan.policies.changed:
             self._plan.policies.changed = False
             messages += cut_forbidden(desired, index, self._plan.policies)
@@ -114,11 +118,13 @@ class Kernel:
         """Raises KernelError if the kernel would refuse this table."""
         self._nftables.check(ruleset)
 
-    def _forget(self, withdrawn: list[str], gone: list[str]) -> list[str]:
+    def _forget(self, desired: DesiredNetwork, withdrawn: list[str], gone: list[str]) -> list[str]:
         if not withdrawn and not gone:
             return []
         prefix = self.overlay.ipv6_prefix
-        return self._connections.forget(_of_both(prefix, withdrawn), _of_both(prefix, gone))
+        block = ipaddress.IPv4Network(desired.local.block)
+        local = [address for address in gone if ipaddress.IPv4Address(address) in block]
+        return self._connections.end(_of_both(prefix, withdrawn), _of_both(prefix, gone), _of_both(prefix, local))
 
     def policy_counts(self) -> dict[str, tuple[int, int]]:
         """Returns the packets and bytes that each policy denied or would have denied here, by policy id."""

@@ -174,6 +174,9 @@ class Endpoint:
     stopping: bool = False  # the same, and so do published ports
     ipv4_only: bool = False  # none of its ports takes IPv6
     ipv6_only: bool = False  # one of its ports takes no IPv4
+    suspended: bool = False  # its host is down: it has no names, and keeps only its connections and permissions
+    relieved: bool = False  # it is suspended, and other tasks can take its clients
+    refused: bool = False  # it is suspended, and new connections to its own address fail at once
 
 
 @dataclass(frozen=True, slots=True)

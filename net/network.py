@@ -16,6 +16,7 @@ import trio
 from net import ipv6_support
 from net.addresses import GATEWAY_ADDRESS, ipv6_of
 from net.check_loop import CheckLoop
+from net.conntrack.challenges import Challenges
 from net.conntrack.lingering import Lingering
 from net.conntrack.unanswered import UnansweredConnections
 from net.desired_changes import Change, DesiredIndex
@@ -106,6 +107,7 @@ class Network:
         self._plan_is_spoiled = False  # the incremental plan of the table has taken a step that failed
         self._lingering = Lingering()
         self._unanswered = UnansweredConnections(lambda: self._index.desired)
+        self.challenges = Challenges(lambda: self._index.desired)
         self._applied = trio.Event()
         self._check_loop = CheckLoop(
             interface_prefix,
@@ -137,6 +139,7 @@ class Network:
             nursery.start_soon(self._check_loop.run)
             nursery.start_soon(self._end_lingering)
             nursery.start_soon(keep_running, "unanswered connections", self._unanswered.run)
+            nursery.start_soon(keep_running, "idle connections", self._send_challenges)
             nursery.start_soon(self.probes.run)
             nursery.start_soon(keep_running, "silent hosts", self.silent_hosts.run)
             nursery.start_soon(keep_running, "path MTU", self.path_mtu.run)
@@ -314,7 +317,7 @@ class Network:
 
     async def reset_clients(self, service_id: str, address: str, process_id: int) -> None:
         """Resets the connections to a task of this host, except those of its service's tasks. Raises NetworkError."""
-        members = {address, *(each.address for each in self._index.endpoints_of(service_id))}
+        members = {address, *(each.address for each in self._index.members_of(service_id))}
         prefix = self.desired.config.ipv6_prefix if self.desired else ""
         await self.inside.reset_clients(process_id, members | {ipv6_of(prefix, each) for each in members if prefix})
 
@@ -428,6 +431,7 @@ class Network:
             raise NetworkError(f"the firewall cannot be updated: {describe(error)}: {error}") from error
         self._pending = None
         self._tasks.admit(index.tasks)
+        self.challenges.repeat(kernel.challenged)
         # After a restart, which changes the settings, any backend may have gone meanwhile.
         if change.withdrawn or change.avoided or change.vanished or change.settings:
             self._unanswered.backends_removed()
@@ -477,6 +481,10 @@ class Network:
                 self.listeners = kernel.host_ports.listeners
                 self._listeners_changed.set()
             return kernel.host_ports.settled
+
+    async def _send_challenges(self) -> None:
+        await self._applied.wait()
+        await self.challenges.run()
 
     async def _end_lingering(self) -> None:
         while True:

@@ -2800,6 +2800,8 @@ class Endpoint(_message.Message):
     STOPPING_FIELD_NUMBER: _builtins.int
     IPV4_ONLY_FIELD_NUMBER: _builtins.int
     IPV6_ONLY_FIELD_NUMBER: _builtins.int
+    SUSPENDED_FIELD_NUMBER: _builtins.int
+    RELIEVED_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     task_name: _builtins.str
     service_id: _builtins.str
@@ -2837,6 +2839,10 @@ class Endpoint(_message.Message):
     """as in TaskStatus"""
     ipv6_only: _builtins.bool
     """as in TaskStatus"""
+    suspended: _builtins.bool
+    """its host is down, and it may return: it only keeps its connections"""
+    relieved: _builtins.bool
+    """of a suspended one, as in Absence"""
     @_builtins.property
     def networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """ids"""
@@ -2866,10 +2872,12 @@ class Endpoint(_message.Message):
         stopping: _builtins.bool = ...,
         ipv4_only: _builtins.bool = ...,
         ipv6_only: _builtins.bool = ...,
+        suspended: _builtins.bool = ...,
+        relieved: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "ipv4_only", b"ipv4_only", "ipv6_only", b"ipv6_only", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "primary", b"primary", "ready", b"ready", "runs_nginx", b"runs_nginx", "service_id", b"service_id", "standby", b"standby", "starting", b"starting", "stopping", b"stopping", "task_id", b"task_id", "task_name", b"task_name", "unreachable", b"unreachable", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "away", b"away", "generation", b"generation", "hostname", b"hostname", "http_port", b"http_port", "ipv4_only", b"ipv4_only", "ipv6_only", b"ipv6_only", "kept", b"kept", "networks", b"networks", "node_id", b"node_id", "primary", b"primary", "ready", b"ready", "relieved", b"relieved", "runs_nginx", b"runs_nginx", "service_id", b"service_id", "standby", b"standby", "starting", b"starting", "stopping", b"stopping", "suspended", b"suspended", "task_id", b"task_id", "task_name", b"task_name", "unreachable", b"unreachable", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

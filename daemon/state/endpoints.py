@@ -2,7 +2,7 @@
 
 A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not ready,
 so that it keeps its connections until it ends, and gets new ones only while no other task is ready. A
-task whose host is down has no endpoint,
+task whose host is down is suspended until it is given up. It keeps its connections, and gets no new ones
 unless only the daemon is down (daemon/leader/orchestration/services/lost_tasks.py). A kept task stays an endpoint
 that is not ready: hosts that return from a partition one by one keep using it
 (daemon/agent/disconnected/endpoints.py). Of a service with a primary, only that task is ready (primaries.py).
@@ -19,13 +19,13 @@ from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.primaries import primaries, takes_clients
 from daemon.state.services import gets_traffic, is_job, is_scaled_to_zero, metrics_to_scrape, network_of
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import age_key, alive, ended, kept, wanted
+from daemon.state.tasks import age_key, alive, ended, kept, resumable, wanted
 from daemon.state.templates import render_hostname
 from daemon.state.transitions import as_published
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from proto.http_pb2 import Canary
-from proto.rules.levels import MONITORING_LEVEL
+from proto.rules.levels import MONITORING_LEVEL, STALL_LEVEL
 from proto.rules.primary import has_primary_probe
 from raft.cluster_level import feature_level_of
 from raft.store import Store
@@ -56,19 +56,20 @@ def is_partial(node: objects.Node, by_default: bool | None) -> bool:
 
 def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> objects.Endpoint | None:
     """Returns the task's endpoint, or None if there is nothing to send to. With `starting`, a task has one before it
-    runs: other hosts must know it by then, or they refuse its first connections and those of its init tasks."""
+    runs: other hosts must know it by then, or they refuse its first connections and those of its init tasks. It
+    then also has one while it is suspended."""
+    node = store.get(objects.Node, task.node_id) if task.address and task.networks else None
+    if node is None:
+        return None
     absent = task.absence.reachable or (starting and kept(task))
     first = objects.TASK_STATE_ASSIGNED if starting else objects.TASK_STATE_RUNNING
-    if not absent and not first <= task.status.state <= objects.TASK_STATE_STOPPING:
-        return None
-    if not task.address or not task.networks:
-        return None
-    node = store.get(objects.Node, task.node_id)
-    if node is None or (node.state == objects.NODE_STATE_DOWN and not absent):
+    runs = node.state != objects.NODE_STATE_DOWN and first <= task.status.state <= objects.TASK_STATE_STOPPING
+    suspended = not (runs or absent)
+    if suspended and not (starting and _may_return(task) and feature_level_of(store) >= STALL_LEVEL):
         return None
     stands_in = task.absence.reachable and task.absence.was_ready and not task.absence.relieved
-    ready = stands_in if absent else task.status.ready and wanted(task)
-    in_use = gets_traffic(store.get(objects.Service, task.service_id), task)
+    ready = stands_in if absent else task.status.ready and wanted(task) and runs
+    in_use = not suspended and gets_traffic(store.get(objects.Service, task.service_id), task)
     spec = spec_of(task)
     claimants = primaries(store, task.service_id) if spec.HasField("stateful") else []
     in_use = in_use and takes_clients(task, claimants)
@@ -95,7 +96,14 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
         ipv6_only=task.status.ipv6_only,
         starting=in_use and task.status.starting and alive(task),
         stopping=in_use and _serves_to_its_end(task),
+        suspended=suspended,
+        relieved=suspended and task.absence.relieved,
     )
+
+
+def _may_return(task: objects.Task) -> bool:
+    """Returns whether a task may serve on after its host was down. One that waits for its host is not marked lost."""
+    return not task.fenced and (resumable(task) or (wanted(task) and task.status.state == objects.TASK_STATE_RUNNING))
 
 
 def _serves_to_its_end(task: objects.Task) -> bool:

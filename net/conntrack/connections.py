@@ -1,4 +1,4 @@
-"""Makes the kernel forget connections to tasks that are withdrawn or gone (conntrack over netlink).
+"""Makes the kernel forget connections to tasks that are withdrawn, demoted or gone (conntrack over netlink).
 
 Formats: the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h`. Only kernels from 2024 on delete by a
 filter. For IPv6 that filter does the opposite: it deletes every connection but those to the address asked for (seen in
@@ -9,10 +9,28 @@ kernel refuses to delete by a filter, are listed and deleted one by one.
 from __future__ import annotations
 
 import socket
+from collections.abc import Collection
 
-from net.conntrack.entries import DELETE, HEADER, PROTOCOL_NUMBER, REPLY, TUPLE_IP, TUPLE_PROTOCOL, forget_listed
+from net.conntrack.challenges import End, client_of, server_of
+from net.conntrack.entries import (
+    DELETE,
+    GET,
+    HEADER,
+    ORIGINAL,
+    PROTOCOL_NUMBER,
+    REPLY,
+    TUPLE_IP,
+    TUPLE_PROTOCOL,
+    Entry,
+    established,
+    forget_entries,
+    forget_listed,
+    listing,
+    sources,
+)
+from net.errors import KernelError
 from net.netlink.routes import pack_address
-from net.netlink.socket import NETLINK_NETFILTER, Netlink, Request, attribute, nest, u8, u32
+from net.netlink.socket import NETLINK_NETFILTER, Netlink, Reply, Request, attribute, nest, u8, u32
 from net.probes.observer import connection_count
 
 UDP = socket.IPPROTO_UDP
@@ -20,6 +38,7 @@ UDP = socket.IPPROTO_UDP
 FILTER_ENTRIES = 100  # one filtered deletion costs as much as listing this many entries
 LISTING_ENTRIES = 1000  # the fixed cost of a listing, in entries
 LISTED_ENTRIES_MAX = 20_000  # a listing is held in memory
+FILTERED_ADDRESSES_MAX = 16  # for more, one listing of a large table is quicker than two filtered ones for each
 _FILTER = 25
 _IPV4_SOURCE = 1
 _FILTER_SOURCE, _FILTER_PROTOCOL = 1 << 0, 1 << 3
@@ -38,14 +57,67 @@ def forget_request(address: str, protocol: int | None) -> Request:
     return Request(DELETE, 0, body, f"forget connections to {address}")
 
 
+def _listing_from(address: str, direction: int) -> Request:
+    """Builds a dump request for the connections with an IPv4 `address` as their source in one direction."""
+    source = nest(direction, nest(TUPLE_IP, attribute(_IPV4_SOURCE, pack_address(address))))
+    flags = b"".join(u32(each, _FILTER_SOURCE if each == direction else 0) for each in (ORIGINAL, REPLY))
+    body = HEADER.pack(socket.AF_INET, 0, 0) + source + nest(_FILTER, flags)
+    return Request(GET, 0, body, f"list connections of {address}")
+
+
 class Connections:
     """Deletes conntrack entries by address. Not thread-safe."""
 
     def __init__(self) -> None:
         self._netlink = Netlink(NETLINK_NETFILTER)
+        self._ends: list[End] = []
 
     def close(self) -> None:
         self._netlink.close()
+
+    def take_ends(self) -> list[End]:
+        """Returns the ends that have lost their connections since the last call, and need a challenge."""
+        ends, self._ends = self._ends, []
+        return ends
+
+    def end_balanced(self, addresses: Collection[str]) -> list[str]:
+        """Ends the connections that were translated to these former primaries, and returns error messages. Members
+        reach each other by their own addresses, and so stay connected."""
+
+        def is_balanced(entry: Entry) -> bool:
+            balanced = entry.answers in addresses and entry.asked != entry.answers
+            if balanced and entry.established:
+                self._ends.append(client_of(entry))
+            return balanced
+
+        return forget_listed(self._netlink, socket.AF_UNSPEC, is_balanced, list(map(pack_address, addresses)))
+
+    def end(self, withdrawn: list[str], gone: list[str], local: Collection[str] = ()) -> list[str]:
+        """Works like `forget`, and also ends the TCP connections that `gone` tasks have opened. Those of `local` tasks
+        are left to end with their processes."""
+        wanted = set(map(pack_address, gone))
+        try:
+            listed = [reply for reply in self._list(gone) if not wanted.isdisjoint(sources(reply))]
+        except KernelError as error:
+            return [str(error), *self.forget(withdrawn, gone)]
+        entries, remote = set(established(listed)), wanted.difference(map(pack_address, local))
+        opened = [entry for entry in entries if pack_address(entry.source) in remote]
+        self._ends += [client_of(entry) for entry in entries if pack_address(entry.answers) in wanted]
+        self._ends += map(server_of, opened)
+        seen = {address for reply in listed for address in sources(reply)}
+        used = [address for address in gone if pack_address(address) in seen]
+        return forget_entries(self._netlink, opened) + self.forget(withdrawn, used)
+
+    def _list(self, addresses: Collection[str]) -> list[Reply]:
+        """Lists at least the connections from and to these addresses. Raises KernelError."""
+        if not addresses:
+            return []
+        ipv4 = [address for address in addresses if ":" not in address]
+        if connection_count()[0] < LISTED_ENTRIES_MAX or len(ipv4) > FILTERED_ADDRESSES_MAX:
+            return self._netlink.dump(listing())
+        requests = [_listing_from(address, direction) for address in ipv4 for direction in (ORIGINAL, REPLY)]
+        requests += [listing(socket.AF_INET6)] if len(ipv4) < len(addresses) else []
+        return [reply for request in requests for reply in self._netlink.dump(request)]
 
     def forget(self, withdrawn: list[str], gone: list[str]) -> list[str]:
         """Deletes UDP entries of `withdrawn` addresses and all entries of `gone` ones. Returns error messages.

@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from net.errors import KernelError
 from net.netlink.socket import NETLINK_NETFILTER, Netlink, Reply, Request, attribute, attribute_map, be32, nest
 
-_GET, DELETE = (1 << 8) | 1, (1 << 8) | 2
+GET, DELETE = (1 << 8) | 1, (1 << 8) | 2
 HEADER = struct.Struct(">BBH")
-_ORIGINAL, REPLY, _PROTOCOL_INFO, _MARK, _ID, _ZONE = 1, 2, 4, 8, 12, 18
+ORIGINAL, REPLY, _PROTOCOL_INFO, _MARK, _ID, _ZONE = 1, 2, 4, 8, 12, 18
 _STATUS, _STATUS_MASK = 3, 26
 _SEEN_REPLY, _DESTINATION_NAT = 1 << 1, 1 << 5  # bits of the status, in nf_conntrack_common.h
 TUPLE_IP, TUPLE_PROTOCOL = 1, 2
@@ -48,14 +48,14 @@ class Entry:
 
 def listing(family: int = socket.AF_UNSPEC) -> Request:
     """Builds a dump request. The kernel walks its whole hash table, which takes about 10 ms even if it is empty."""
-    return Request(_GET, 0, HEADER.pack(family, 0, 0), "list connections")
+    return Request(GET, 0, HEADER.pack(family, 0, 0), "list connections")
 
 
 def list_unanswered(netlink: Netlink, entries_max: int) -> list[Entry]:
     """Returns the connections whose destination was translated and has not answered. Raises KernelError."""
     mask = _DESTINATION_NAT | _SEEN_REPLY
     body = HEADER.pack(socket.AF_UNSPEC, 0, 0) + be32(_STATUS, _DESTINATION_NAT) + be32(_STATUS_MASK, mask)
-    listed = netlink.dump(Request(_GET, 0, body, "list unanswered connections"), entries_max)
+    listed = netlink.dump(Request(GET, 0, body, "list unanswered connections"), entries_max)
 
     def status(answer: Reply) -> int:
         return int.from_bytes(attribute_map(answer.body, HEADER.size).get(_STATUS, b""), "big")
@@ -68,7 +68,7 @@ def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
     for answer in answers:
         family = answer.body[0]
         whole = attribute_map(answer.body, HEADER.size)
-        original, reply = attribute_map(whole.get(_ORIGINAL, b"")), attribute_map(whole.get(REPLY, b""))
+        original, reply = attribute_map(whole.get(ORIGINAL, b"")), attribute_map(whole.get(REPLY, b""))
         asked_ip, answer_ip = attribute_map(original.get(TUPLE_IP, b"")), attribute_map(reply.get(TUPLE_IP, b""))
         protocol = attribute_map(reply.get(TUPLE_PROTOCOL, b""))
         asked_ports = attribute_map(original.get(TUPLE_PROTOCOL, b""))
@@ -78,7 +78,7 @@ def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
             continue
         source, asked, answering = (socket.inet_ntop(family, address) for address in found if address is not None)
         tcp = attribute_map(attribute_map(whole.get(_PROTOCOL_INFO, b"")).get(_INFO_TCP, b""))
-        body = HEADER.pack(family, 0, 0) + nest(_ORIGINAL, whole[_ORIGINAL])
+        body = HEADER.pack(family, 0, 0) + nest(ORIGINAL, whole[ORIGINAL])
         body += b"".join(attribute(kind, whole[kind]) for kind in (_ID, _ZONE) if kind in whole)
         yield Entry(
             source,
@@ -94,7 +94,13 @@ def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
         )
 
 
-def _sources(answer: Reply) -> list[bytes]:
+def established(answers: Iterable[Reply]) -> Iterator[Entry]:
+    """Yields the established TCP connections, and parses few others."""
+    state = attribute(_TCP_STATE, bytes([_TCP_ESTABLISHED]))
+    return (entry for entry in read_entries(each for each in answers if state in each.body) if entry.established)
+
+
+def sources(answer: Reply) -> list[bytes]:
     """Returns the source addresses of both directions without parsing. May include false matches."""
     return (_IPV4_SOURCES if answer.body[0] == socket.AF_INET else _IPV6_SOURCES).findall(answer.body)
 
@@ -112,7 +118,7 @@ def forget_listed(
     try:
         listed: Iterable[Reply] = netlink.dump(listing(family))
         if wanted := set(addresses):
-            listed = (reply for reply in listed if not wanted.isdisjoint(_sources(reply)))
+            listed = (reply for reply in listed if not wanted.isdisjoint(sources(reply)))
         return forget_entries(netlink, filter(unwanted, read_entries(listed)))
     except KernelError as error:
         return [str(error)]

@@ -1,7 +1,7 @@
 """Delays cutting the connections to a task whose endpoint has just disappeared.
 
-The endpoints of a host that is down are removed at once, or right after they were withdrawn. Often only the daemon is
-down and its tasks still answer, so an immediate cut would fail every request in flight.
+A lost task may be given up at once, or right after it was withdrawn. Often only its host's daemon is down and the task
+still answers, so an immediate cut would fail every request in flight.
 """
 
 from __future__ import annotations

@@ -11,6 +11,7 @@ import ipaddress
 from collections.abc import Collection, Iterable
 
 from net.addresses import ipv4_of, ipv6_of
+from net.conntrack.challenges import send_challenges
 from net.conntrack.connections import Connections
 from net.conntrack.entries import Entry, listing, read_entries
 from net.differences import CONNTRACK, Difference
@@ -52,7 +53,8 @@ class ConnectionsSweep:
             try:
                 prefix = desired.config.ipv6_prefix
                 addresses = {*certain, *(ipv6_of(prefix, address) for address in certain if prefix)}
-                connections.forget([], sorted(addresses))
+                connections.end([], sorted(addresses))
+                send_challenges(connections.take_ends())
             finally:
                 connections.close()
         return [Difference(CONNTRACK, f"connections to {address}, which no task has") for address in sorted(certain)]

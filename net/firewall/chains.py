@@ -477,12 +477,13 @@ def _vip_without_backends(family: Family) -> Rule:
 
 
 def _gone(family: Family) -> Rule:
-    """Refuses packets to removed tasks.
+    """Refuses new connections to removed and suspended tasks.
 
-    Their conntrack entries are deleted (net/conntrack/connections.py), so later packets reach this rule. Nothing else
-    would end direct connections to a task whose host is cut off.
+    The conntrack entries of removed tasks are deleted (net/conntrack/connections.py), so later packets count as new.
+    Nothing else would end direct connections to a task whose host is cut off.
     """
-    return rule("tasks that are gone", family.destination_in("gone"), nft.verdict(nft.GOTO, "refuse"))
+    new = nft.connection_has(nft.CT_STATE, nft.STATE_NEW)
+    return rule("tasks that are gone", new, family.destination_in("gone"), nft.verdict(nft.GOTO, "refuse"))
 
 
 def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
@@ -494,6 +495,7 @@ def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
     known = nft.connection_has(nft.CT_STATE, nft.STATE_ESTABLISHED | nft.STATE_RELATED)
     to_tasks, from_tasks = family.to_pool(family.host_pool), family.from_pool(family.host_pool)
     from_outside = family.from_pool(family.host_pool, outside=True)
+    to_outside = family.to_pool(family.host_pool, outside=True)
     refuse = nft.verdict(nft.GOTO, "refuse")
     no_server = () if family.is_ipv6 else (rule("no other name server", family.to(PEER_DNS_ADDRESS), refuse),)
     # Otherwise a packet from the other end would reopen a cut connection in the opposite direction.
@@ -505,6 +507,7 @@ def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
         rule("out of any connection, to tasks", to_tasks, invalid),
         rule("connections that a policy cut, from the task", cut, family.source_in("guarded"), refuse),
         rule("connections that a policy cut, to it", cut, family.destination_in("guarded"), refuse),
+        rule("answers to outside clients that were given up", cut, nft.from_interface(tunnel), to_outside, refuse),
         _vip_without_backends(family),
         _gone(family),
         *no_server,

@@ -128,7 +128,7 @@ class PolicyElements:
         if after is not None:
             self.changed |= before is not None and as_policies_see(before) != as_policies_see(after)
             self.frontends[service_id] = after
-        elif before is not None and not index.endpoints_of(service_id) and service_id not in self._local:
+        elif before is not None and not index.members_of(service_id) and service_id not in self._local:
             del self.frontends[service_id]
         groups = dict(self._groups_of(service_id, index))
         known = self._groups.pop(service_id, {})
@@ -150,7 +150,7 @@ class PolicyElements:
         if frontend is None or (ingress is None and egress is None):
             return
         if ingress is not None and any(port.published and not port.host_mode for port in frontend.ports):
-            for endpoint in index.endpoints_of(service_id):
+            for endpoint in index.members_of(service_id):
                 yield (INGRESS, endpoint.address), Group(INGRESS, ingress)
         for task in self._local.get(service_id, ()):
             if ingress is not None:
@@ -165,7 +165,7 @@ class PolicyElements:
             name for selector, name in self._selectors.items() if frontend and self.policies.finds(selector, frontend)
         ]
         if sets:
-            addresses = {endpoint.address for endpoint in index.endpoints_of(service_id)}
+            addresses = {endpoint.address for endpoint in index.members_of(service_id)}
             addresses.update(task.address for task in local)
             for name in sets:
                 for address in addresses:

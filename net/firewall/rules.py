@@ -203,6 +203,8 @@ class RulesetPlan:
         for _, address, step in change.memberships:
             if step > 0:
                 gone.pop(packed(address), None)
+        for service_id in sorted(filter(index.suspended.__contains__, change.services)):
+            gone.update((packed(each.address), None) for each in index.members_of(service_id) if each.refused)
         # Admit packets to a new local task now, since other hosts may learn of its endpoint before this one does.
         for address in change.taken:
             gone.pop(packed(address), None)

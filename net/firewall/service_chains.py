@@ -18,7 +18,8 @@ def balance_chain(draw: Draw, families: tuple[Family, ...]) -> Chain:
     Chains of one service know its VIP, so that what leads to them need not change with the number of slots.
     """
     if not draw.count:
-        return Chain((rule("a backend is expected", nft.verdict(nft.DROP)),))
+        old = rule("former connections go on to be refused", nft.tcp_begins(no=True), nft.verdict(nft.ACCEPT))
+        return Chain((old, rule("a backend is expected", nft.verdict(nft.DROP))))
     of_vip = draw.what == "vip"
     rules = (_to_slot(draw, family) if of_vip else _to_slot_and_port(draw, family) for family in families)
     return Chain(tuple(slot_rule for slot_rule in rules if slot_rule is not None))

@@ -41,6 +41,7 @@ CLIENT = "198.51.100.50"
 RESENT_WITHIN_A_SECOND = 2  # of a connection that lasts: TCP sends again after 0.2, 0.6 and 1.4 s
 NEVER_SECONDS = 3600.0  # for a timer that must not fire during a test
 DEADLINE_SECONDS = 60.0  # for what comes soon: on a busy machine each step may take seconds
+BRIDGE_PORT_DISABLED, BRIDGE_PORT_FORWARDING = 0, 3  # linux/if_bridge.h
 _TCP_INFO_BYTES, _TOTAL_RETRANSMITS = 104, 100  # struct tcp_info of linux/tcp.h, and where tcpi_total_retrans is in it
 
 
@@ -328,8 +329,8 @@ class World:
             self.close()
             raise
 
-    def apply(self, **changes: Any) -> None:
-        """Applies the desired state with `changes` on every host; later calls start from the original again."""
+    def apply(self, on: tuple[int, ...] = (1, 2, 3), **changes: Any) -> None:
+        """Applies the desired state with `changes` on these hosts; later calls start from the original again."""
         desired = replace(self.desired, **changes)
         for number, process in enumerate(self.hosts):
             local = desired.hosts[number] if number < len(desired.hosts) else HOSTS[number]
@@ -338,7 +339,8 @@ class World:
                 for each in ENDPOINTS
                 if each.node_id == local.node_id
             )
-            process.call("apply", replace(desired, local=local, tasks=tasks))
+            if number + 1 in on:
+                process.call("apply", replace(desired, local=local, tasks=tasks))
 
     def close(self) -> None:
         for server in self.servers:
@@ -377,6 +379,16 @@ def running_world(folder: Path, prefix: str = "") -> Iterator[World]:
         yield world
     finally:
         world.close()
+
+
+@contextlib.contextmanager
+def cut_off(world: World, number: int) -> Iterator[None]:
+    """The switch hands no packet from or to a host."""
+    try:
+        shell(world.switch, f"bridge link set dev p{number} state {BRIDGE_PORT_DISABLED}")
+        yield
+    finally:
+        shell(world.switch, f"bridge link set dev p{number} state {BRIDGE_PORT_FORWARDING}")
 
 
 def changed(**of_task: bool | None) -> tuple[object, ...]:

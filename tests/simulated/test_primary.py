@@ -102,6 +102,18 @@ def test_a_lost_primary_is_replaced_and_keeps_its_name(cluster: Cluster, db: Dat
     assert other.kernel.resolve(f"{old.slot}.db.shop") == [cluster.serving(DB)[old.slot - 1].address]
 
 
+def test_a_stalled_primary_keeps_its_clients_until_another_claims_the_role(cluster: Cluster, db: Database) -> None:
+    old, new, db.elects = db.primary, db.standbys[0], False
+    address, seen = db.task_of(old).address, set()
+    new.host.kernel.observers.append(lambda event, subject: subject == address and seen.add(event))
+    cluster.links.partition([old.host])
+    cluster.sleep(20)
+    assert not seen
+    new.write(PRIMARY)
+    cluster.wait(lambda: seen == {"reset", "forgot"}, "all connections to the old primary are reset", 2.5)
+    old.remove(PRIMARY)
+
+
 def test_a_primary_outlasts_its_daemon_until_another_claims_the_role(cluster: Cluster, db: Database) -> None:
     old, new, seen = db.primary, db.standbys[0], resets(cluster)
     old.host.kill_daemon()

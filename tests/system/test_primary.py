@@ -96,6 +96,8 @@ def test_clients_follow_the_role_and_members_stay_connected(cluster: Cluster, de
         in_task.write("hello\n")
         in_task.expect("hello")
         lab.partition([host])  # so the primary's host cannot tell its clients
+        promote = ("exec", f"{app}/db.1", "--", "touch", "/tmp/www/primary")
+        cluster.wait(lambda: not cluster.fairway(*promote, host="host-3", ok=False).returncode, "another is promoted")
         for each in (*waiting, in_task.child):
             each.wait(ENDED_SECONDS_MAX)
 

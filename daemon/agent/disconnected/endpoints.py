@@ -91,7 +91,7 @@ class EndpointMonitor:
         while True:
             began_s, alone = trio.current_time(), self._contact.alone
             endpoints = (item.endpoint for _, item in self._view.items_of("endpoint"))
-            node_ids = {each.node_id for each in endpoints if alone or each.away}
+            node_ids = {each.node_id for each in endpoints if (alone and not each.suspended) or each.away}
             if alone:
                 self._disconnected_s = began_s
             elif not node_ids or began_s > self._disconnected_s + RETURN_S_MAX:

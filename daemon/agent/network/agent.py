@@ -8,6 +8,7 @@ import trio
 
 from daemon.agent.network.encryption import EncryptionAgent
 from daemon.agent.network.plan import NetworkView
+from daemon.agent.network.suspensions import has_lost_tasks
 from daemon.agent.reports import Reports
 from daemon.node.host.view import HostView
 from daemon.node.process.watchdog import watched
@@ -42,11 +43,16 @@ class NetworkAgent:
         self._desired = NetworkView(node_id, metadata_service)
         self._encryption = EncryptionAgent(network, reports)
         self._retries = RetrySchedule()
+        self._has_lost_tasks = False
         self._wake = trio.Event()
         self._running, self._stopped = trio.CancelScope(), trio.Event()
 
     def changed(self) -> None:
         """Signals a change of the view that may affect the network."""
+        # A pass could miss this. Its end counts too, since other hosts may give up connections until then.
+        if has_lost_tasks(self._view) != self._has_lost_tasks:
+            self._has_lost_tasks = not self._has_lost_tasks
+            self._network.challenges.host_returned()
         self._wake.set()
 
     async def run(self) -> None:
@@ -83,7 +89,7 @@ class NetworkAgent:
                 backoff.increase()
                 continue
             await trio.sleep(INTERVAL_S_MIN)
-            with trio.move_on_at(min(self._retries.due_s, self._desired.gaps.due_s)):
+            with trio.move_on_at(min(self._retries.due_s, self._desired.gaps.due_s, self._desired.suspensions.due_s)):
                 await self._wake.wait()
 
     async def _wait_for_leader(self) -> None:

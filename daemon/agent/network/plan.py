@@ -12,6 +12,7 @@ from daemon.agent.network.encryption import encryption_of
 from daemon.agent.network.gaps import Gaps
 from daemon.agent.network.http_services import HttpServices
 from daemon.agent.network.region_calls import RegionCalls
+from daemon.agent.network.suspensions import Suspensions
 from daemon.node.host.safe_values import SafeValues
 from daemon.node.host.view import HostView
 from daemon.state.routes import serves_ingress
@@ -69,6 +70,7 @@ class NetworkView:
         self._tuples: dict[str, tuple[Any, ...]] = {}
         self._versions: dict[str, int] = {}
         self.gaps = Gaps()
+        self.suspensions = Suspensions(node_id)
         self._http = HttpServices()
         self._calls = RegionCalls(node_id, PLANNER)
         self._values = SafeValues(PLANNER)
@@ -105,7 +107,7 @@ class NetworkView:
             return None
         self._http.follow(view)
         self._calls.follow(view, self._http.services)
-        endpoints, frontends = self._endpoints.of(view), self._frontends.of(view)
+        endpoints, frontends = self.suspensions.apply(self._endpoints.of(view), now_s), self._frontends.of(view)
         held = filter(None, map(frontends.get, self.gaps.held(view, endpoints, now_s)))
         return model.DesiredNetwork(
             config=clusters[0],
@@ -274,4 +276,6 @@ def _endpoint(endpoint: objects.Endpoint) -> model.Endpoint:
         stopping=endpoint.stopping,
         ipv4_only=endpoint.ipv4_only,
         ipv6_only=endpoint.ipv6_only,
+        suspended=endpoint.suspended,
+        relieved=endpoint.relieved,
     )

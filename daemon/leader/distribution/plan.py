@@ -188,7 +188,7 @@ class Distribution:
                 self._count(was.endpoint, -1)
             if item is not None:
                 self._count(item.endpoint, 1)
-            gathered.prompt |= was is None or endpoint.primary
+            gathered.prompt |= was is None or endpoint.primary or was.endpoint.suspended
             if was is not None and was.endpoint.ready and endpoint.task_id not in self._ready:
                 gathered.prompt = True
                 task = self._store.get(objects.Task, endpoint.task_id)

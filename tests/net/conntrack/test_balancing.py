@@ -6,7 +6,6 @@ import contextlib
 import select
 import socket
 from collections import Counter
-from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -28,6 +27,7 @@ from tests.net.world import (
     ask_by_udp,
     changed,
     connect,
+    cut_off,
     ipv6,
     shell,
     underlay_ipv6,
@@ -37,7 +37,6 @@ from tests.net.world import (
 pytestmark = pytest.mark.root
 
 VIP = "10.120.0.1"
-BRIDGE_PORT_DISABLED, BRIDGE_PORT_FORWARDING = 0, 3  # linux/if_bridge.h
 
 
 def web(world: World, *ports: Port, policy: str = "random", local_first: bool = False, **changes: Any) -> None:
@@ -154,16 +153,6 @@ def test_what_people_see_of_it_can_be_listed(world: World) -> None:
         assert "sctp . 9001" in listed
         assert "198.51.100.1 . tcp . 9002" in listed
         assert world.hosts[0].call("check") == []
-
-
-@contextlib.contextmanager
-def cut_off(world: World, number: int) -> Iterator[None]:
-    """The switch hands no packet from or to a host."""
-    try:
-        shell(world.switch, f"bridge link set dev p{number} state {BRIDGE_PORT_DISABLED}")
-        yield
-    finally:
-        shell(world.switch, f"bridge link set dev p{number} state {BRIDGE_PORT_FORWARDING}")
 
 
 @pytest.mark.parametrize("place", ["task", "host"])

@@ -53,3 +53,21 @@ def test_withdrawn_tasks_keep_tcp_and_gone_ones_nothing(way: str, monkeypatch: p
         subprocess.run(["nsenter", f"--net={namespace}", "sh", "-ec", SET_UP], check=True)
         left = within_namespace(namespace, left_after_forgetting)
     assert left == {(each, TCP) for each in WITHDRAWN + OTHERS} | {(each, UDP) for each in OTHERS}
+
+
+@pytest.mark.parametrize("entries_max", [0, 100], ids=["by filter", "listed"])
+def test_the_peers_of_gone_tasks_are_found(entries_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connections, "LISTED_ENTRIES_MAX", entries_max)
+
+    def check() -> None:
+        with contextlib.ExitStack() as held, contextlib.closing(connections.Connections()) as table:
+            for address in WITHDRAWN + OTHERS:
+                connect(address, held)
+            for gone, local, peers in ((WITHDRAWN, [], GONE), (GONE, GONE, []), (GONE, [], OTHERS), (GONE, [], [])):
+                assert table.end([], gone, local) == []
+                assert sorted(end.address for end in table.take_ends()) == peers
+
+    with HeldNamespaces() as namespaces:
+        namespace = namespaces.new()
+        subprocess.run(["nsenter", f"--net={namespace}", "sh", "-ec", SET_UP], check=True)
+        within_namespace(namespace, check)

@@ -1,0 +1,83 @@
+"""Decides how long this host keeps the connections of tasks whose hosts are down. Pure.
+
+The leader removes a suspended endpoint when it gives the task up. That may never happen if no replacement can come, so
+a host drops the endpoint by itself once the task's clients would be better off with another task.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+
+from daemon.node.host.view import HostView
+from daemon.state.tasks import resumable
+from net.conntrack.lingering import LINGER_SECONDS
+from net.keyed import ChangeTracker, KeyedCollection
+from net.model import ENDPOINT_KEY, Endpoint
+from proto.objects_pb2 import TASK_STATE_LOST
+
+RELIEVED_S_MAX = 60.0
+
+
+@dataclass
+class _Suspension:
+    refuse_s: float  # not at once, since connections that are being opened must first move to other tasks
+    drop_s: float = math.inf
+
+
+class Suspensions:
+    """Tracks the suspended endpoints of other hosts. `due_s` is when `apply` has to be called again."""
+
+    def __init__(self, node_id: str) -> None:
+        self.due_s = math.inf
+        self._node_id = node_id
+        self._told = ChangeTracker[Endpoint](ENDPOINT_KEY)
+        self._shown = KeyedCollection[Endpoint](ENDPOINT_KEY)
+        self._suspensions: dict[str, _Suspension] = {}  # by task id
+
+    def apply(self, endpoints: KeyedCollection[Endpoint], now_s: float) -> KeyedCollection[Endpoint]:
+        """Returns the endpoints, with the suspended ones refused or dropped as far as their time has come."""
+        changed, removed = [], []
+        for before, after in self._told.advance(endpoints):
+            if after is not None:
+                self._follow(before, after, now_s)
+                changed.append(after)
+            elif before is not None:
+                self._suspensions.pop(before.task_id, None)
+                removed.append(before)
+        if not self._suspensions:
+            self._shown, self.due_s = endpoints, math.inf
+            return endpoints
+        if self.due_s <= now_s:
+            self.due_s = math.inf
+            changed += filter(None, map(endpoints.get, self._suspensions))
+        put = [shown for each in changed if (shown := self._show(each, now_s)) is not None]
+        self._shown = self._shown.updated(put, removed + changed)
+        return self._shown
+
+    def _follow(self, before: Endpoint | None, after: Endpoint, now_s: float) -> None:
+        if not after.suspended or after.node_id == self._node_id:
+            self._suspensions.pop(after.task_id, None)
+            return
+        suspension = self._suspensions.setdefault(after.task_id, _Suspension(now_s + LINGER_SECONDS))
+        if before is not None and before.primary and not after.primary:
+            suspension.drop_s = now_s
+        elif after.relieved:
+            suspension.drop_s = min(suspension.drop_s, now_s + RELIEVED_S_MAX)
+        elif suspension.drop_s > now_s:
+            suspension.drop_s = math.inf
+
+    def _show(self, endpoint: Endpoint, now_s: float) -> Endpoint | None:
+        """Returns what the endpoint is now, and notes when that changes."""
+        if (suspension := self._suspensions.get(endpoint.task_id)) is None:
+            return endpoint
+        if suspension.drop_s <= now_s:
+            return None
+        refused = suspension.refuse_s <= now_s
+        self.due_s = min(self.due_s, suspension.drop_s, math.inf if refused else suspension.refuse_s)
+        return replace(endpoint, refused=refused)
+
+
+def has_lost_tasks(view: HostView) -> bool:
+    """Returns whether the leader counts any task of this host as lost, which means that the host has been away."""
+    return any(resumable(task) or task.status.state == TASK_STATE_LOST for task in view.tasks)

@@ -1,0 +1,63 @@
+"""How long hosts keep the connections to the tasks of a host that is down."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.simulated.site import WEB
+from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.host import Host
+
+
+def deploy(cluster: Cluster, host: Host, **settings: object) -> tuple[str, set[str]]:
+    """Returns the address of the task on `host`, and collects the names of the hosts that cut its connections."""
+    cluster.load_image()
+    web = {"image": "static-web:1", "init": True, "expose": ["8000"], "deploy": settings}
+    cluster.deploy(json.dumps({"name": "site", "services": {"web": web}}))
+    (address,) = (task.address for task in cluster.serving(WEB) if task.node_id == cluster.node(host).meta.id)
+    cut: set[str] = set()
+    for each in cluster.hosts:
+        each.kernel.observers.append(lambda *event, name=each.name: event == ("forgot", address) and cut.add(name))
+    return address, cut
+
+
+@pytest.mark.parametrize("leads", [False, True])
+def test_the_only_task_keeps_its_connections_and_gets_no_new_ones(cluster: Cluster, leads: bool) -> None:
+    client, host = cluster.followers()[0], cluster.wait_leader() if leads else cluster.followers()[1]
+    address, cut = deploy(cluster, host, placement={"constraints": [f"node.hostname == {host.name}"]})
+    service_id = cluster.service(WEB).meta.id
+    cluster.poll(lambda: client.kernel.resolve("1.web.site") == [address], "the task has its name")
+    cluster.links.partition([host])
+    cluster.sleep(15)
+    assert not cut
+    assert not client.kernel.backends[service_id] and not client.kernel.resolve("1.web.site")
+    assert [each.refused for each in client.kernel.applied.endpoints] == [True]
+    cluster.sleep(60)
+    cluster.links.heal()
+    cluster.poll(lambda: client.kernel.backends[service_id], "the task is back")
+    cluster.sleep(5)
+    assert not cut
+
+
+def test_the_wait_is_bounded_while_other_tasks_serve(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    host, returns = cluster.followers()[0], []
+    _, cut = deploy(cluster, host, mode="global")
+    monkeypatch.setattr(host.kernel.network.challenges, "host_returned", lambda: returns.append(True))
+    cluster.links.partition([host])
+    cluster.sleep(55)
+    assert not cut
+    cluster.sleep(20)
+    assert cut == {each.name for each in cluster.hosts if each is not host} and not returns
+    cluster.links.heal()
+    cluster.poll(lambda: returns, "the host checks its connections")
+    backends, service_id = cluster.wait_leader().kernel.backends, cluster.service(WEB).meta.id
+    cluster.poll(lambda: len(backends[service_id]) == len(cluster.hosts), "the task is back")
+
+
+def test_a_replaced_task_loses_its_connections(cluster: Cluster) -> None:
+    host = cluster.followers()[0]
+    _, cut = deploy(cluster, host, replicas=3)
+    host.cut_power()
+    cluster.wait(lambda: len(cut) == 2, "the other hosts cut its connections", 20)
