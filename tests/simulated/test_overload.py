@@ -22,6 +22,11 @@ from tests.simulated.world.host import Host
 
 HEARTBEAT_S, HOLD_S = 3, 60
 FLOATING = "198.18.9.9"
+# Six workers weigh on this share of a core as a hundred do on 4 %: it has time for datagrams, but not for heartbeats on
+# every stream.
+WORKERS, SHARE = 6, 0.0025
+STORM_SHARE = 0.004  # a single call must still fit well within its timeout
+CALM_S = 20  # outlasts `host_restart_ms`
 
 
 @pytest.fixture
@@ -144,6 +149,51 @@ def test_a_leader_that_is_behind_replaces_nothing_for_a_bounded_time(make_cluste
     assert cluster.wait(lambda: states(cluster, [worker]) == {NODE_STATE_DOWN}, "it is down") < 20
     cluster.sleep(25)
     assert "Overload" not in cluster.fairway("status").stdout
+
+
+@pytest.fixture
+def crowded(make_cluster: Callable[..., Cluster]) -> Cluster:
+    """Returns a cluster of one voter and its workers, with a task on each."""
+    cluster = make_cluster(hosts=1, workers=WORKERS)
+    cluster.load_image()
+    cluster.deploy(APP.format(round=1, replicas=len(cluster.hosts)))
+    cluster.sleep(3)
+    return cluster
+
+
+def sessions_opened(hosts: list[Host]) -> int:
+    return sum(host.wires.calls_made["/fairway.v1.Host/Session"] for host in hosts)
+
+
+def in_session(hosts: list[Host]) -> bool:
+    return all(host.daemon.parts.link.connection.connected for host in hosts)
+
+
+def test_a_slow_leader_keeps_its_sessions_and_replaces_only_the_task_of_a_lost_host(crowded: Cluster) -> None:
+    leader, lost, *workers = crowded.hosts
+    leader.throttle(SHARE)
+    lost.cut_power()
+    opened, healthy, before = sessions_opened(workers), running(crowded), task_ids(crowded)
+    crowded.wait_serving(WEB, len(before), 60)
+    crowded.sleep(CALM_S)
+    assert in_session(workers) and sessions_opened(workers) == opened
+    assert running(crowded) > healthy and len(task_ids(crowded) - before) == 1
+
+
+def test_a_storm_of_hosts_that_return_to_a_slow_leader_ends_by_itself(crowded: Cluster) -> None:
+    leader, *workers = crowded.hosts
+    before = task_ids(crowded), running(crowded)
+    leader.throttle(STORM_SHARE / 10)
+    leader.kill_daemon()
+    leader.start_daemon()
+    crowded.sleep(10)
+    assert not in_session(workers)
+    leader.throttle(STORM_SHARE)
+    crowded.poll(lambda: in_session(workers), "all hosts are back", 45)
+    opened = sessions_opened(workers)
+    crowded.sleep(CALM_S)
+    assert in_session(workers) and sessions_opened(workers) == opened
+    assert (task_ids(crowded), running(crowded)) == before
 
 
 def test_a_busy_leader_refuses_most_of_a_flood_and_the_command_line_gets_through(single: Cluster) -> None:

@@ -128,6 +128,7 @@ class Record:
         return self.cluster.links.whole and all(
             host.daemon_runs
             and not host.process.frozen
+            and not host.processor.slow
             and host.containerd.up
             and host.disks.sound
             and not host.kernel.apply_error

@@ -285,10 +285,14 @@ class Cluster:
         return (voters or running or self.hosts)[0]
 
     def make_whole(self) -> None:
-        """Ends all faults of power, daemons, disks and links, and waits until the cluster is steady."""
+        """Ends all faults of power, processors, daemons, disks and links, and waits until the cluster is steady."""
         self.links.heal()
         for host in self.hosts:
             host.disks.repair()
+            if host.processor.slow:
+                host.throttle(None)
+            if host.paused:
+                host.resume()
             if not host.powered:
                 host.power_on()
             elif not host.daemon_runs:

@@ -22,6 +22,7 @@ from tests.simulated.world.disks.meter import FakeDiskMeter
 from tests.simulated.world.kernel.kernel import Kernel
 from tests.simulated.world.links import Links
 from tests.simulated.world.machine import SimulatedMachine
+from tests.simulated.world.processor import Processor
 from tests.simulated.world.proxy import SimulatedProxy
 from tests.simulated.world.simulation import Process, Simulation
 from tests.simulated.world.sites import Site
@@ -63,7 +64,9 @@ class Host:
         self.site = Site()
         self.folder = folder / self.name
         self.powered = True
+        self.paused = False
         self.boots = 1
+        self.processor = Processor(simulation)
         self.clock = HostClock(simulation)
         self.process: Process | None = None  # of the daemon
         self.daemon: Fairwayd | None = None
@@ -156,9 +159,28 @@ class Host:
         self.note(f"the clock jumps by {seconds:.3f} s")
         self.clock.offset_s += seconds
 
+    def throttle(self, share: float | None) -> None:
+        """Leaves the daemon this share of a core for calls, messages and datagrams. None lifts the limit."""
+        self.note("is no longer throttled" if share is None else f"is throttled to {share:.2%} of a core")
+        self.processor.share = share
+
+    def pause(self) -> None:
+        """Stops the machine as a hypervisor does: not even its kernel answers, and its clocks go on. Containers and the
+        fence run on unseen, which stands for their catching up at `resume`."""
+        self.paused = True
+        for process in self._processes:
+            process.freeze()
+        self.links.changed(f"{self.name} is paused")
+
+    def resume(self) -> None:
+        self.paused = False
+        for process in self._processes:
+            process.thaw()
+        self.links.changed(f"{self.name} is resumed")
+
     def cut_power(self) -> None:
         """No other host is told: connections just fall silent."""
-        self.powered = False
+        self.powered = self.paused = False
         self.links.changed(f"{self.name} has no power")
         for process in self._processes:
             process.kill()

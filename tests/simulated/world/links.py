@@ -49,6 +49,8 @@ class Links:
 
     def passes(self, source: Host, target: Host) -> bool:
         """In this direction."""
+        if source.paused or target.paused:
+            return False
         return source.powered and target.powered and (source.name, target.name) not in self._cut
 
     def latency_s(self, source: Host, target: Host) -> float:

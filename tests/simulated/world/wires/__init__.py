@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import subprocess
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -46,6 +47,7 @@ class Wires:
         self.other_addresses: list[str] = []  # at which it answers probes too
         self.drops_datagrams = False  # as a firewall does that lets only TCP pass
         self.probe_taps: list[Callable[[int, bytes], None]] = []  # get the port and content of each probe
+        self.calls_made: Counter[str] = Counter()  # by the path of the method
         self.random = host.simulation.random(f"{host.name}/wires")
         self._host = host
         self._owners: dict[Process | None, Owner] = {}

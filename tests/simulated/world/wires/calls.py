@@ -12,6 +12,7 @@ import grpc
 import trio
 
 from proto.process.grpc_trio import Aborted
+from tests.simulated.world.processor import MESSAGE_S
 from tests.simulated.world.wires.http2 import Connection, Flow, Status, too_large
 from tests.simulated.world.wires.server import Context
 
@@ -103,6 +104,7 @@ class Call:
         self._kept: list[bytes | None] = [] if streams_in else [serialise(request), None]  # for the next attempt
         self._deadline_s = math.inf if timeout is None else channel.owner.simulation.now_s + timeout
         channel.calls[self] = None
+        channel.owner.host.wires.calls_made[path] += 1
         if timeout is not None:
             channel.owner.later(max(timeout, 0.0), partial(self.end, _TOO_LATE))
         channel.dispatch(self)
@@ -237,6 +239,8 @@ class AsyncCall(Call):
                 await trio.lowlevel.checkpoint()
             while not condition():
                 await self._waiting.park()
+            if self.channel.owner.process is not None:
+                await self.channel.owner.host.processor.work(MESSAGE_S)
         except trio.Cancelled:
             self.cancel()
             raise

@@ -65,17 +65,20 @@ class SimulatedProbes:
 
         def hear(content: bytes) -> None:
             if source_address(host, address) == source:
-                self._owner.run(lambda: (answers.append(content), answered.set()))
+                self._receive(lambda: (answers.append(content), answered.set()))
 
         def arrive() -> None:
             if (responder := far.wires.responder) is not None:
-                responder._owner.run(partial(responder._answer, host, source, note, hear))
+                responder._receive(partial(responder._answer, host, source, note, hear))
 
         if far is not None:
             send(host, far, arrive)
         with trio.move_on_after(timeout_seconds):
             await answered.wait()
         return answers[0] if answers else None
+
+    def _receive(self, handle: Act) -> None:
+        self._host.processor.take_datagram(partial(self._owner.run, handle))
 
     def _answer(self, asker: Host, source: str, note: bytes | None, hear: Callable[[bytes], None]) -> None:
         if source not in self._may_ask():

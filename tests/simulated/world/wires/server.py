@@ -14,6 +14,7 @@ import trio
 
 from daemon.node.rpc.access import Gate
 from daemon.node.rpc.server import OPTIONS, STOP_GRACE_S
+from tests.simulated.world.processor import CALL_S, MESSAGE_S
 from tests.simulated.world.wires.http2 import OK, Connection, Credentials, Flow, Status, too_large
 from tests.simulated.world.wires.tcp import End, Owner
 
@@ -50,6 +51,7 @@ class Server:
         self.accepted: dict[Accepted, None] = {}
         self.call_ended = trio.lowlevel.ParkingLot()
         self._gate, self._handlers = gate, handlers
+        self._accepting = trio.StrictFIFOLock()
 
     @contextlib.asynccontextmanager
     async def serving(self, place: int | str) -> AsyncIterator[None]:
@@ -69,6 +71,13 @@ class Server:
                     await self.call_ended.park()
             for accepted in list(self.accepted):
                 accepted.close(_STOPPED.details)
+
+    async def accept_call(self) -> None:
+        """Waits for the calls that came earlier. grpc.aio accepts one at a time, so a call can expire unseen."""
+        processor = self.owner.host.processor
+        if processor.slow:
+            async with self._accepting:
+                await processor.work(CALL_S)
 
     async def handler_of(self, path: str, metadata: tuple[tuple[str, str], ...]) -> Any:
         async def find(details: Any) -> Any:
@@ -108,6 +117,7 @@ class Context:
 
     def __init__(self, accepted: Accepted, attempt: Attempt) -> None:
         self._accepted, self._attempt, self._end = accepted, attempt, accepted.end
+        self._processor = accepted.end.owner.host.processor
         self._scope = trio.CancelScope()
         self._changed = trio.lowlevel.ParkingLot()
         self._handler: Any = None
@@ -130,11 +140,12 @@ class Context:
 
     async def read(self) -> Any:
         await trio.lowlevel.checkpoint()
-        return await self._read()
+        return await self._read(MESSAGE_S)
 
     async def write(self, message: Any) -> None:
         data = self._handler.response_serializer(message)
         await trio.lowlevel.checkpoint()
+        await self._processor.work(MESSAGE_S)
         self._send(data)
         while not self.replies.has_room:
             await self._changed.park()
@@ -196,21 +207,25 @@ class Context:
 
     async def _run_handler(self) -> Status:
         call = self._attempt.call
+        await self._accepted.server.accept_call()
         self._handler = handler = await self._accepted.server.handler_of(call.path, call.metadata)
         if handler is None:
             return Status(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
         serve = getattr(handler, f"{_STREAM[handler.request_streaming]}_{_STREAM[handler.response_streaming]}")
         reply = await serve(None if handler.request_streaming else await self._read(), self)
         if not handler.response_streaming:
+            await self._processor.work(MESSAGE_S)
             self._send(handler.response_serializer(reply))
         return OK
 
-    async def _read(self) -> Any:
+    async def _read(self, cpu_s: float = 0.0) -> Any:
         requests = self._attempt.requests
         while not requests.arrived:
             if self._requests_ended:
                 return grpc.aio.EOF
             await self._changed.park()
+        if cpu_s:
+            await self._processor.work(cpu_s)
         return self._handler.request_deserializer(requests.take())
 
     def _send(self, data: bytes) -> None:
