@@ -13,6 +13,7 @@ from cli.progress import rollouts as following
 from cli.progress import settling
 from cli.progress.stages import Line, Progress
 from daemon.agent.tasks import runner as task_runner
+from daemon.leader.liveness import plan as liveness
 from daemon.leader.loops import Failure
 from daemon.leader.orchestration.services import replicas, rollout
 from daemon.state import budget, dependencies
@@ -231,3 +232,33 @@ def test_daemon_that_crashes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) 
         deploy(cluster, 1)
     cluster.wait(lambda: not cluster["host-1"].daemon_runs, "its process ends")
     cluster.make_whole()
+
+
+def pause(cluster: Cluster, name: str, seconds: float) -> None:
+    cluster[name].pause()
+    cluster.sleep(seconds)
+    cluster[name].resume()
+
+
+@three_hosts
+def test_leader_that_blames_hosts_for_its_own_pause(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert deploy(cluster, 1, deploy={"replicas": 3}) == 0
+    cluster.judge.judge_stalls()
+    pause(cluster, "host-1", 12)
+    cluster.wait(lambda: cluster.judge.checks[Rule.RECOVERY], "the harm has ended")
+    monkeypatch.setattr(liveness, "_evaluate", lambda *_: (objects.NODE_STATE_DOWN, "not heard of"))
+    with fires(cluster, Rule.REACHABLE, "has been reachable"):
+        pause(cluster, "host-1", 12)
+
+
+@three_hosts
+def test_host_that_stays_down_after_its_pause(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert deploy(cluster, 1, deploy={"replicas": 3}) == 0
+    cluster.judge.judge_stalls()
+    pause(cluster, "host-2", 10)
+    cluster.wait(lambda: cluster.judge.checks[Rule.RECOVERY], "the harm has ended")
+    assert cluster.judge.checks[Rule.REACHABLE] == 1
+    pause(cluster, "host-2", 10)
+    monkeypatch.setattr(liveness, "_evaluate", lambda node, *_: (node.state, node.state_message))
+    with fires(cluster, Rule.RECOVERY, "host-2 is not back"):
+        cluster.sleep(1)

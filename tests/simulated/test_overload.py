@@ -158,6 +158,7 @@ def crowded(make_cluster: Callable[..., Cluster]) -> Cluster:
     cluster.load_image()
     cluster.deploy(APP.format(round=1, replicas=len(cluster.hosts)))
     cluster.sleep(3)
+    cluster.judge.judge_stalls()
     return cluster
 
 

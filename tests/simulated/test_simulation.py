@@ -7,6 +7,7 @@ import secrets
 import pytest
 import trio
 
+from tests.simulated.world.processor import DATAGRAM_S, Processor
 from tests.simulated.world.simulation import Process, Simulation, Stuck, simulated
 
 
@@ -92,3 +93,27 @@ def test_a_wait_ends_at_its_limit() -> None:
         with pytest.raises(Stuck, match="not within 5 simulated seconds: never"):
             simulation.wait(lambda: False, "never", 5)
         assert simulation.now_s == 8
+
+
+@pytest.mark.parametrize(
+    ("share", "expected"),
+    [
+        (None, {"first": 0, "impatient": 0.1, "second": 0.2, "third": 0.3, "datagram": 0.4}),
+        (0.5, {"first": 0, "datagram": 2, "second": 2, "third": 4 + 2 * DATAGRAM_S}),
+    ],
+)
+def test_work_queues_only_on_a_slow_processor(share: float | None, expected: dict[str, float]) -> None:
+    async def work(name: str, at_s: float) -> None:
+        await trio.sleep(at_s)
+        with trio.move_on_after(1 if name == "impatient" else 10):
+            await processor.work(1)
+            simulation.note(name, "done")
+
+    with simulated(1) as simulation:
+        processor = Processor(simulation)
+        processor.share = share
+        for number, name in enumerate(("first", "impatient", "second", "third")):
+            simulation.start(work, name, number / 10)
+        simulation.later(0.4, lambda: processor.take_datagram(lambda: simulation.note("datagram", "done")))
+        simulation.sleep(10)
+        assert {name: at_s for at_s, name, _ in simulation.trace} == pytest.approx(expected)

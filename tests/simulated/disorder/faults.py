@@ -23,6 +23,8 @@ WEIGHTS = {
     "daemon killed": 4,
     "daemon stopped": 2,
     "daemon frozen": 3,
+    "host paused": 4,
+    "slow host": 4,
     "main loop stalled": 1,
     "consensus stalled": 1,
     "containerd killed": 2,
@@ -39,6 +41,7 @@ WEIGHTS = {
 }
 HOLD_S = ((0.05, 1.0), (1.0, 6.0), (1.0, 6.0), (6.0, 20.0))  # the last outlasts a lease and `host_restart_ms`
 STALL_S_MAX = 5.0
+SLOW_SHARES = (0.003, 0.01, 0.03)  # of a core; a call then takes from half a second down to 50 ms
 IDLE_INTERVAL_S = (0.2, 3.5)
 AIM_S_MAX = 1.0  # for which a fault that is due waits for a change of tasks
 LEADER_SHARE = 0.4
@@ -115,6 +118,10 @@ class Faults:
                 self._hold(host, host.stop_daemon, partial(self._start_again, host))
             case "daemon frozen":
                 self._hold(host, host.freeze_daemon, host.thaw_daemon)
+            case "host paused":
+                self._hold(host, host.pause, host.resume)
+            case "slow host":
+                self._hold(host, partial(host.throttle, self._choose.choice(SLOW_SHARES)), partial(host.throttle, None))
             case "main loop stalled" | "consensus stalled":
                 stall = host.stall_daemon if kind == "main loop stalled" else host.raft.stall
                 if host.raft.member is None and kind == "consensus stalled":

@@ -27,6 +27,7 @@ from tests.disorder.finishing import QUIET_SECONDS_MAX, activate, finish, remove
 from tests.disorder.model import AppModel, Model, held
 from tests.simulated.disorder.bad_day import BadDay, random_kinds
 from tests.simulated.disorder.faults import Faults
+from tests.simulated.judge.record import Rule
 from tests.simulated.receivers import Receivers, installed
 from tests.simulated.world.cluster import Cluster, simulated_cluster
 
@@ -89,6 +90,7 @@ def _subject(request: Any) -> str:
 class Disorder:
     def __init__(self, cluster: Cluster, receivers: Receivers) -> None:
         self._cluster, self._truth = cluster, cluster.judge.judge_truth(receivers)
+        cluster.judge.judge_stalls()
         self._simulation = simulation = cluster.simulation
         self._choose = choose = simulation.random("disorder")
         names = [f"{PREFIX}{number}" for number in range(1, choose.choice(APP_COUNTS) + 1)]
@@ -113,6 +115,7 @@ class Disorder:
         simulation.call(finish, self._operator, model, BACK_S_MAX, seconds_max=WAIT_S_MAX)
         self._converge()
         if bad_day:
+            cluster.judge.waive(Rule.RECOVERY)  # it does not know of faults inside tasks, and would miss their end
             self.faults.counts.update(BadDay(cluster, self._truth).run(random_kinds(self._choose)))
             self._converge()
         if self._choose.random() < REMOVE_ALL_SHARE:

@@ -13,6 +13,7 @@ from tests.simulated.judge.hostnames import Hostnames
 from tests.simulated.judge.kept import Kept
 from tests.simulated.judge.migrations import Migrations
 from tests.simulated.judge.record import Record, Rule
+from tests.simulated.judge.stalls import Stalls
 from tests.simulated.judge.truth import Truth
 from tests.simulated.receivers import Receivers
 
@@ -34,6 +35,10 @@ class Judge:
     def judge_truth(self, receivers: Receivers) -> Truth:
         """Creates a webhook, and from now on compares its messages with what happens."""
         return Truth(self._record, receivers)
+
+    def judge_stalls(self) -> None:
+        """Holds from now on that harm ends soon after its cause, and that no task of a reachable host is given up."""
+        Stalls(self._record)
 
     def waive(self, rule: Rule) -> None:
         """For a test that gives up a promise on purpose, as `fairway volume move --force` does."""

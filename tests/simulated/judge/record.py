@@ -35,6 +35,8 @@ class Rule(enum.StrEnum):
     MIGRATION = "migration first"
     HOSTNAME = "one task of each host name"
     KEPT = "kept tasks stay"
+    REACHABLE = "tasks of reachable hosts stay"
+    RECOVERY = "harm ends soon after its cause"
     WORDS = "truthful commands"
     HARM_REPORTED = "lasting harm is reported"
     NOT_CALLED_WELL = "nothing harmed is called well"

@@ -161,8 +161,8 @@ class Host:
 
     def throttle(self, share: float | None) -> None:
         """Leaves the daemon this share of a core for calls, messages and datagrams. None lifts the limit."""
-        self.note("is no longer throttled" if share is None else f"is throttled to {share:.2%} of a core")
         self.processor.share = share
+        self.links.changed(f"{self.name} has {'no limit' if share is None else f'{share:.2%} of a core'}")
 
     def pause(self) -> None:
         """Stops the machine as a hypervisor does: not even its kernel answers, and its clocks go on. Containers and the

@@ -41,7 +41,7 @@ class Links:
 
     @property
     def slow(self) -> bool:
-        return bool(self._slow_s)
+        return bool(self._slow_s) or any(host.processor.slow for host in self.hosts)
 
     def host_at(self, address: str) -> Host | None:
         """Where hosts are in no sites; else see sites.py."""
