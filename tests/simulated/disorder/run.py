@@ -17,9 +17,11 @@ import grpc
 import trio
 from google.protobuf.message import Message
 
+from cli.transport.call_errors import refusal_code
 from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
 from proto import control_pb2 as control
 from proto.process.background_loops import innermost
+from proto.rules.metadata import TOO_FAST
 from tests.churn.operator import CALL_SECONDS_MAX, POLL_SECONDS, RETRIED, code_of
 from tests.disorder import apps, clients, judging
 from tests.disorder.clients import RETRY_SECONDS_MAX, Clients
@@ -55,7 +57,7 @@ class Result:
 
 
 class Operator:
-    """Calls that find no leader are repeated at another voter."""
+    """Calls that find no leader, or a busy one, are repeated at another voter."""
 
     def __init__(self, cluster: Cluster, choose: random.Random) -> None:
         self.voters = [host for host in cluster.hosts if host.daemon.parts.voter is not None]
@@ -71,7 +73,8 @@ class Operator:
             try:
                 return await getattr(self._choose.choice(self._stubs), method)(request, timeout=CALL_SECONDS_MAX)
             except grpc.RpcError as error:
-                if code_of(error) not in RETRIED or trio.current_time() > deadline:
+                passes = code_of(error) in RETRIED or refusal_code(error) == TOO_FAST
+                if not passes or trio.current_time() > deadline:
                     raise
             await trio.sleep(POLL_SECONDS)
 
