@@ -53,9 +53,7 @@ class Case:
 
 @contextlib.contextmanager
 def power_cut(side: FairwaySide, host: str) -> Iterator[None]:
-    side.lab.partition([host])  # the kernel outlives the host's processes, and would refuse connections for a moment
     side.lab.kill(host)
-    side.lab.heal()
     yield
     side.lab.start(host)
 

@@ -9,15 +9,21 @@ import time
 from pathlib import Path
 
 CPU_WEIGHT_PER_HOST = 2  # in processes: fairwayd, and containerd with the tasks
+CPU_PERIOD_US = 50_000
+CPU_MILLIS_MIN = 20  # the kernel takes no quota below 1 ms
 _ROOT = Path("/sys/fs/cgroup")
 # Daemons of a host join these; cpuset would first need its CPUs and memory nodes set, runc does so itself.
-_JOINED = ("memory", "cpu", "cpuacct", "pids", "unified", "systemd")
+_JOINED = ("memory", "cpu", "cpuacct", "pids", "freezer", "unified", "systemd")
 _REMOVE_POLL_SECONDS = 0.02
+
+
+def _is_v2() -> bool:
+    return (_ROOT / "cgroup.controllers").exists()
 
 
 def hierarchies() -> list[Path]:
     """Returns the roots of the cgroup hierarchies: one with v2, and one per controller with v1."""
-    if (_ROOT / "cgroup.controllers").exists():
+    if _is_v2():
         return [_ROOT]
     if not _ROOT.is_dir():
         return []
@@ -53,6 +59,42 @@ def weigh(lab: str, processes: int) -> None:
             (folder := root / lab_group(lab).lstrip("/")).mkdir(exist_ok=True)
             if (folder / name).exists():  # only with the cpu controller
                 (folder / name).write_text(str(processes * default))
+
+
+def freeze(group: str, *, frozen: bool) -> None:
+    """Stops or continues all processes in and below `group`. Raises OSError."""
+    if _is_v2():
+        _write(_ROOT, group, "cgroup.freeze", int(frozen))
+    else:
+        _write(_ROOT / "freezer", group, "freezer.state", "FROZEN" if frozen else "THAWED")
+
+
+def limit_cpu(group: str, cpu_millis: int) -> None:
+    """Limits all processes in and below `group` together; 0 lifts the limit. Raises OSError."""
+    quota_us = CPU_PERIOD_US * cpu_millis // 1000
+    if _is_v2():
+        _write(_ROOT, f"{group}/..", "cgroup.subtree_control", "+cpu")
+        _write(_ROOT, group, "cpu.max", f"{quota_us or 'max'} {CPU_PERIOD_US}")
+    else:
+        _write(_ROOT / "cpu", group, "cpu.cfs_period_us", CPU_PERIOD_US)
+        _write(_ROOT / "cpu", group, "cpu.cfs_quota_us", quota_us or -1)
+
+
+def limit_memory(group: str, memory_bytes: int) -> None:
+    """Limits all processes in and below `group` together, and keeps them from swapping. Raises OSError."""
+    if _is_v2():
+        _write(_ROOT, f"{group}/..", "cgroup.subtree_control", "+memory")
+        root, limit, swap, swap_bytes = _ROOT, "memory.max", "memory.swap.max", 0
+    else:
+        root, limit = _ROOT / "memory", "memory.limit_in_bytes"
+        swap, swap_bytes = "memory.memsw.limit_in_bytes", memory_bytes
+    _write(root, group, limit, memory_bytes)
+    with contextlib.suppress(OSError):  # the kernel does not count swap
+        _write(root, group, swap, swap_bytes)
+
+
+def _write(root: Path, group: str, name: str, value: object) -> None:
+    (root / group.lstrip("/") / name).write_text(str(value))
 
 
 def cpu_seconds(group: str) -> float:

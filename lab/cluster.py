@@ -35,7 +35,7 @@ from lab.layout import (
 )
 from lab.machine import check_machine, check_state_folder, claim_state_folder
 from lab.network import LabNetwork
-from lab.processes import alive, kill_and_wait, mark
+from lab.processes import ProcessMark, alive, kill_and_wait, mark
 from lab.record import HostRecord, LabRecord
 from lab.sites import DELAY_MS_DEFAULT, DELAY_MS_MAX, FIRST_HOST, Site, check_sites
 
@@ -184,6 +184,13 @@ class Lab(LabNetwork):
         init = self._host(host).init
         return init is not None and alive(init)
 
+    def is_paused(self, host: str) -> bool:
+        return self.is_on(host) and self._host(host).paused
+
+    def cpu_millis_max(self, host: str) -> int:
+        """Returns the limit that `throttle` has set, or 0."""
+        return self._host(host).cpu_millis_max if self.is_on(host) else 0
+
     def socket(self, host: str) -> Path:
         """Returns the machine's path to the host's fairwayd.sock."""
         return self._paths.socket(host)
@@ -208,9 +215,7 @@ class Lab(LabNetwork):
     def host_namespace(self, host: str) -> Path:
         """Returns the file of a host's network namespace, which lasts until its next reboot."""
         self._reload()
-        if (init := self._host(host).init) is None or not alive(init):
-            raise LabError(f"{host} is off")
-        return Path(f"/proc/{init.pid}/ns/net")
+        return Path(f"/proc/{self._require_on(host).pid}/ns/net")
 
     def command_in(self, name: str, argv: Sequence[str], environment: dict[str, str] | None = None) -> list[str]:
         """Returns a command that runs `argv` in a host's namespaces or a client's network."""
@@ -282,7 +287,7 @@ class Lab(LabNetwork):
             del record.hosts[host]
 
     def kill(self, host: str) -> None:
-        """Cuts the host's power: all its processes die at once, and /run is lost."""
+        """Cuts the host's power: it falls silent, all its processes die at once, and /run is lost."""
         with self._changing():
             entry = self._host(host)
             hosts_on.power_off(self._record, self._paths, host)
@@ -304,6 +309,23 @@ class Lab(LabNetwork):
             if entry.init is not None:
                 hosts_on.power_off(self._record, self._paths, host)
                 entry.init = hosts_on.power_on(self._record, self._paths, host)
+
+    def pause(self, host: str) -> None:
+        """Stops the host's processes and drops its packets until `resume`. Its clocks go on."""
+        with self._changing() as record:
+            self._require_on(host)
+            hosts_on.set_paused(record, host, paused=True)
+
+    def resume(self, host: str) -> None:
+        with self._changing() as record:
+            self._require_on(host)
+            hosts_on.set_paused(record, host, paused=False)
+
+    def throttle(self, host: str, cpu_millis: int) -> None:
+        """Limits the CPU of the host's daemons and tasks together, until its next boot. 0 lifts the limit."""
+        with self._changing() as record:
+            self._require_on(host)
+            hosts_on.throttle(record, host, cpu_millis)
 
     def restart_daemon(self, host: str, program: str = "fairwayd", number: signal.Signals = signal.SIGKILL) -> int:
         """Signals one of the host's daemons, which its init then restarts. Returns the old PID on the machine."""
@@ -356,8 +378,9 @@ class Lab(LabNetwork):
             with contextlib.suppress(LabError):
                 self._reload()
             record = self._record
-            for entry in record.hosts.values():
+            for host, entry in record.hosts.items():
                 if entry.init is not None:
+                    hosts_on.lift_limits(record, host)
                     hosts_on.end_processes(entry.init)
             for client in record.clients.values():
                 kill_and_wait(client.holder)
@@ -378,6 +401,12 @@ class Lab(LabNetwork):
             raise LabError(f"lab {record.name!r} is down, but this could not be removed: {', '.join(rest)}")
 
     # ---- internals -------------------------------------------------------------------------------
+
+    def _require_on(self, host: str) -> ProcessMark:
+        """Returns the host's first process. Raises LabError if it is off."""
+        if (init := self._host(host).init) is None or not alive(init):
+            raise LabError(f"{host} is off; start it: fairway lab start {host}")
+        return init
 
     def _form_cluster(self, progress: Progress) -> None:
         hosts = self.hosts()

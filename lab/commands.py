@@ -110,7 +110,9 @@ def status(arguments: argparse.Namespace) -> int:
             network = f"site {site.name} ({site.kind}, {lab.public_address(host)})"
             network += ", cut off" if lab.is_cut(site.name) else ""
         daemons = [str(ids.get(program, "-")) for program in ("fairwayd", "containerd")]
-        power = "on" if on else "off"
+        power = "paused" if lab.is_paused(host) else "on" if on else "off"
+        if cpu_millis := lab.cpu_millis_max(host):
+            network += f"; throttled to {cpu_millis / 10:g}% of a core"
         print(f"{host:12} {lab.address(host):14} {power:6} {daemons[0]:>9} {daemons[1]:>11}  {network}")
     for client in lab.clients():
         print(f"{client:12} {lab.address(client):14} {'client':6} {'-':>9} {'-':>11}  {sides.get(client, '-')}")
@@ -131,11 +133,11 @@ def env(arguments: argparse.Namespace) -> int:
     """Prints shell commands that point `fairway` at the first running host."""
     lab = Lab.open(arguments.name)
     for host in lab.hosts():
-        if lab.is_on(host):
+        if lab.is_on(host) and not lab.is_paused(host):
             print(f"export FAIRWAY_SOCKET={shlex.quote(str(lab.socket(host)))}")
             print(f"export FAIRWAY_LAB={shlex.quote(lab.name)}")
             return 0
-    raise LabError(f"no host of lab {lab.name!r} is on; start one: fairway lab start host-1")
+    raise LabError(f"no host of lab {lab.name!r} runs; start or resume one: fairway lab start host-1")
 
 
 def logs(arguments: argparse.Namespace) -> int:
@@ -195,6 +197,30 @@ def reboot(arguments: argparse.Namespace) -> int:
     for host in arguments.hosts:
         lab.reboot(host)
         print(f"{host} was rebooted")
+    return 0
+
+
+def pause(arguments: argparse.Namespace) -> int:
+    lab = Lab.open(arguments.name)
+    for host in arguments.hosts:
+        lab.pause(host)
+        print(f"{host} is paused; end it: fairway lab resume{_option(lab.name)} {host}")
+    return 0
+
+
+def resume(arguments: argparse.Namespace) -> int:
+    lab = Lab.open(arguments.name)
+    for host in arguments.hosts:
+        lab.resume(host)
+        print(f"{host} runs again")
+    return 0
+
+
+def throttle(arguments: argparse.Namespace) -> int:
+    lab, cpu_millis = Lab.open(arguments.name), arguments.cpu_millis
+    for host in arguments.hosts:
+        lab.throttle(host, cpu_millis)
+        print(f"{host} is throttled to {cpu_millis / 10:g}% of a core" if cpu_millis else f"{host} is not throttled")
     return 0
 
 

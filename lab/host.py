@@ -1,4 +1,4 @@
-"""Configures a lab host and powers it on and off."""
+"""Configures a lab host and powers it on and off, pauses it or throttles it."""
 
 from __future__ import annotations
 
@@ -189,6 +189,8 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
     entry = record.hosts[host]
     if entry.init is not None:
         entry.power_cuts += 1
+        _set_silent(record, host, silent=True)  # or its kernel would tell its peers that their connections have ended
+        lift_limits(record, host)
         end_processes(entry.init, lambda: disk.stop(paths.disk(host), commit_journal=entry.power_cuts % 2 == 1))
         disk.restart(paths.disk(host))
     plug, _ = record.plug(entry.site)
@@ -198,6 +200,45 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
     if left:
         raise LabError(f"host {host} is off, but these control groups could not be removed: {', '.join(left)}")
     _wipe(paths.host_run(host))
+
+
+def set_paused(record: LabRecord, host: str, *, paused: bool) -> None:
+    """Stops or continues the whole host, as a hypervisor does. Its kernel is the machine's, so it is cut off too."""
+    _set_silent(record, host, silent=paused)
+    try:
+        cgroups.freeze(cgroups.cgroup_parent(record.name, host), frozen=paused)
+    except OSError as error:
+        _set_silent(record, host, silent=record.hosts[host].paused)
+        raise LabError(f"cannot freeze or thaw {host}: {error}; the machine needs the cgroup freezer") from error
+    record.hosts[host].paused = paused
+
+
+def throttle(record: LabRecord, host: str, cpu_millis: int) -> None:
+    if cpu_millis and cpu_millis < cgroups.CPU_MILLIS_MIN:
+        raise LabError(f"give at least {cgroups.CPU_MILLIS_MIN} thousandths of a core, or 0 for no limit")
+    try:
+        cgroups.limit_cpu(cgroups.cgroup_parent(record.name, host), cpu_millis)
+    except OSError as error:
+        advice = "the machine needs the cpu controller, and with cgroup v1 no task of the host may have a higher limit"
+        raise LabError(f"cannot throttle {host}: {error}; {advice}") from error
+    record.hosts[host].cpu_millis_max = cpu_millis
+
+
+def lift_limits(record: LabRecord, host: str) -> None:
+    """Lets the host's processes run freely, since they need a processor to die."""
+    entry, group = record.hosts[host], cgroups.cgroup_parent(record.name, host)
+    with contextlib.suppress(OSError):
+        cgroups.freeze(group, frozen=False)
+    if entry.cpu_millis_max:
+        with contextlib.suppress(OSError):
+            cgroups.limit_cpu(group, 0)
+    entry.paused, entry.cpu_millis_max = False, 0
+
+
+def _set_silent(record: LabRecord, host: str, *, silent: bool) -> None:
+    plug, _ = record.plug(record.hosts[host].site)
+    if plug is not None and alive(plug):
+        switch.set_silent(plug, host, silent=silent)
 
 
 def end_processes(init: ProcessMark, then: Callable[[], None] = lambda: None) -> None:
@@ -235,6 +276,8 @@ def enter(record: LabRecord, host: str, argv: list[str], environment: dict[str, 
     entry = record.hosts[host]
     if entry.init is None or not alive(entry.init):
         raise LabError(f"host {host} is powered off; start it: fairway lab start {host}")
+    if entry.paused:
+        raise LabError(f"host {host} is paused; resume it: fairway lab resume {host}")
     variables = {
         "FAIRWAY_SOCKET": FAIRWAYD_SOCKET,
         "PATH": _environment(record)["PATH"],

@@ -96,9 +96,16 @@ def build_parser() -> argparse.ArgumentParser:
         ("kill", "power cut: everything on the host ends at once", commands.kill),
         ("start", "power for a host that is off", commands.start),
         ("reboot", "power off and on again, as `reboot` on the host does", commands.reboot),
+        ("pause", "stop a whole host, as a hypervisor does", commands.pause),
+        ("resume", "let a paused host run again", commands.resume),
         ("restart-daemon", "kill -9 of fairwayd alone; it is started again", commands.restart_daemon),
     ):
         verb(name, text, action).add_argument("hosts", nargs="+", metavar="HOST")
+    throttle = verb("throttle", "limit the CPU of a host's daemons and tasks together", commands.throttle)
+    throttle.add_argument("hosts", nargs="+", metavar="HOST")
+    throttle.add_argument(
+        "--cpu-millis", type=int, required=True, metavar="N", help="thousandths of a core; 0 lifts the limit"
+    )
     upgrade = verb("upgrade", "restart fairwayd from another source tree", commands.upgrade)
     upgrade.add_argument("hosts", nargs="+", metavar="HOST")
     upgrade.add_argument("--build", type=Path, metavar="FOLDER", help="default: this source tree")

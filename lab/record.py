@@ -26,6 +26,8 @@ class HostRecord:
     build: str = ""  # source tree that its fairwayd runs from; empty: this one
     power_cuts: int = 0
     site: str = ""
+    paused: bool = False
+    cpu_millis_max: int = 0  # 0: it is not throttled
 
 
 @dataclass

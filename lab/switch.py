@@ -140,9 +140,19 @@ def _addresses(address: str, device: str) -> list[str]:
 
 def disconnect(switch: ProcessMark, name: str) -> None:
     """Removes the port, if it exists."""
+    _change_port(switch, name, f"link delete {name}")
+
+
+def set_silent(switch: ProcessMark, name: str, *, silent: bool) -> None:
+    """Makes the port drop all packets, or pass them again. No bridge forwards for a dormant port, and its other end
+    keeps its carrier."""
+    _change_port(switch, name, f"link set {name} {'mode dormant state dormant' if silent else 'mode default state up'}")
+
+
+def _change_port(switch: ProcessMark, name: str, line: str) -> None:
     if name in ports(switch):
         try:
-            configure(switch, [f"link delete {name}"])
+            configure(switch, [line])
         except LabError:
             if name in ports(switch):  # otherwise the kernel removed it along with its namespace
                 raise

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
+import select
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -17,6 +19,7 @@ from lab.cluster import Lab
 from lab.layout import RUN_ROOT, LabError
 from lab.main import default_name, main
 from lab.processes import ProcessMark, alive, mark, namespace_pids
+from net.netlink.namespaces import within_namespace
 from tests.control_groups import control_groups
 from tests.lab.lab_fixtures import (
     fetch,
@@ -25,6 +28,8 @@ from tests.lab.lab_fixtures import (
     unique_name,
     wait_until,
 )
+
+FROZEN = {"freezer.state": "FROZEN", "cgroup.events": "frozen 1"}  # with cgroup v1 and v2
 
 
 @pytest.fixture(scope="module")
@@ -119,6 +124,43 @@ def test_a_power_cut_ends_daemons_shims_and_containers_at_once_and_keeps_the_dis
         "containerd has its disk again",
     )
     assert "page" not in lab.run_in("host-1", ["ctr", "task", "ls"]).stdout
+
+
+def _is_frozen(lab: Lab, host: str) -> bool:
+    """Returns whether the kernel has frozen the group of the host's daemons."""
+    group = f"{cgroups.cgroup_parent(lab.name, host)}/system"
+    files = (Path(f"{root}{group}", name) for root in cgroups.hierarchies() for name in FROZEN)
+    return any(file.exists() and FROZEN[file.name] in file.read_text() for file in files)
+
+
+@pytest.mark.lab
+def test_a_host_is_paused_and_throttled_and_its_power_cut_tells_no_peer(whole_lab: Lab) -> None:
+    lab, address = whole_lab, whole_lab.address("host-3")
+    run_container(lab, "host-3", "pausing")
+    wait_until(lambda: "hello" in fetch(lab, "host-2", address), "the container serves")
+
+    def connect(timeout_s: float) -> socket.socket:
+        network = lab.host_namespace("host-2")
+        return within_namespace(network, lambda: socket.create_connection((address, 8000), timeout_s))
+
+    assert main(["pause", "--name", lab.name, "host-3"]) == 0
+    try:
+        wait_until(lambda: _is_frozen(lab, "host-3"), "its processes stand still")
+        with pytest.raises(TimeoutError):
+            connect(0.3)
+    finally:
+        assert main(["resume", "--name", lab.name, "host-3"]) == 0
+    assert main(["throttle", "--name", lab.name, "host-3", "--cpu-millis", "1"]) == 1
+    assert main(["throttle", "--name", lab.name, "host-3", "--cpu-millis", "100"]) == 0
+    wait_until(lambda: "hello" in fetch(lab, "host-2", address), "the container serves again")
+
+    with connect(20) as connection:
+        lab.kill("host-3")
+        assert not select.select([connection], [], [], 0)[0]
+    lab.start("host-3")
+    lab.pause("host-3")
+    lab.reboot("host-3")
+    assert not (lab.is_paused("host-3") or _is_frozen(lab, "host-3") or lab.cpu_millis_max("host-3"))
 
 
 def _runs_anew(lab: Lab, program: str, old_id: int) -> bool:

@@ -154,7 +154,6 @@ def test_clients_follow_sentinel_through_an_update_and_a_power_cut(cluster: Clus
     beside = next(each for each in cluster.tasks(f"{app}/sentinel") if each["node_id"] != old["node_id"])
     there = {"slot": beside["slot"], "host": names[beside["node_id"]]}
     try:
-        cluster.lab.partition([names[old["node_id"]]])
         cluster.lab.kill(names[old["node_id"]])
         write = ("-h", "cache", "set", "after", "1")
         cluster.wait(lambda: ask(*write, **there) == "OK", "the name leads to the new primary")

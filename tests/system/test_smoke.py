@@ -87,7 +87,6 @@ def back_up_and_restore(cluster: Cluster) -> None:
 def lose_the_leader(cluster: Cluster) -> None:
     lost = cluster.leader()
     survivor = next(host for host in cluster.lab.hosts() if host != lost)
-    cluster.lab.partition([lost])  # or its kernel would tell the others that the processes have ended
     cluster.lab.kill(lost)
     cluster.wait(lambda: cluster.ready("shop/web", 3, survivor), "the lost task is replaced")
     cluster.wait_balanced("shop/web", survivor)

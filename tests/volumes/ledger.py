@@ -161,8 +161,7 @@ class Ledger:
 
 
 def cut_power(cluster: Cluster, host: str) -> float:
-    """Returns the monotonic time just before. The link goes first, or the kernel would tell the host's peers."""
+    """Returns the monotonic time just before."""
     began_seconds = time.monotonic()
-    cluster.lab.partition([host])
     cluster.lab.kill(host)
     return began_seconds
