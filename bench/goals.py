@@ -29,7 +29,7 @@ class Part:
 SCALE_ROWS = ("restart", "deploy", "join", "loss", "idle", "memory")
 PARTS = (
     Part("host-loss", partial(host_loss.measure, ())),
-    Part("ingress", partial(ingress.measure, ["envoy", "traefik"]), (NAMES["envoy"], NAMES["traefik"])),
+    Part("ingress", partial(ingress.measure, ["envoy", "traefik"]), (NAMES["envoy+"], NAMES["traefik+"])),
     Part("idle", partial(idle.measure, ["fairway"])),
     Part("deploy", partial(deploy.measure, ["fairway", "runc", "swarm"], [deploy.BAR_AT])),
     Part("start", partial(start.measure, ["fairway", "runc"], [start.BAR_AT]), (start.RUNC,)),

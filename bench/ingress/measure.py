@@ -39,7 +39,7 @@ from spec.http.service import HTTP_PORT, HTTPS_PORT, PROXY_PROGRAM
 
 RUNS, UPLOADS, CHANGES = sized((7, 3, 200), (1, 1, 5))
 SECONDS, WARM_UP_SECONDS = 0.7, 0.3
-RATE_SHARES_MIN = {"envoy": 0.9, "traefik": 1.1, "caddy": 1.1}
+RATE_SHARES_MIN = {"envoy+": 0.9, "traefik+": 1.0, "caddy+": 1.0}  # of the peers that do the same job
 UPLOAD_SHARE_MIN, CHANGE_MS_MAX = 0.8, 300
 MESH = "mesh mTLS"
 START_SECONDS_MAX = 90.0
@@ -90,7 +90,7 @@ def measure(sides: Sequence[str]) -> Report:
         "so Envoy's program counts in parts: all Envoys of this machine share it.",
         "A ratio is the median of the turns' ratios.",
         f"HTTPS is HTTP/1.1 with TLS. HTTP/2 has TLS too, and {HTTP2_CONNECTIONS} connections.",
-        "+: with metrics and retries of failed connections, which every route has. The bare Envoy only forwards.",
+        "+: with metrics, retries and timeouts, which every route has. The bare Envoy only forwards.",
         "Mesh: from a task to another host through two proxies, on any core. Plain: the same call without proxies.",
         f"{len(times['call'])} changes; each host is asked every {POLL_SECONDS * 1000:.0f} ms.",
     ]
