@@ -24,6 +24,7 @@ from bench import (
     logs,
     maintenance,
     overlay,
+    overload,
     pull,
     recovery,
     regions,
@@ -50,7 +51,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "overlay": ("throughput and round trips between hosts: plain, encrypted, bare", overlay.measure),
     "balance": ("a service's VIP beside direct connections, and beside HAProxy in TCP mode", balance.measure),
     "ingress": (
-        "routes beside Traefik, Caddy, HAProxy, nginx and a bare Envoy; the mesh; how soon a change works",
+        "routes beside Traefik, Caddy, HAProxy, nginx and Envoy; the mesh; how soon a change works",
         ingress.measure,
     ),
     "endpoints": (
@@ -80,6 +81,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "tenants": ("a deploy while another tenant floods the API, beside the same deploy alone", tenants.measure),
     "observe": (f"monitoring beside its peers; parts: {', '.join(observe.PARTS)}", observe.measure),
     "scale": ("the leader's CPU for each kind of change, with 50, 250 and 1,000 simulated hosts", scale.measure),
+    "overload": ("sessions and tasks of 40 and 100 workers while the voters are short of CPU", overload.measure),
     "cli": ("`fairway ps` beside importing gRPC and protobuf, and beside `docker ps`", cli.measure),
     "idle": ("memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd", idle.measure),
 }

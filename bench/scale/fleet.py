@@ -4,6 +4,7 @@ It reads one command a line, as a JSON list, and answers each with its counters:
 
     ["join", N, VOTER, TOKEN]   N more hosts join, and then open their sessions
     ["lose", N]                 N hosts lose power
+    ["hang_up"]                 all hosts end their sessions at once, and open new ones
     ["crash", APP]              a running task exits with 1; without APP, one of any app
     ["count"]                   only the counters
 """
@@ -71,6 +72,7 @@ class Fleet:
     async def join(self, count: int, voter: str, token: str) -> None:
         numbers = range(self._numbered + 1, self._numbered + count + 1)
         self._numbered += count
+        self._shared.host_count = self._numbered
         new = [Host(f"simulated-{number}", self._new_machine(number), self._shared) for number in numbers]
         waiting, began_s = iter(new), trio.current_time()
 
@@ -96,8 +98,13 @@ class Fleet:
         lost = self._random.sample(self._hosts, count)
         self._cut_off([host.address() for host in lost])
         for host in lost:
+            self._shared.counts["tasks_lost"] += len(host.ready)
             host.power.cancel()
             self._hosts.remove(host)
+
+    async def hang_up(self) -> None:
+        for host in self._hosts:
+            host.connection.moved()
 
     async def crash(self, app: str = "") -> None:
         found = [(host, task) for host in self._hosts for task, of in host.ready.items() if app in ("", of)]

@@ -56,6 +56,7 @@ class Shared:
 
     counts: Counter[str] = field(default_factory=Counter)
     changed_s: float = 0.0  # when a host was last told of a change, on trio's clock
+    host_count: int = 0
 
 
 class Machine(Protocol):
@@ -73,6 +74,18 @@ class Machine(Protocol):
         """Does what `ProbeSocket.tell` does."""
 
     def later(self, seconds: float, act: Callable[[], object]) -> None: ...
+
+
+class _WatchedTransport(RemoteTransport):
+    def __init__(self, stream: Any, machine: Machine, address: str, on_end: Callable[[], None]) -> None:
+        super().__init__(stream, cast(Any, machine), address)
+        self._on_end = on_end
+
+    async def run(self) -> None:
+        try:
+            await super().run()
+        finally:
+            self._on_end()
 
 
 class Host:
@@ -136,6 +149,7 @@ class Host:
             trio.sleep_forever,
             heartbeat_ms,
             SILENCE_HEARTBEATS_MAX * heartbeat_ms,
+            lambda: self._shared.host_count if self._digests else 0,  # a host learns it with its first state
         )
 
     async def run(self) -> None:
@@ -154,7 +168,10 @@ class Host:
         session = channel.stream_stream(
             "/fairway.v1.Host/Session", request_serializer=self._written, response_deserializer=self._read
         )
-        return RemoteTransport(session(), cast(Any, self._machine), to.address)
+        return _WatchedTransport(session(), self._machine, to.address, self._session_ended)
+
+    def _session_ended(self) -> None:
+        self._shared.counts["sessions_ended"] += not self.power.cancel_called
 
     def _written(self, report: HostReport) -> bytes:
         self._shared.counts["reports"] += 1

@@ -1,0 +1,83 @@
+"""Measures whether voters that are short of CPU keep their sessions and leave healthy tasks alone."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Sequence
+
+from bench.scale.cluster import VOTERS, Cluster, running_cluster
+from bench.scale.rows import Rows
+from bench.scale.worker import TASKS_PER_HOST
+from bench.size import sized
+from bench.table import Report, Row
+from lab.cgroups import CPU_MILLIS_MIN
+
+CPU_MILLIS_BY_WORKERS = sized({40: 60, 100: 100}, {10: 500})  # of each voter
+IDLE_SECONDS, STORM_SECONDS = sized((10.0, 20.0), (1.0, 1.0))
+CALM_SECONDS = sized(45.0, 3.0)  # a late verdict on a host would come within this time
+RECOVERY_SECONDS_MAX = 420.0  # longer than `timing.host_hold_s`
+POLL_SECONDS = 0.5
+
+
+def measure(_sides: Sequence[str]) -> Report:
+    report = Report("overload", f"Three throttled voters, and simulated workers with {TASKS_PER_HOST} tasks each")
+    for workers, cpu_millis in CPU_MILLIS_BY_WORKERS.items():
+        title = f"{workers} workers, {cpu_millis / 1000:.0%} of a core"
+        with running_cluster(profiled=False) as cluster:
+            Rows(cluster, None).fill(workers)
+            report.rows += _lose_a_tenth(cluster, cpu_millis, f"{title}, a tenth lost")
+            report.rows += _end_a_storm(cluster, cpu_millis, f"{title}, a storm")
+    report.notes += [
+        f"In a storm, all workers reconnect while the voters have {CPU_MILLIS_MIN / 1000:.0%} for {STORM_SECONDS:g} s.",
+        f"Recovered means that all workers are in session and all tasks run, and that this lasts {CALM_SECONDS:g} s.",
+    ]
+    return report
+
+
+def _lose_a_tenth(cluster: Cluster, cpu_millis: int, title: str) -> list[Row]:
+    before = cluster.fleet()
+    _throttle_voters(cluster, cpu_millis)
+    time.sleep(IDLE_SECONDS)
+    cluster.fleet("lose", before["hosts"] // 10)
+    recovery = _recovery(cluster, title)
+    after = cluster.fleet()
+    replaced = after["tasks_started"] - before["tasks_started"] - after["tasks_lost"]
+    return [
+        recovery,
+        _none_allowed(f"{title}: healthy tasks replaced", max(replaced, 0)),
+        _none_allowed(f"{title}: sessions lost", after["sessions_ended"] - before["sessions_ended"]),
+    ]
+
+
+def _end_a_storm(cluster: Cluster, cpu_millis: int, title: str) -> list[Row]:
+    _throttle_voters(cluster, CPU_MILLIS_MIN)
+    before = cluster.fleet("hang_up")
+    time.sleep(STORM_SECONDS)
+    _throttle_voters(cluster, cpu_millis)
+    recovery = _recovery(cluster, title)
+    replaced = cluster.fleet()["tasks_started"] - before["tasks_started"]
+    return [recovery, _none_allowed(f"{title}: healthy tasks replaced", replaced)]
+
+
+def _throttle_voters(cluster: Cluster, cpu_millis: int) -> None:
+    for voter in VOTERS:
+        cluster.lab.throttle(voter, cpu_millis)
+
+
+def _recovery(cluster: Cluster, title: str) -> Row:
+    """Waits for a lasting recovery. It asks only the workers, since a call would add to the leader's load."""
+    began_s = troubled_s = time.monotonic()
+    now = cluster.fleet()
+    while time.monotonic() - troubled_s < CALM_SECONDS and troubled_s - began_s < RECOVERY_SECONDS_MAX:
+        time.sleep(POLL_SECONDS)
+        before, now = now, cluster.fleet()
+        if (now["connected"], now["ready"], now["sessions"]) != (now["hosts"], cluster.tasks, before["sessions"]):
+            troubled_s = time.monotonic()
+    print(f"{title}: {now['connected']} in session, {now['ready']} tasks ready", file=sys.stderr, flush=True)
+    took_s, bar = troubled_s - began_s, f"under {RECOVERY_SECONDS_MAX:g}"
+    return Row(f"{title}: recovered after", "s", [took_s], "", [], "", None, bar, took_s < RECOVERY_SECONDS_MAX)
+
+
+def _none_allowed(what: str, count: int) -> Row:
+    return Row(what, "", [count], "", [], "", None, "none", count == 0)
