@@ -48,7 +48,7 @@ FEATURES = {
         """node/ join leaving liveness distribution agent/session agent/agent system/sessions reports/reachability
         host_conditions host_trouble moved_hosts silent_host unreachable_hosts address_change cut_off failover survival
         power_cut lost_tasks partial_views large_clusters life_of_a_cluster disk_guard disk_meter disk_full full_disk
-        failing_disk garbage contracts/system daemon/environment chaos disorder promises bad_input smoke""",
+        failing_disk garbage contracts/system daemon/environment chaos disorder promises bad_input smoke stalled""",
     ),
     "images": Feature(
         "building, loading, pulling and removing images",

@@ -1,0 +1,1 @@
+insert into seen select record, :'name' from records on conflict do nothing \watch 0.25

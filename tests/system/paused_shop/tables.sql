@@ -1,0 +1,2 @@
+create table records (record text);
+create table seen (record text, reader text, primary key (record, reader));
