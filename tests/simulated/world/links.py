@@ -41,7 +41,7 @@ class Links:
 
     @property
     def slow(self) -> bool:
-        return bool(self._slow_s)
+        return bool(self._slow_s) or any(host.processor.slow for host in self.hosts)
 
     def host_at(self, address: str) -> Host | None:
         """Where hosts are in no sites; else see sites.py."""
@@ -49,6 +49,8 @@ class Links:
 
     def passes(self, source: Host, target: Host) -> bool:
         """In this direction."""
+        if source.paused or target.paused:
+            return False
         return source.powered and target.powered and (source.name, target.name) not in self._cut
 
     def latency_s(self, source: Host, target: Host) -> float:
