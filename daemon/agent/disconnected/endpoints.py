@@ -104,7 +104,9 @@ class EndpointMonitor:
         while True:
             began_s, alone = trio.current_time(), self._contact.alone
             endpoints = (item.endpoint for _, item in self._view.items_of("endpoint"))
-            node_ids = {each.node_id for each in endpoints if (alone and not each.suspended) or each.away}
+            if not self._has_booted():  # after a boot, hosts that were down may have come up too
+                endpoints = (endpoint for endpoint in endpoints if not endpoint.suspended)
+            node_ids = {endpoint.node_id for endpoint in endpoints if alone or endpoint.away}
             if alone:
                 self._disconnected_s = began_s
             elif not node_ids or began_s > self._disconnected_s + RETURN_S_MAX:

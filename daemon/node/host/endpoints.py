@@ -56,6 +56,7 @@ class Endpoints:
         for key in changed:
             self.shown[key] = HostItem(key=key, endpoint=self.told[key].endpoint)
             self.shown[key].endpoint.ready = key in usable
+            self.shown[key].endpoint.suspended &= key not in usable
         return changed
 
     def _is_wanted(self, key: str) -> bool:
