@@ -22,7 +22,7 @@ from lab.images import base_root
 
 RUNS = sized(31, 1)
 TASK_COUNT = sized(10, 1)
-RATIO_MAX = 1.5
+RATIO_MAX = 1.3
 IMPORTS = "import grpc, google.protobuf.empty_pb2"  # the smallest generated module loads protobuf
 _IMPORTS, _SOCKET, _CONTEXT, _DOCKER = "imports", "by the socket", "by a context, with TLS", "docker ps"
 

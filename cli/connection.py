@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from operator import methodcaller
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import quote
 
 import grpc
@@ -26,13 +26,17 @@ from cli.transport import ssh
 from cli.transport.addresses import SOCKET_DEFAULT, host_port, race_records, records_of, why_unreachable
 from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refusal_code
 from cli.transport.interrupts import close_channel, interruptible
+from cli.transport.stubs import control_stub, local_stub
 from cli.transport.targets import Target, choose_target, holds_join_token, stored_target
-from proto import control_pb2, control_pb2_grpc
+from proto import control_pb2
 from proto.contexts_pb2 import GetContextReply
 from proto.rules.addresses import API_NAME, host_port_text
 from proto.rules.callers import METHODS
 from proto.rules.metadata import ALL_TENANTS, CA_REPLACED, EXPIRED, REGION, REGION_SILENT, TENANT, TOO_FAST
 from proto.tenants_api_pb2 import CheckTenantsRequest
+
+if TYPE_CHECKING:
+    from proto.control_pb2_grpc import ControlStub, LocalStub
 
 T = TypeVar("T")
 
@@ -196,7 +200,7 @@ class Cluster:
         except ValueError:  # another thread has closed the channel
             return None
 
-    def ask(self, operation: str, *, repeatable: bool = False) -> control_pb2_grpc.ControlStub:
+    def ask(self, operation: str, *, repeatable: bool = False) -> ControlStub:
         """Returns a stub for unary calls, as in `cluster.ask("remove the app").RemoveApp(request)`. See `call`."""
 
         def check_level(method: str) -> None:
@@ -204,23 +208,21 @@ class Cluster:
                 require_levels(self, operation, [(rule.level, rule.feature)])
 
         methods = _Methods(partial(self._ask, operation, repeatable), self.call_seconds_max, check_level)
-        return cast("control_pb2_grpc.ControlStub", methods)
+        return cast("ControlStub", methods)
 
-    def read(self, operation: str) -> control_pb2_grpc.ControlStub:
+    def read(self, operation: str) -> ControlStub:
         """Returns a stub for read-only calls, which are safe to retry."""
         return self.ask(operation, repeatable=True)
 
-    def ask_once(self, operation: str, invoke: Callable[[control_pb2_grpc.ControlStub], T]) -> T:
+    def ask_once(self, operation: str, invoke: Callable[[ControlStub], T]) -> T:
         """Makes an optional call, without retrying at another address or after a rate limit."""
         return self._attempt(operation, lambda channel: invoke(self._control(channel)), False)
 
-    def ask_local(self, operation: str) -> control_pb2_grpc.LocalStub:
+    def ask_local(self, operation: str) -> LocalStub:
         """Returns a stub for unary calls to the Local API."""
-        return cast("control_pb2_grpc.LocalStub", _Methods(partial(self.local, operation)))
+        return cast("LocalStub", _Methods(partial(self.local, operation)))
 
-    def call(
-        self, operation: str, invoke: Callable[[control_pb2_grpc.ControlStub], T], *, repeatable: bool = False
-    ) -> T:
+    def call(self, operation: str, invoke: Callable[[ControlStub], T], *, repeatable: bool = False) -> T:
         """Calls the Control API. `operation` is the prefix of any error message.
 
         With `repeatable`, the call is retried at other addresses if one is unavailable, so it must be idempotent.
@@ -237,15 +239,13 @@ class Cluster:
                 told = True
                 print(f"The cluster is busy; trying again for up to {RATE_LIMITED_SECONDS_MAX:g} s.", file=sys.stderr)
 
-    def local(self, operation: str, invoke: Callable[[control_pb2_grpc.LocalStub], T]) -> T:
+    def local(self, operation: str, invoke: Callable[[LocalStub], T]) -> T:
         """Calls the Local API, which only a host's Unix socket serves."""
         if self.region:
             raise CommandFailed(operation, f"this needs a host of region {self.region}; run it there")
-        return self._attempt(operation, lambda channel: invoke(control_pb2_grpc.LocalStub(channel)), False)
+        return self._attempt(operation, lambda channel: invoke(local_stub(channel)), False)
 
-    def stream(
-        self, operation: str, invoke: Callable[[control_pb2_grpc.ControlStub], Iterator[T]]
-    ) -> Generator[T, None, None]:
+    def stream(self, operation: str, invoke: Callable[[ControlStub], Iterator[T]]) -> Generator[T, None, None]:
         """Yields the replies of a streaming call. Closing the generator cancels the call."""
         self._leave_failed_voter()
         self._open_streams += 1
@@ -281,19 +281,15 @@ class Cluster:
                 if not set(stored.addresses).isdisjoint(target.addresses):  # else the name means another cluster now
                     self.target = replace(target, addresses=stored.addresses, pem=stored.pem)
 
-    def _control(self, channel: grpc.Channel) -> control_pb2_grpc.ControlStub:
-        stub = control_pb2_grpc.ControlStub(channel)
+    def _control(self, channel: grpc.Channel) -> ControlStub:
         if self.tenant not in ("", ALL_TENANTS) and channel is not self._checked:
             # An older build would ignore the tenant and act in another one.
-            _check_tenants(stub, self.tenant)
+            _check_tenants(control_stub(channel), self.tenant)
             self._checked = channel
         headers = (TENANT, quote(self.tenant, safe="*")), (REGION, self.region)
-        if metadata := tuple(header for header in headers if header[1]):
-            for name, method in list(vars(stub).items()):
-                setattr(stub, name, partial(method, metadata=metadata))
-        return stub
+        return control_stub(channel, tuple(header for header in headers if header[1]))
 
-    def _ask(self, operation: str, repeatable: bool, invoke: Callable[[control_pb2_grpc.ControlStub], T]) -> T:
+    def _ask(self, operation: str, repeatable: bool, invoke: Callable[[ControlStub], T]) -> T:
         try:
             return self.call(operation, invoke, repeatable=repeatable)
         except CommandFailed as failure:
@@ -428,7 +424,7 @@ class Cluster:
 
 def _get_context(target: Target, place: str, channel: grpc.Channel) -> GetContextReply:
     """Calls GetContext and updates the stored context from the reply. Raises RpcError."""
-    control = control_pb2_grpc.ControlStub(channel)
+    control = control_stub(channel)
     reply = control.GetContext(renewal.question(target.pem), timeout=CONNECT_SECONDS_MAX)
     if reply.has_leader and target.folder is not None:
         renewal.refresh(target.folder, target.context, target.pem, place, reply, control)
@@ -444,7 +440,7 @@ def _blame_context(target: Target, message: str) -> str:
     return problem or f"{message}. After a rotation of the CA, a context must reach a join port once; {expiry.WAY_BACK}"
 
 
-def _check_tenants(stub: control_pb2_grpc.ControlStub, tenant: str) -> None:
+def _check_tenants(stub: ControlStub, tenant: str) -> None:
     """Raises CommandFailed if the daemon does not support tenants, or RpcError if the call fails."""
     try:
         stub.CheckTenants(CheckTenantsRequest(), timeout=CALL_SECONDS_MAX)

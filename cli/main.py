@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import atexit
-import gc
 import importlib
 import os
 import shlex
 import sys
 from collections.abc import Sequence
+from types import ModuleType
+from typing import NoReturn
 
 from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, CommandFailed
 from cli.printing import hints
@@ -29,16 +30,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _main(given)
 
 
-def program() -> int:
-    """Runs `main` as the entry point of a process, and prepares a fast exit."""
+def program() -> NoReturn:
+    """Runs `main` as the entry point of a process."""
+    # On macOS, gRPC's fork handlers can crash or hang when `git` or `ssh` is started. No child process uses gRPC.
+    os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
+    # No command uses grpc.aio, which `import grpc` would load.
+    sys.modules.setdefault("grpc.aio", ModuleType("grpc.aio"))
     code = main()
-    if code == EXIT_INTERRUPTED:
-        # Ctrl-C can leave a gRPC call half started, and the interpreter would wait for it at shutdown.
-        atexit._run_exitfuncs()
-        _flush()
-        os._exit(code)
-    gc.freeze()  # garbage collection would only delay the exit
-    return code
+    # The interpreter's own shutdown is slow, and would wait for a gRPC call that Ctrl-C has left half started.
+    atexit._run_exitfuncs()
+    _flush()
+    sys.stderr.flush()
+    os._exit(code)
 
 
 def _main(given: list[str]) -> int:
@@ -110,4 +113,4 @@ def _flush() -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(program())
+    program()

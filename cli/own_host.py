@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from cli.connection import Cluster
 from cli.failure import EXIT_UNREACHABLE, CommandFailed
 from cli.printing import output
-from proto import control_pb2_grpc
+
+if TYPE_CHECKING:
+    from proto.control_pb2_grpc import ControlStub, LocalStub
 
 T = TypeVar("T")
 
@@ -16,8 +18,8 @@ T = TypeVar("T")
 def ask_or_own(
     cluster: Cluster,
     operation: str,
-    invoke: Callable[[control_pb2_grpc.ControlStub], T],
-    own: Callable[[control_pb2_grpc.LocalStub], T],
+    invoke: Callable[[ControlStub], T],
+    own: Callable[[LocalStub], T],
     *,
     repeatable: bool = False,
 ) -> T:

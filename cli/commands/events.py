@@ -7,6 +7,7 @@ import json
 import sys
 import time
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 from cli.connection import connect
 from cli.durations import since_unix_ms
@@ -14,7 +15,10 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.printing.plain_text import harmless
 from cli.progress.streams import follow
-from proto import control_pb2, control_pb2_grpc, objects_pb2
+from proto import control_pb2, objects_pb2
+
+if TYPE_CHECKING:
+    from proto.control_pb2_grpc import ControlStub
 
 
 def events(options: argparse.Namespace) -> int:
@@ -31,7 +35,7 @@ def events(options: argparse.Namespace) -> int:
         request.follow = False
     last_revision = 0  # a new connection resumes from this revision
 
-    def invoke(control: control_pb2_grpc.ControlStub) -> Iterator[objects_pb2.Event]:
+    def invoke(control: ControlStub) -> Iterator[objects_pb2.Event]:
         return control.ListEvents(request)
 
     colour = output.colours(sys.stdout)

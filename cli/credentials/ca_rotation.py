@@ -12,8 +12,8 @@ from cli import contexts
 from cli.credentials import expiry
 from cli.credentials.renewal import RENEW_SECONDS_MAX
 from cli.failure import EXIT_FAILED, CommandFailed
+from cli.transport.stubs import control_stub
 from proto.contexts_pb2 import RenewContextRequest
-from proto.control_pb2_grpc import ControlStub
 from proto.process import durable
 from proto.rules.metadata import CA_REPLACED, EXPIRED, REVOKED
 
@@ -33,7 +33,7 @@ def remember_join_port(folder: Path, name: str, port: int) -> None:
 def renewed(folder: Path, name: str, pem: Pem, channel: grpc.Channel) -> Pem:
     """Renews the certificate over a connection that the old CA still allows. Returns `pem` unchanged on failure."""
     try:
-        reply = ControlStub(channel).RenewContext(
+        reply = control_stub(channel).RenewContext(
             RenewContextRequest(request_pem=_request_pem(pem)), timeout=RENEW_SECONDS_MAX
         )
     except grpc.RpcError:

@@ -6,6 +6,7 @@ import contextlib
 import hashlib
 from collections.abc import Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import grpc
 
@@ -14,7 +15,9 @@ from cli.credentials import expiry
 from cli.failure import CommandFailed
 from cli.printing import output
 from proto.contexts_pb2 import GetContextReply, GetContextRequest, RenewContextRequest
-from proto.control_pb2_grpc import ControlStub
+
+if TYPE_CHECKING:
+    from proto.control_pb2_grpc import ControlStub
 
 RENEW_SECONDS_MAX = 5.0
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterator
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from cli.connection import Cluster
 from cli.failure import EXIT_UNREACHABLE, CommandFailed
-from proto import control_pb2_grpc
 from proto.process.backoff import Backoff
+
+if TYPE_CHECKING:
+    from proto.control_pb2_grpc import ControlStub
 
 T = TypeVar("T")
 
@@ -23,7 +25,7 @@ _BACKOFF_SECONDS_MAX = 2.0
 def follow(
     cluster: Cluster,
     operation: str,
-    invoke: Callable[[control_pb2_grpc.ControlStub], Iterator[T]],
+    invoke: Callable[[ControlStub], Iterator[T]],
     *,
     again: bool,
 ) -> Iterator[T]:

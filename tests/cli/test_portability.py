@@ -64,6 +64,7 @@ def test_ps_loads_no_library_that_it_does_not_use(monkeypatch: pytest.MonkeyPatc
     loaded = set(python(LOADED_BY_PS).split())
     assert "cli.commands.apps" in loaded
     assert not loaded & {"cli.compose", "spec.table", "ruamel", "cryptography", "trio", "tarfile", "ctypes"}
+    assert "proto.control_pb2_grpc" not in loaded
 
 
 def test_signals_are_those_of_linux() -> None:

@@ -9,6 +9,7 @@ import sys
 import time
 import zlib
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 from cli.commands.runs import task_ids_of_run
 from cli.connection import Cluster, connect
@@ -17,10 +18,13 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.progress.streams import follow
 from cli.targets import deployed_app_here, resolve_all
-from proto import control_pb2, control_pb2_grpc, host_pb2
+from proto import control_pb2, host_pb2
 from proto.rules import log_fields, log_search
 from proto.rules.log_pattern import LogPattern
 from proto.rules.log_place import LogPlace
+
+if TYPE_CHECKING:
+    from proto.control_pb2_grpc import ControlStub
 
 _COLOURS = ("cyan", "green", "yellow", "magenta", "blue")
 ID_LENGTH_MIN = 4  # shortest prefix that counts as a task ID
@@ -67,7 +71,7 @@ def read_lines(options: argparse.Namespace, cluster: Cluster, request: control_p
     since = request.since_unix_ms
     places: dict[str, LogPlace] = {}  # by task
 
-    def invoke(control: control_pb2_grpc.ControlStub) -> Iterator[host_pb2.LogChunk]:
+    def invoke(control: ControlStub) -> Iterator[host_pb2.LogChunk]:
         resume_times = [resume_at for place in places.values() if (resume_at := place.begin_again()) is not None]
         if resume_times:
             request.since_unix_ms = max(since, min(resume_times))
