@@ -54,8 +54,8 @@ class WorkQueue:
         self._open: Scope | None = None  # of a plan that is not known to be committed
         self._waiting = Scope()
         self._pending_work: dict[str, PendingWork] = {}  # of services with unsettled slots or a timer
-        self._unsteady_by_app: dict[AppName, set[str]] = {}
-        self._apps: dict[str, AppName] = {}  # of those in `_unsteady_by_app`
+        self._dependent_by_app: dict[AppName, set[str]] = {}
+        self._apps: dict[str, AppName] = {}  # of those in `_dependent_by_app`
         self._timers: list[tuple[int, str]] = []  # a heap; valid only if `_pending_work` has the same time
         self._last_wake_at_unix_ms: int | None = None
 
@@ -144,12 +144,12 @@ class WorkQueue:
                 wakes = ((each.wake_at_unix_ms, key) for key, each in self._pending_work.items())
                 self._timers = sorted((at, key) for at, key in wakes if at is not None)
         if (app := self._apps.pop(service_id, None)) is not None:
-            self._unsteady_by_app[app].remove(service_id)
-            if not self._unsteady_by_app[app]:
-                del self._unsteady_by_app[app]
-        if pending_work.unsteady and (service := self.store.get(Service, service_id)) is not None:
+            self._dependent_by_app[app].remove(service_id)
+            if not self._dependent_by_app[app]:
+                del self._dependent_by_app[app]
+        if pending_work.depends_on_others and (service := self.store.get(Service, service_id)) is not None:
             app = self._apps[service_id] = (service.meta.tenant, service.app)
-            self._unsteady_by_app.setdefault(app, set()).add(service_id)
+            self._dependent_by_app.setdefault(app, set()).add(service_id)
 
     # ---- from changes to what they touch ------------------------------------------------------
 
@@ -166,10 +166,8 @@ class WorkQueue:
         apps = {*self._touch_by_time(now_unix_ms), *self._touch_by_tasks(), *self._touch_by_services()}
         self._touch_by_parts()
         shared = [self._touch_by_nodes(), self._touch_by_tenants(), bool(self._followed[Image][1].take())]
-        for app in (
-            self._unsteady_by_app if any(shared) else apps
-        ):  # services depend on, and share with, those of their app
-            self._wake(self._unsteady_by_app.get(app, ()))
+        for app in self._dependent_by_app if any(shared) else apps:
+            self._wake(self._dependent_by_app.get(app, ()))
 
     def _follows(self, kind: type[Message]) -> bool:
         known = self._followed.get(kind)

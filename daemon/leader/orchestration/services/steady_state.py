@@ -26,10 +26,12 @@ class PendingWork:
 
     slots: frozenset[int] | None
     wake_at_unix_ms: int | None = None
+    self_contained: bool = False  # the slots wait only for a timer, or for the service's own tasks, hosts and volumes
 
     @property
-    def unsteady(self) -> bool:
-        return self.slots is None or bool(self.slots)
+    def depends_on_others(self) -> bool:
+        """Returns whether a change to another service of the app, or to any host, may give the planner work."""
+        return self.slots is None or (bool(self.slots) and not self.self_contained)
 
 
 def has_separate_slots(service: objects.Service | None) -> bool:
@@ -62,16 +64,22 @@ def pending_work_of(
     if _is_busy(service) or going(service) or waits_to_run:
         return PendingWork(None, wake_at_unix_ms)
     tasks, job = draft.tasks_of(service_id, slots), is_job(service.spec)
-    unsteady = {task.slot for task, _ in misplaced(tasks, nodes)}
+    dependent = {task.slot for task, _ in misplaced(tasks, nodes)}
+    self_contained: set[int] = set()
     taken: set[int] = set()
     for task in tasks:
-        if task.HasField("absence") or (task.hand_over_unix_ms and wanted(task)):
-            unsteady.add(task.slot)
+        if task.hand_over_unix_ms and wanted(task):
+            dependent.add(task.slot)
+        elif task.HasField("absence"):
+            (dependent if task.shares_with or wanted(task) else self_contained).add(task.slot)
         elif wanted(task) and not (job and ended(task)):
-            if task.slot in taken or task.generation != service.generation or _may_move(draft, task, nodes):
-                unsteady.add(task.slot)
+            if task.slot in taken or task.generation != service.generation or _may_move(task, nodes):
+                dependent.add(task.slot)
+            elif serving(task) and not settled(task, draft.now_unix_ms):
+                self_contained.add(task.slot)
             taken.add(task.slot)
-    return PendingWork(frozenset(unsteady), wake_at_unix_ms)
+    is_self_contained = bool(self_contained) and not dependent
+    return PendingWork(frozenset(dependent | self_contained), wake_at_unix_ms, is_self_contained)
 
 
 def _is_busy(service: objects.Service) -> bool:
@@ -80,11 +88,9 @@ def _is_busy(service: objects.Service) -> bool:
     return rolls or service.removing or bool(service.stopped_generation) or not service.image_digest
 
 
-def _may_move(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+def _may_move(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     if task.shares_with:
         return True
     if (node := nodes.get(task.node_id)) is None or ended(task):
         return False
-    if node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING:
-        return True
-    return serving(task) and not settled(task, draft.now_unix_ms)
+    return node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING
