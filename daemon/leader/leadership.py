@@ -208,7 +208,7 @@ class Leadership:
         first = former is None and not self._has_led and not recovered
         self._has_led, self._former = True, None
         logger.info("this host leads the cluster now")
-        loops = Loops(writer.store, clock.unix_ms)
+        loops = Loops(writer.store, clock.unix_ms, lambda: process_clock.behind)
         leases = VolumeLeases(writer, process_clock.now, sessions.last_heard_s)
         orchestrator = Orchestrator(writer, clock.unix_ms, RoundFaultBoundary(ORCHESTRATOR))
         faults = FaultController(writer, sessions, loops.boundaries)
@@ -244,8 +244,7 @@ class Leadership:
                 )
                 self._notify()
                 nursery.start_soon(process_clock.run, sessions.backlog.take)
-                for loop in [loop for build in (self._loops, *of_features) for loop in build(leading)]:
-                    nursery.start_soon(loops.run, loop)
+                await loops.run(*(loop for build in (self._loops, *of_features) for loop in build(leading)))
         finally:
             sessions.close()
             cleanup.close()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeVar
 
 import trio
@@ -100,61 +100,77 @@ class Failure:
     error: str
 
 
+@dataclass
+class _Trigger:
+    """Notes whether a change has concerned a loop since its last round began."""
+
+    wakes: Callable[[ChangeBatch], bool] | None
+    changed: trio.Event = field(default_factory=trio.Event)
+
+    def note(self, batch: ChangeBatch) -> None:
+        if self.wakes is not None and not self.changed.is_set() and (batch.resync or self.wakes(batch)):
+            self.changed.set()
+
+
 class Loops:
     """Runs loops. `failing` holds each failing loop by name, until one of its rounds succeeds."""
 
-    def __init__(self, store: Store, now_unix_ms: Callable[[], int]) -> None:
+    def __init__(self, store: Store, now_unix_ms: Callable[[], int], is_behind: Callable[[], bool] = bool) -> None:
         self.failing: dict[str, Failure] = {}
         self.boundaries: list[FaultBoundary] = []
         self._store = store
         self._now_unix_ms = now_unix_ms
+        self._is_behind = is_behind
 
-    async def run(self, loop: Loop) -> None:
-        """Runs the rounds of one loop until cancelled."""
-        changed = trio.Event()
+    async def run(self, *loops: Loop) -> None:
+        """Runs the loops until cancelled. One task watches the store for all of them."""
+        triggers = [_Trigger(loop.wakes) for loop in loops]
+        async with self._store.watch() as batches, trio.open_nursery() as nursery:
+            for loop, trigger in zip(loops, triggers, strict=True):
+                nursery.start_soon(self._run_rounds, loop, trigger)
+            async for batch in batches:
+                for trigger in triggers:
+                    trigger.note(batch)
+
+    async def _run_rounds(self, loop: Loop, trigger: _Trigger) -> None:
         if loop.boundary is not None:
             loop.boundary.reset()  # of an earlier term
             self.boundaries.append(loop.boundary)
+        backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
+        while True:
+            trigger.changed = trio.Event()
+            began_s = trio.current_time()
+            try:
+                with watched(loop.name) if loop.vital else contextlib.nullcontext():
+                    wait_s = await loop.work()
+                rests = loop.needed is not None and not loop.needed(self._store)
+            except Exception as error:
+                self._failed(loop.name, error)
+                await trio.sleep(backoff.next())
+                continue
+            if self.failing.pop(loop.name, None) is not None:
+                logger.info("%s: works again", loop.name)
+            backoff.reset()
+            if loop.boundary is not None and not loop.partial_rounds:
+                loop.boundary.end_round()
+            if rests:
+                if loop.boundary is not None:
+                    loop.boundary.reset()
+                await self._until_needed(loop)
+                continue
+            earliest_s = self._earliest_round_s(loop, began_s)
+            with trio.move_on_at(ticker.next_tick(loop.every_s) if wait_s is None else trio.current_time() + wait_s):
+                await trigger.changed.wait()
+                await trio.sleep(loop.settle_s)
+            if earliest_s > trio.current_time():
+                await trio.sleep_until(earliest_s)
 
-        async def watch(wakes: Callable[[ChangeBatch], bool]) -> None:
-            async with self._store.watch() as batches:
-                async for batch in batches:
-                    if not changed.is_set() and (batch.resync or wakes(batch)):
-                        changed.set()
-
-        async with trio.open_nursery() as nursery:
-            if loop.wakes is not None:
-                nursery.start_soon(watch, loop.wakes)
-            backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
-            while True:
-                changed, began_s = trio.Event(), trio.current_time()
-                try:
-                    with watched(loop.name) if loop.vital else contextlib.nullcontext():
-                        wait_s = await loop.work()
-                    rests = loop.needed is not None and not loop.needed(self._store)
-                except Exception as error:
-                    self._failed(loop.name, error)
-                    await trio.sleep(backoff.next())
-                    continue
-                if self.failing.pop(loop.name, None) is not None:
-                    logger.info("%s: works again", loop.name)
-                backoff.reset()
-                if loop.boundary is not None and not loop.partial_rounds:
-                    loop.boundary.end_round()
-                if rests:
-                    if loop.boundary is not None:
-                        loop.boundary.reset()
-                    await self._until_needed(loop)
-                    continue
-                rest_s = (trio.current_time() - began_s) / loop.share_max
-                with trio.move_on_at(
-                    ticker.next_tick(loop.every_s) if wait_s is None else trio.current_time() + wait_s
-                ):
-                    await changed.wait()
-                    await trio.sleep(loop.settle_s)
-                rested_s = began_s + min(max(rest_s, PAUSE_S_MIN), PAUSE_S_MAX)
-                if rested_s > trio.current_time():
-                    await trio.sleep_until(rested_s)
+    def _earliest_round_s(self, loop: Loop, began_s: float) -> float:
+        """Returns when the next round may begin. A leader that is behind also pauses after a long round, so that it
+        admits sessions and reads reports before it plans again."""
+        took_s = trio.current_time() - began_s
+        period_s_max = PAUSE_S_MAX + (took_s if self._is_behind() else 0.0)
+        return began_s + min(max(took_s / loop.share_max, PAUSE_S_MIN), period_s_max)
 
     async def _until_needed(self, loop: Loop) -> None:
         assert loop.needed is not None

@@ -85,3 +85,20 @@ def test_a_loop_that_is_not_needed_rests_until_the_store_changes() -> None:
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+@pytest.mark.parametrize(("is_behind", "starts_s"), [(False, [0, 2, 4]), (True, [0, 3])])
+def test_a_leader_that_is_behind_pauses_between_long_rounds(is_behind: bool, starts_s: list[float]) -> None:
+    rounds = []
+
+    async def work() -> float:
+        rounds.append(trio.current_time())
+        await trio.sleep(2)
+        return 0.0
+
+    async def main() -> None:
+        with trio.move_on_after(5):
+            await Loops(Store(), lambda: 0, lambda: is_behind).run(Loop("planner", 30, work, share_max=0.1))
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert rounds == starts_s
