@@ -297,8 +297,8 @@ class TimingConfig:
     host_hold_s: int = _setting(
         300,
         check.between(0, 3600),
-        "how long no tasks are replaced for silence while the leader is behind, or hears under two thirds of 50 or "
-        "more hosts",
+        "how long a leader that is behind, or that hears under two thirds of 50 or more hosts, replaces no tasks for "
+        "silence; 0 turns every such wait off",
     )
     withdraw_wait_ms_max: int = _setting(
         12_000,
