@@ -9,6 +9,7 @@ from daemon.agent.disconnected.pinned import obstacle
 from daemon.agent.session.connection import Leader
 from daemon.node.host.view import HostView
 from daemon.server.assembly.parts import Parts
+from daemon.state.task_spec import spec_of
 from daemon.state.tasks import done_well, end_reason, ended, wanted
 from daemon.state.tenants import name_in_cluster
 from proto.control_pb2 import Outage
@@ -49,7 +50,7 @@ async def describe_outage(parts: Parts) -> Outage:
 
 
 def _why_waiting(task: Task, view: HostView) -> str:
-    if not (view.complete or is_kept(task.spec)) and (why := obstacle(task, view)):
+    if not (view.complete or is_kept(spec_of(task))) and (why := obstacle(task, view)):
         return why
     if ended(task):
         return f"only a leader can start it again; {end_reason(task)}"
