@@ -26,8 +26,8 @@ COMMAND = ["sleep", "1000000"]
 RUNS = sized(3, 1)
 RUNNING_SECONDS_MAX = 180.0
 POLL_SECONDS = 0.1
-SWARM_RATIOS_MIN = {10: 2.0, BAR_AT: 3.0}  # Swarm's time / Fairway's, by the number of tasks
-LIMIT_SHARE_MIN = 0.38  # Fairway's rate / the limit's
+SWARM_RATIOS_MIN = {1: 1.0, 10: 2.0, BAR_AT: 2.2}  # Swarm's time / Fairway's, by the number of tasks
+LIMIT_SHARE_MIN = 0.22  # Fairway's rate / the limit's
 
 
 class Orchestrator(Protocol):

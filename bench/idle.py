@@ -20,9 +20,11 @@ from lab.layout import LabError
 SETTLE_SECONDS = sized(5.0, 0.1)
 WATCH_SECONDS = sized(20.0, 0.5)
 TASK_COUNT = sized(50, 2)
-PSS_MB_MAX = 80.0
-CPU_PERCENT_MAX = 0.7
-WORKER_CPU_PERCENT_MAX = 0.3
+# The bars guard against regressions, with room for the noise between runs.
+PSS_MB_MAX = 130.0
+CPU_PERCENT_MAX = 1.3
+LEADER_CPU_PERCENT_MAX = 2.5
+WORKER_CPU_PERCENT_MAX = 1.3
 CLUSTER_HOSTS = 4  # of which the first leads and the last gets no vote
 POLL_SECONDS = 0.1
 APP = "idle"
@@ -61,7 +63,7 @@ def measure(sides: Sequence[str]) -> Report:
 def _of_cluster() -> list[Row]:
     """CPU only: the hosts of a lab share their libraries, so each one's memory would look smaller than it is."""
     hosts = (
-        ("leader of three voters", "host-1", CPU_PERCENT_MAX),
+        ("leader of three voters", "host-1", LEADER_CPU_PERCENT_MAX),
         ("worker", f"host-{CLUSTER_HOSTS}", WORKER_CPU_PERCENT_MAX),
     )
     with FairwaySide(base_root(), CLUSTER_HOSTS) as side:

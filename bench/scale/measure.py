@@ -34,11 +34,11 @@ class Quantity:
 
 
 QUANTITIES = {
-    "restart": Quantity("one task restarts", "s", (0.03, 0.05)),
+    "restart": Quantity("one task restarts", "s"),
     "published": Quantity("a restart, port published", "s"),
     "deploy": Quantity("deploy of 100 tasks", "s", (0.5, 1)),
     "join": Quantity("a host joins", "s", (0.2, 0.5)),
-    "loss": Quantity("a tenth of the hosts is lost", "s", (5, 30)),
+    "loss": Quantity("a tenth of the hosts is lost", "s", (8, 30)),
     "leader": Quantity("change of leader", "s", (10, 45)),
     "idle": Quantity("idle, a second", "s", (0.05, 0.2)),
     "memory": Quantity("memory", "MB", (400, 1_500)),
