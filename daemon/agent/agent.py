@@ -59,6 +59,7 @@ POLL_INTERVAL_S = 30.0  # containers are listed at least this often, regardless 
 RETRY_S = 1.0
 EXIT_POLL_S_MAX = 5.0
 GONE_REMEMBERED_MAX = 1_000  # tasks; more than can end while one container listing is in flight
+ORPHAN_WAIT_S_MAX = 2.0
 OLDER_REFUSED_S = 20.0  # a leader without a quorum steps down far sooner
 ALL_KINDS = frozenset({"image", "volume", "floating", "log", "frontend"})
 
@@ -403,6 +404,11 @@ class Agent:
         self._nursery.start_soon(self._run_task, runner)
 
     async def _run_task(self, runner: TaskRunner) -> None:
+        if (
+            runner.runs and not runner.task.service_id
+        ):  # no other host knows an orphan, but this one may still send to it
+            with trio.move_on_after(ORPHAN_WAIT_S_MAX):
+                await self._network.wait_applied()
         await runner.run()
         self._gone.append(runner.task.meta.id)
         self._containers.pop(runner.task.meta.id, None)

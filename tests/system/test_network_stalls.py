@@ -53,5 +53,5 @@ def test_a_subscriber_hears_its_broker_again_or_is_reset(cluster: Cluster, deplo
         subscriber.expect("hello")
 
         cut_off()
-        cluster.fairway("scale", f"{broker}=0", "--detach")
+        cluster.fairway("scale", f"{broker}=0")
         subscriber.child.wait(ENDED_SECONDS_MAX)

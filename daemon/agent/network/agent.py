@@ -20,6 +20,7 @@ from proto import objects_pb2 as objects
 from proto.process.background_loops import keep_running
 from proto.process.backoff import Backoff
 from proto.process.fault_boundary import RetrySchedule
+from proto.process.signals import Signal
 
 logger = logging.getLogger(__name__)
 
@@ -44,6 +45,8 @@ class NetworkAgent:
         self._encryption = EncryptionAgent(network, reports)
         self._retries = RetrySchedule()
         self._has_lost_tasks = False
+        self._applied_revision = 0
+        self._applied = Signal()
         self._wake = trio.Event()
         self._running, self._stopped = trio.CancelScope(), trio.Event()
 
@@ -54,6 +57,11 @@ class NetworkAgent:
             self._has_lost_tasks = not self._has_lost_tasks
             self._network.challenges.host_returned()
         self._wake.set()
+
+    async def wait_applied(self) -> None:
+        """Returns when the kernel has the view's present revision. After a restore, that may be a lower one."""
+        while self._applied_revision != self._view.revision:
+            await self._applied.next.wait()
 
     async def run(self) -> None:
         """Applies until cancelled. Kernel errors are reported and retried."""
@@ -114,5 +122,7 @@ class NetworkAgent:
         self._retries.passed(started_s, trio.current_time(), has_faults=bool(of_firewall or of_names))
         self._encryption.note(desired.config.encryption)
         self._reports.network(revision)
+        self._applied_revision = revision
+        self._applied.set()
         lacking = [objects.NodeCondition(kind=CONDITION, message=words) for words in self._network.lacking]
         self._reports.conditions(CONDITION, lacking)
