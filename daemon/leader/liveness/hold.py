@@ -16,6 +16,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from daemon.leader.liveness.plan import Limits, LivenessSignals, is_given_up
+from daemon.leader.reports.address import has_refused_address
 from daemon.state.disconnected import MANY_HOSTS_MIN
 from proto.objects_pb2 import Node
 from raft.store import Store
@@ -64,19 +65,22 @@ def count_silence(
     """Counts the silent hosts. `suspects` must include all overdue ones."""
     unheard = answering = unanswered = 0
     term_s = now_s - signals.started_s
+    nodes = store.table(Node)
+    claimed = {node.refused_address for node in nodes.where(has_refused_address)}
+    is_renumbered = False  # then answers prove nothing, and an address is freed only when its host goes down
     for node in suspects:
         silent_s = signals.silent_s(node.meta.id, now_s)
         if is_given_up(node) or not ((node.held and silent_s >= term_s) or signals.is_overdue(node, now_s, limits)):
             continue
         unheard += 1
+        is_renumbered |= node.address in claimed
         if node.life.stop or node.life.upgrading:
             continue
         if node.held or signals.probe_failed(node.meta.id):
             unanswered += silent_s <= term_s  # the loss of the former leader explains the silence of the others
         elif signals.answers(node, now_s, limits):
             answering += min(silent_s, term_s) > limits.restart_s / 2
-    nodes = store.table(Node)
-    return Silence(len(nodes) - len(nodes.where(is_given_up)), unheard, answering, unanswered)
+    return Silence(len(nodes) - len(nodes.where(is_given_up)), unheard, 0 if is_renumbered else answering, unanswered)
 
 
 def next_hold(hold: Hold | None, silence: Silence, limits: Limits, now_s: float) -> Hold | None:
