@@ -73,6 +73,7 @@ class DesiredIndex:
         self.tasks: dict[str, LocalTask] = {}
         self.local_networks: dict[str, set[str]] = {}  # network id -> addresses of local tasks in it
         self._by_service: dict[str, dict[str, Endpoint]] = defaultdict(dict)
+        self._owners: dict[str, str] = {}  # the last local task of each address; a lost one may appear again
         # These counters hold no zero counts.
         self.addresses: Counter[str] = Counter()  # of endpoints
         self.endpoint_hosts: Counter[str] = Counter()  # node ids, of the endpoints that are not suspended
@@ -127,10 +128,10 @@ class DesiredIndex:
             elif service_id in self._by_service or service_id not in self.frontends:
                 self.ipv4_only.discard(service_id)
         if old is None or not _same(old.tasks, desired.tasks):
-            known = self.tasks
             self._advance_tasks(desired.tasks)
             change.tasks = True
-            change.taken = [task.address for task in desired.tasks if task.task_id not in known]
+            change.taken = [task.address for task in desired.tasks if self._owners.get(task.address) != task.task_id]
+            self._owners.update((task.address, task.task_id) for task in desired.tasks)
         change.policies = old is None or not (
             _same(old.policies, desired.policies) and _same(old.isolated_tenants, desired.isolated_tenants)
         )

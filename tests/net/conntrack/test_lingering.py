@@ -11,7 +11,7 @@ import trio.testing
 
 from net.conntrack.lingering import LINGER_SECONDS, Lingering
 from net.desired_changes import DesiredIndex
-from net.model import DesiredNetwork
+from net.model import DesiredNetwork, LocalTask
 from tests.net.world import CONFIG, ENDPOINTS, FRONTENDS, HOSTS, NETWORKS
 
 DESIRED = DesiredNetwork(CONFIG, HOSTS[0], HOSTS, FRONTENDS, ENDPOINTS, NETWORKS, ())
@@ -93,3 +93,12 @@ def test_who_waits_learns_of_what_vanishes_meanwhile() -> None:
         assert found == [[FIRST]]
 
     in_time_of_its_own(body)
+
+
+@pytest.mark.parametrize(("task_id", "gone"), [("lost", []), ("next", [FIRST])])
+def test_a_lost_task_that_reports_its_stop_is_no_new_owner(task_id: str, gone: list[str]) -> None:
+    lingering, index = Lingering(lambda: 0.0), DesiredIndex()
+    without = replace(DESIRED, endpoints=ENDPOINTS[1:])
+    index.advance(replace(DESIRED, tasks=(LocalTask("lost", FIRST),)))
+    lingering.hold(index.advance(without), index)
+    assert lingering.hold(index.advance(replace(without, tasks=(LocalTask(task_id, FIRST),))), index).gone == gone
