@@ -56,6 +56,8 @@ async def finish_step(operator: Asked, model: Model, *, mend: bool) -> bool:
         wanted = model.at(service.app, service.meta.name, mark_of(service.spec.container.labels)[1])
         if wanted is None or wanted.is_job or service.removing:
             continue
+        if service.meta.name not in model.app(service.app).services:
+            continue  # it goes once the release without it works
         room = wanted.per_node_max * sum(wanted.bay in ("", host.bay) for host in model.hosts)
         if wanted.per_node_max and service.spec.replicas > room:
             await scale(operator, model.app(service.app), service.meta.name, room)
