@@ -73,9 +73,11 @@ class DesiredIndex:
         self.tasks: dict[str, LocalTask] = {}
         self.local_networks: dict[str, set[str]] = {}  # network id -> addresses of local tasks in it
         self._by_service: dict[str, dict[str, Endpoint]] = defaultdict(dict)
+        self._owners: dict[str, str] = {}  # the last local task of each address; a lost one may appear again
         # These counters hold no zero counts.
         self.addresses: Counter[str] = Counter()  # of endpoints
-        self.endpoint_hosts: Counter[str] = Counter()  # node ids
+        self.endpoint_hosts: Counter[str] = Counter()  # node ids, of the endpoints that are not suspended
+        self.suspended: Counter[str] = Counter()  # ids of services with a suspended endpoint
         self.ipv6_only: Counter[str] = Counter()  # ids of services with a port that takes no IPv4
         self._ipv4_only: Counter[str] = Counter()
         self.ipv4_only: set[str] = set()  # ids of services with a task that takes no IPv6, or whose last one took none
@@ -87,6 +89,12 @@ class DesiredIndex:
         self._networks = ChangeTracker[NetworkInfo](model.NETWORK_KEY)
 
     def endpoints_of(self, service_id: str) -> Collection[Endpoint]:
+        """Returns the endpoints that names and new connections may lead to."""
+        members = self.members_of(service_id)
+        return [each for each in members if not each.suspended] if service_id in self.suspended else members
+
+    def members_of(self, service_id: str) -> Collection[Endpoint]:
+        """Returns all endpoints of a service, including the suspended ones."""
         return self._by_service.get(service_id, {}).values()
 
     def reused(self, addresses: Collection[str], change: Change) -> set[str]:
@@ -120,10 +128,10 @@ class DesiredIndex:
             elif service_id in self._by_service or service_id not in self.frontends:
                 self.ipv4_only.discard(service_id)
         if old is None or not _same(old.tasks, desired.tasks):
-            known = self.tasks
             self._advance_tasks(desired.tasks)
             change.tasks = True
-            change.taken = [task.address for task in desired.tasks if task.task_id not in known]
+            change.taken = [task.address for task in desired.tasks if self._owners.get(task.address) != task.task_id]
+            self._owners.update((task.address, task.task_id) for task in desired.tasks)
         change.policies = old is None or not (
             _same(old.policies, desired.policies) and _same(old.isolated_tenants, desired.isolated_tenants)
         )
@@ -155,7 +163,10 @@ class DesiredIndex:
         change.services.add(endpoint.service_id)
         change.memberships.append((endpoint.networks, endpoint.address, step))
         count(self.addresses, (endpoint.address,), step)
-        count(self.endpoint_hosts, (endpoint.node_id,), step)
+        if endpoint.suspended:
+            count(self.suspended, (endpoint.service_id,), step)
+        else:
+            count(self.endpoint_hosts, (endpoint.node_id,), step)
         if endpoint.ipv4_only:
             count(self._ipv4_only, (endpoint.service_id,), step)
         if endpoint.ipv6_only:

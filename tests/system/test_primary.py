@@ -96,6 +96,8 @@ def test_clients_follow_the_role_and_members_stay_connected(cluster: Cluster, de
         in_task.write("hello\n")
         in_task.expect("hello")
         lab.partition([host])  # so the primary's host cannot tell its clients
+        promote = ("exec", f"{app}/db.1", "--", "touch", "/tmp/www/primary")
+        cluster.wait(lambda: not cluster.fairway(*promote, host="host-3", ok=False).returncode, "another is promoted")
         for each in (*waiting, in_task.child):
             each.wait(ENDED_SECONDS_MAX)
 
@@ -154,7 +156,6 @@ def test_clients_follow_sentinel_through_an_update_and_a_power_cut(cluster: Clus
     beside = next(each for each in cluster.tasks(f"{app}/sentinel") if each["node_id"] != old["node_id"])
     there = {"slot": beside["slot"], "host": names[beside["node_id"]]}
     try:
-        cluster.lab.partition([names[old["node_id"]]])
         cluster.lab.kill(names[old["node_id"]])
         write = ("-h", "cache", "set", "after", "1")
         cluster.wait(lambda: ask(*write, **there) == "OK", "the name leads to the new primary")

@@ -8,6 +8,7 @@ import trio
 
 from daemon.agent.network.encryption import EncryptionAgent
 from daemon.agent.network.plan import NetworkView
+from daemon.agent.network.suspensions import has_lost_tasks
 from daemon.agent.reports import Reports
 from daemon.node.host.view import HostView
 from daemon.node.process.watchdog import watched
@@ -19,6 +20,7 @@ from proto import objects_pb2 as objects
 from proto.process.background_loops import keep_running
 from proto.process.backoff import Backoff
 from proto.process.fault_boundary import RetrySchedule
+from proto.process.signals import Signal
 
 logger = logging.getLogger(__name__)
 
@@ -42,12 +44,24 @@ class NetworkAgent:
         self._desired = NetworkView(node_id, metadata_service)
         self._encryption = EncryptionAgent(network, reports)
         self._retries = RetrySchedule()
+        self._has_lost_tasks = False
+        self._applied_revision = 0
+        self._applied = Signal()
         self._wake = trio.Event()
         self._running, self._stopped = trio.CancelScope(), trio.Event()
 
     def changed(self) -> None:
         """Signals a change of the view that may affect the network."""
+        # A pass could miss this. Its end counts too, since other hosts may give up connections until then.
+        if has_lost_tasks(self._view) != self._has_lost_tasks:
+            self._has_lost_tasks = not self._has_lost_tasks
+            self._network.challenges.host_returned()
         self._wake.set()
+
+    async def wait_applied(self) -> None:
+        """Returns when the kernel has the view's present revision. After a restore, that may be a lower one."""
+        while self._applied_revision != self._view.revision:
+            await self._applied.next.wait()
 
     async def run(self) -> None:
         """Applies until cancelled. Kernel errors are reported and retried."""
@@ -83,7 +97,7 @@ class NetworkAgent:
                 backoff.increase()
                 continue
             await trio.sleep(INTERVAL_S_MIN)
-            with trio.move_on_at(min(self._retries.due_s, self._desired.gaps.due_s)):
+            with trio.move_on_at(min(self._retries.due_s, self._desired.gaps.due_s, self._desired.suspensions.due_s)):
                 await self._wake.wait()
 
     async def _wait_for_leader(self) -> None:
@@ -108,5 +122,7 @@ class NetworkAgent:
         self._retries.passed(started_s, trio.current_time(), has_faults=bool(of_firewall or of_names))
         self._encryption.note(desired.config.encryption)
         self._reports.network(revision)
+        self._applied_revision = revision
+        self._applied.set()
         lacking = [objects.NodeCondition(kind=CONDITION, message=words) for words in self._network.lacking]
         self._reports.conditions(CONDITION, lacking)

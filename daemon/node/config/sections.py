@@ -289,11 +289,16 @@ class TimingConfig:
         check.between(0, 3600),
         "after a power failure of all hosts: how long tasks wait for their hosts to return before they start elsewhere",
     )
+    host_data_wait_s: int = _setting(
+        120,
+        check.between(0, 86_400),
+        "how long a service's only task waits for a host that is down, if it has data there outside named volumes",
+    )
     host_hold_s: int = _setting(
         300,
         check.between(0, 3600),
-        "how long no tasks are replaced for silence while the leader is behind, or hears under two thirds of 50 or "
-        "more hosts",
+        "how long a leader that is behind, or that hears under two thirds of 50 or more hosts, replaces no tasks for "
+        "silence; 0 turns every such wait off",
     )
     withdraw_wait_ms_max: int = _setting(
         12_000,

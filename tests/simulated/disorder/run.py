@@ -17,9 +17,11 @@ import grpc
 import trio
 from google.protobuf.message import Message
 
+from cli.transport.call_errors import refusal_code
 from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
 from proto import control_pb2 as control
 from proto.process.background_loops import innermost
+from proto.rules.metadata import TOO_FAST
 from tests.churn.operator import CALL_SECONDS_MAX, POLL_SECONDS, RETRIED, code_of
 from tests.disorder import apps, clients, judging
 from tests.disorder.clients import RETRY_SECONDS_MAX, Clients
@@ -27,6 +29,7 @@ from tests.disorder.finishing import QUIET_SECONDS_MAX, activate, finish, remove
 from tests.disorder.model import AppModel, Model, held
 from tests.simulated.disorder.bad_day import BadDay, random_kinds
 from tests.simulated.disorder.faults import Faults
+from tests.simulated.judge.record import Rule
 from tests.simulated.receivers import Receivers, installed
 from tests.simulated.world.cluster import Cluster, simulated_cluster
 
@@ -54,7 +57,7 @@ class Result:
 
 
 class Operator:
-    """Calls that find no leader are repeated at another voter."""
+    """Calls that find no leader, or a busy one, are repeated at another voter."""
 
     def __init__(self, cluster: Cluster, choose: random.Random) -> None:
         self.voters = [host for host in cluster.hosts if host.daemon.parts.voter is not None]
@@ -70,7 +73,8 @@ class Operator:
             try:
                 return await getattr(self._choose.choice(self._stubs), method)(request, timeout=CALL_SECONDS_MAX)
             except grpc.RpcError as error:
-                if code_of(error) not in RETRIED or trio.current_time() > deadline:
+                passes = code_of(error) in RETRIED or refusal_code(error) == TOO_FAST
+                if not passes or trio.current_time() > deadline:
                     raise
             await trio.sleep(POLL_SECONDS)
 
@@ -89,6 +93,7 @@ def _subject(request: Any) -> str:
 class Disorder:
     def __init__(self, cluster: Cluster, receivers: Receivers) -> None:
         self._cluster, self._truth = cluster, cluster.judge.judge_truth(receivers)
+        cluster.judge.judge_stalls()
         self._simulation = simulation = cluster.simulation
         self._choose = choose = simulation.random("disorder")
         names = [f"{PREFIX}{number}" for number in range(1, choose.choice(APP_COUNTS) + 1)]
@@ -113,6 +118,7 @@ class Disorder:
         simulation.call(finish, self._operator, model, BACK_S_MAX, seconds_max=WAIT_S_MAX)
         self._converge()
         if bad_day:
+            cluster.judge.waive(Rule.RECOVERY)  # it does not know of faults inside tasks, and would miss their end
             self.faults.counts.update(BadDay(cluster, self._truth).run(random_kinds(self._choose)))
             self._converge()
         if self._choose.random() < REMOVE_ALL_SHARE:
