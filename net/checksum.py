@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import struct
 
 
@@ -11,3 +12,11 @@ def checksum(data: bytes) -> int:
     while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)
     return ~total & 0xFFFF
+
+
+def with_tcp_checksum(addresses: bytes, segment: bytes) -> bytes:
+    """Returns a TCP segment with its checksum filled in. `addresses` holds the packed source and destination."""
+    before, after = segment[:16], segment[18:]
+    # The pseudo-headers of IPv4 and IPv6 differ only in order and padding, which do not change the sum.
+    summed = addresses + struct.pack(">HH", socket.IPPROTO_TCP, len(segment)) + before + after
+    return before + struct.pack(">H", checksum(summed + bytes(len(summed) % 2))) + after

@@ -40,6 +40,7 @@ from net.probes.observer import PathObserver, payload_bytes
 from net.probes.silent_hosts import SilentHosts
 from net.probes.socket import OnNote, ProbeSocket
 from net.slow_checks import SlowChecks
+from net.tasks.held_connections import HeldConnections
 from net.tasks.inside import InsideTasks
 from net.tasks.interfaces import Surroundings, TaskInterfaces
 from net.tasks.listeners import Listener, socket_counts
@@ -107,6 +108,7 @@ class Network:
         self._plan_is_spoiled = False  # the incremental plan of the table has taken a step that failed
         self._lingering = Lingering()
         self._unanswered = UnansweredConnections(lambda: self._index.desired)
+        self._held = HeldConnections(lambda: self._index.desired, self._tasks)
         self.challenges = Challenges(lambda: self._index.desired)
         self._applied = trio.Event()
         self._check_loop = CheckLoop(
@@ -140,6 +142,7 @@ class Network:
             nursery.start_soon(self._end_lingering)
             nursery.start_soon(keep_running, "unanswered connections", self._unanswered.run)
             nursery.start_soon(keep_running, "idle connections", self._send_challenges)
+            nursery.start_soon(keep_running, "held connections", self._held.run)
             nursery.start_soon(self.probes.run)
             nursery.start_soon(keep_running, "silent hosts", self.silent_hosts.run)
             nursery.start_soon(keep_running, "path MTU", self.path_mtu.run)
@@ -432,6 +435,8 @@ class Network:
         self._pending = None
         self._tasks.admit(index.tasks)
         self.challenges.repeat(kernel.challenged)
+        if change.services:
+            self._held.services_changed()
         # After a restart, which changes the settings, any backend may have gone meanwhile.
         if change.withdrawn or change.avoided or change.vanished or change.settings:
             self._unanswered.backends_removed()

@@ -22,7 +22,7 @@ from typing import NamedTuple
 import trio
 
 from net.addresses import ipv4_of
-from net.checksum import checksum
+from net.checksum import with_tcp_checksum
 from net.conntrack.entries import Entry, established, listing
 from net.host_marks import is_host_mark
 from net.model import DesiredNetwork
@@ -144,12 +144,7 @@ def _send(family: int, ends: Iterable[End]) -> None:
 def challenge(end: End) -> bytes:
     """Returns the IP packet that makes an end send an ACK. Pure."""
     addresses = pack_address(end.peer) + pack_address(end.address)
-
-    def segment(check: int) -> bytes:
-        return _TCP.pack(end.peer_port, end.port, 0, 0, _TCP.size // 4 << 4, _SYN_ACK, 0, check, 0)
-
-    # The pseudo-headers of IPv4 and IPv6 differ only in order and padding, which do not change the sum.
-    tcp = segment(checksum(addresses + struct.pack(">HH", socket.IPPROTO_TCP, _TCP.size) + segment(0)))
+    tcp = with_tcp_checksum(addresses, _TCP.pack(end.peer_port, end.port, 0, 0, _TCP.size // 4 << 4, _SYN_ACK, 0, 0, 0))
     if ":" in end.address:
         return struct.pack(">IHBB", 6 << 28, _TCP.size, socket.IPPROTO_TCP, _HOP_LIMIT) + addresses + tcp
     # The kernel fills in the length, the identification and the checksum (raw(7)).

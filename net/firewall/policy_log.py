@@ -41,7 +41,8 @@ class PolicyLog:
                 for packet in packets.read():
                     owner, *ids = packet.prefix.split(" ")
                     if owner == "fairway" and ids:
-                        self.denials.append(Denial(tuple(ids), unix_ms, *packet[1:]))
+                        ends = (packet.source, packet.target, packet.protocol, packet.port)
+                        self.denials.append(Denial(tuple(ids), unix_ms, *ends))
 
 
 def counts_reply(counts: Mapping[str, tuple[int, int]], denials: Iterable[Denial]) -> ReadPolicyCountsReply:

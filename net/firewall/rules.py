@@ -16,7 +16,7 @@ from net.desired_changes import Change, DesiredIndex
 from net.dns_ports import DNS_PORT, PORT_BEHIND_RULES
 from net.firewall import sites, tunnel_senders
 from net.firewall import vouching as vouch_plan
-from net.firewall.balancing import Draw, ServiceElements, ServiceRules, packed, port_key_bytes, service_rules
+from net.firewall.balancing import HOLD, Draw, ServiceElements, ServiceRules, packed, port_key_bytes, service_rules
 from net.firewall.chains import (
     FIXED_SETS,
     fixed_chains,
@@ -28,7 +28,7 @@ from net.firewall.own_ports import advance_own_ports, own_port_chains
 from net.firewall.policy_sets import PolicyElements
 from net.firewall.regions import advance_regions
 from net.firewall.sampling import sampling_chains
-from net.firewall.service_chains import balance_chain, group_chains
+from net.firewall.service_chains import balance_chain, group_chains, hold_chain
 from net.firewall.tenant_limits import TenantLimits
 from net.keyed import count
 from net.model import DesiredNetwork, Host
@@ -156,7 +156,8 @@ class RulesetPlan:
             draws |= new.draws
             left |= old.draws
         for draw in draws:
-            steps.chain(draw.chain, balance_chain(draw, self._families))
+            chain = hold_chain(self._veths, self._can_log) if draw == HOLD else balance_chain(draw, self._families)
+            steps.chain(draw.chain, chain)
         # A port or VIP may pass from one service to another within one change.
         steps.elements(removed, added)
         # Shared chains are never removed: there are few, and they depend on nothing.

@@ -10,6 +10,24 @@ from net.nftables import expressions as nft
 from net.nftables.families import Family
 from net.nftables.ruleset import Chain, Rule
 
+HELD_LOG_GROUP = 7449  # of NFLOG
+SYN_BYTES_MAX = 128
+SYNS_PER_SECOND_MAX = 1000
+
+
+def hold_chain(veths: str, can_log: bool) -> Chain:
+    """Drops first packets, and passes those of tasks to net/tasks/held_connections.py."""
+    former = rule("former connections go on to be refused", nft.tcp_begins(no=True), nft.verdict(nft.ACCEPT))
+    copy = rule(
+        "fairwayd sends it again",
+        nft.from_interface(veths),
+        nft.tcp_begins(),
+        nft.limit(SYNS_PER_SECOND_MAX, SYNS_PER_SECOND_MAX),
+        nft.log(HELD_LOG_GROUP, "fairway", SYN_BYTES_MAX),
+    )
+    drop = rule("a backend is expected", nft.verdict(nft.DROP))
+    return Chain((former, copy, drop) if can_log else (former, drop))
+
 
 @lru_cache(maxsize=8192)
 def balance_chain(draw: Draw, families: tuple[Family, ...]) -> Chain:
@@ -17,9 +35,6 @@ def balance_chain(draw: Draw, families: tuple[Family, ...]) -> Chain:
 
     Chains of one service know its VIP, so that what leads to them need not change with the number of slots.
     """
-    if not draw.count:
-        old = rule("former connections go on to be refused", nft.tcp_begins(no=True), nft.verdict(nft.ACCEPT))
-        return Chain((old, rule("a backend is expected", nft.verdict(nft.DROP))))
     of_vip = draw.what == "vip"
     rules = (_to_slot(draw, family) if of_vip else _to_slot_and_port(draw, family) for family in families)
     return Chain(tuple(slot_rule for slot_rule in rules if slot_rule is not None))

@@ -33,14 +33,15 @@ class LoggedPacket(NamedTuple):
     target: str
     protocol: str
     port: int  # 0: the protocol has none
+    data: bytes  # the logged part, from the IP header on
 
 
 class PacketLog(contextlib.AbstractContextManager["PacketLog"]):
-    def __init__(self, group: int) -> None:
+    def __init__(self, group: int, logged_bytes: int = LOGGED_BYTES) -> None:
         """Raises OSError, or KernelError if the kernel has no NFLOG or another program listens to the group."""
         settings = (
             attribute(1, struct.pack("B", _BIND)),
-            attribute(2, struct.pack(">IBB", LOGGED_BYTES, _COPY_PACKET, 0)),
+            attribute(2, struct.pack(">IBB", logged_bytes, _COPY_PACKET, 0)),
         )
         with Netlink(NETLINK_NETFILTER) as netlink:
             for setting in settings:
@@ -74,8 +75,9 @@ def read_packets(data: bytes) -> Iterator[LoggedPacket]:
     for _, message, _ in messages(data):
         if message.kind == _PACKET:
             found = attribute_map(message.body, 4)
-            if (ends := read_ends(found.get(_PAYLOAD, b""))) is not None:
-                yield LoggedPacket(found.get(_PREFIX, b"").rstrip(b"\0").decode(errors="replace"), *ends)
+            packet = found.get(_PAYLOAD, b"")
+            if (ends := read_ends(packet)) is not None:
+                yield LoggedPacket(found.get(_PREFIX, b"").rstrip(b"\0").decode(errors="replace"), *ends, packet)
 
 
 def read_ends(packet: bytes) -> tuple[str, str, str, int] | None:

@@ -47,8 +47,8 @@ DIFFERENCES = (
     Difference(
         (WHILE_DOWN,),
         lambda step, _: step.kind != "scale",
-        "Other requests fail while a program is down: fewer as a rule, but a few more with a timeout under a second",
-        "Connections wait for the next task, and for TCP's next try: up to 1 s more, or 4 s before Linux 6.5",
+        "Other requests fail while a program is down, though no more in total",
+        "Connections wait for the next task, which can take longer than a short timeout allows",
     ),
 )
 
