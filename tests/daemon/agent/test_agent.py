@@ -24,6 +24,7 @@ class Runner:
         self.task = objects.Task(meta=objects.Meta(id="a", name="web.1"))
         self.told: list[objects.Task | None] = []
         self.gone = False
+        self.runs = False
         self.finished = trio.Event()
 
     def update(self, task: objects.Task | None) -> None:
