@@ -22,11 +22,11 @@ from cli import contexts, system
 from cli.credentials import ca_rotation, expiry, renewal
 from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.printing.plain_replies import without_colours
+from cli.stubs import control_stub, local_stub
 from cli.transport import ssh
 from cli.transport.addresses import SOCKET_DEFAULT, host_port, race_records, records_of, why_unreachable
 from cli.transport.call_errors import explain, is_final, is_refused_by_tls, refusal_code
 from cli.transport.interrupts import close_channel, interruptible
-from cli.transport.stubs import control_stub, local_stub
 from cli.transport.targets import Target, choose_target, holds_join_token, stored_target
 from proto import control_pb2
 from proto.contexts_pb2 import GetContextReply

@@ -28,6 +28,7 @@ from net.dns.server import NameServer
 from net.dns_ports import PORT_BEHIND_RULES
 from net.errors import NetworkError
 from net.firewall.faults import FirewallFaults
+from net.firewall.held_connections import HeldConnections
 from net.firewall.policy_chains import policy_of_counter
 from net.firewall.policy_log import PolicyLog, counts_reply
 from net.kernel import Kernel
@@ -40,7 +41,6 @@ from net.probes.observer import PathObserver, payload_bytes
 from net.probes.silent_hosts import SilentHosts
 from net.probes.socket import OnNote, ProbeSocket
 from net.slow_checks import SlowChecks
-from net.tasks.held_connections import HeldConnections
 from net.tasks.inside import InsideTasks
 from net.tasks.interfaces import Surroundings, TaskInterfaces
 from net.tasks.listeners import Listener, socket_counts

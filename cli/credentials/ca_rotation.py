@@ -12,7 +12,7 @@ from cli import contexts
 from cli.credentials import expiry
 from cli.credentials.renewal import RENEW_SECONDS_MAX
 from cli.failure import EXIT_FAILED, CommandFailed
-from cli.transport.stubs import control_stub
+from cli.stubs import control_stub
 from proto.contexts_pb2 import RenewContextRequest
 from proto.process import durable
 from proto.rules.metadata import CA_REPLACED, EXPIRED, REVOKED

@@ -16,7 +16,7 @@ SYNS_PER_SECOND_MAX = 1000
 
 
 def hold_chain(veths: str, can_log: bool) -> Chain:
-    """Drops first packets, and passes those of tasks to net/tasks/held_connections.py."""
+    """Drops first packets, and passes those of tasks to net/firewall/held_connections.py."""
     former = rule("former connections go on to be refused", nft.tcp_begins(no=True), nft.verdict(nft.ACCEPT))
     copy = rule(
         "fairwayd sends it again",

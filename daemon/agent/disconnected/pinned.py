@@ -6,7 +6,7 @@ again is then as safe as to let it run through a partition.
 
 from __future__ import annotations
 
-from daemon.agent.tasks.volumes import volume_ids
+from daemon.agent.volume_names import volume_ids
 from daemon.node.host.view import HostView
 from daemon.state import constraints
 from daemon.state.backups import is_staging, waits_for_restore

@@ -39,9 +39,9 @@ from daemon.agent.tasks.volumes import (
     filled_targets,
     has_empty_data,
     runtime_mount,
-    volume_ids,
     with_volumes,
 )
+from daemon.agent.volume_names import volume_ids
 from daemon.node.host.view import HostView
 from daemon.node.identity.variable_sealing import is_sealed
 from daemon.state.services import is_job

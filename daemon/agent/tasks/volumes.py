@@ -9,8 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
-from daemon.node.host.view import HostView
-from daemon.state.tasks import data_mounts, named_volumes
+from daemon.state.tasks import data_mounts
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import ServiceSpec
 from runtime.model import BindMount, ContainerRequest, TmpfsMount
@@ -61,15 +60,6 @@ class AnonymousFolders(Protocol):
 
 
 OpenVolume = Callable[[str, objects.Volume, Callable[[str], None]], Awaitable[TaskVolume]]  # task id, volume, progress
-
-
-def volume_ids(task: objects.Task, view: HostView) -> dict[str, str]:
-    """Returns the ids of a task's named volumes, by the names that the task uses."""
-    names, app = named_volumes(task.spec), (task.meta.tenant, task.app)
-    own = (each for each in (view.volumes if names else ()) if each.meta.name in names)
-    return {each.meta.name: each.meta.id for each in own if (each.meta.tenant, each.app) == app} | {
-        **task.spec.external_volumes
-    }
 
 
 def runtime_mount(mount: PreparedMount, runtime: str) -> BindMount | TmpfsMount:

@@ -20,7 +20,7 @@ from daemon.agent.garbage import plan as garbage_plan
 from daemon.agent.garbage.observation import Need, Observer
 from daemon.agent.garbage.volumes import prune_volume
 from daemon.agent.reports import Reports
-from daemon.agent.tasks.volumes import volume_ids
+from daemon.agent.volume_names import volume_ids
 from daemon.agent.volumes.agent import HostVolumes
 from daemon.agent.volumes.anonymous import AnonymousVolumes
 from daemon.agent.volumes.data_guard import DataGuard
