@@ -19,7 +19,7 @@ from tests.simulated.disorder.run import run
 from tests.simulated.judge.record import Rule
 
 OF_TRUTH = {Rule.HARM_REPORTED, Rule.NOT_CALLED_WELL, Rule.RIGHT_SUBJECT}  # health/test_truth.py exercises these
-QUICK_SEEDS = range(6)
+QUICK_SEEDS = (*range(6), 460)  # the last updates a global service while a host is silent
 RELEASE_SEEDS = [range(first, first + 50) for first in range(6, 206, 50)]  # split, to spread over the parts
 
 

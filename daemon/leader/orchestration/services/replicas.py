@@ -506,7 +506,8 @@ def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, 
     service, clean = slots.service, slots.rest.clean
     if slots.clean_fresh == len(clean):
         return
-    generation, left, dirty = service.generation, min(slots.limits.at_once, CHANGES_MAX), []
+    generation, dirty = service.generation, []
+    left = min(slots.limits.at_once, CHANGES_MAX) + 1  # the update stops at the last, before the closed slots
     for slot in sorted(slot for slot, each in clean.items() if each.generation != generation):
         if slot in closed or left:
             dirty.append(slot)
