@@ -13,7 +13,8 @@ def starts(share: float, peer_name: str = start.RUNC) -> goals.Part:
 
 
 def test_only_bars_beside_the_named_peer_count() -> None:
-    report = goals.measure([starts(0.38), starts(0.37)])
+    bar = start.SHARES_MIN["runc"]
+    report = goals.measure([starts(bar), starts(bar - 0.01)])
     assert [(row.what, row.met) for row in report.rows] == [("start: 4 at a time", True), ("start: 4 at a time", False)]
 
 
