@@ -83,7 +83,8 @@ class Algorithm(SyncObj):  # type: ignore[misc]
     def __init__(self, settings: RaftSettings, journal: Journal, applied_index: int, send: Send) -> None:
         self._outbox = _Outbox(send)
         self._replicate: Callable[[], float] = lambda: settings.heartbeat_ms / 1000
-        configuration = SyncObjConf(
+        self._settings = settings
+        configuration = self._configuration = SyncObjConf(
             autoTick=False,
             raftMinTimeout=settings.election_ms_min / 1000,
             raftMaxTimeout=settings.election_ms_max / 1000,
@@ -172,6 +173,12 @@ class Algorithm(SyncObj):  # type: ignore[misc]
     def on_replicate(self, replicate: Callable[[], float]) -> None:
         """Sets the heartbeat callback, which returns the seconds until the next heartbeat."""
         self._replicate = replicate
+
+    def stretch_timeouts(self, factor: float) -> None:
+        """Multiplies the configured timeouts for elections and for stepping down."""
+        self._configuration.raftMinTimeout = factor * self._settings.election_ms_min / 1000
+        self._configuration.raftMaxTimeout = factor * self._settings.election_ms_max / 1000
+        self._configuration.leaderFallbackTimeout = factor * self._settings.leader_silence_ms_max / 1000
 
     def receive(self, sender: str, message: PySyncObjMessage) -> None:
         """Delivers a message that has passed the guard."""

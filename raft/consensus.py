@@ -29,6 +29,7 @@ from raft.messages import (
 from raft.replication import Replication
 from raft.rules import ALL_RULES, Rules
 from raft.settings import Peer, RaftSettings
+from raft.slowness import Slowness
 from raft.snapshot import Incoming, Piece, Snapshot
 from raft.status import Role
 
@@ -69,6 +70,8 @@ class Consensus:
         self.replication = Replication(settings, self.algorithm, journal, self._send, take_snapshot)
         self.algorithm.on_replicate(self._replicate)
         self._now = now
+        self._slowness = Slowness(settings.election_ms_min / 1000)
+        self._silence_s_max = settings.election_ms_min / 1000
         self._membership: tuple[Peer, ...] | None = None
         self._voters: frozenset[str] = frozenset()
         self.log_ids: dict[str, int] = {}  # by voter: the log to which its vote is tied
@@ -119,7 +122,7 @@ class Consensus:
 
     def quorum(self, now: float) -> bool:
         """Returns whether this member recently heard from a majority (as leader) or from its leader."""
-        since = now - self._settings.election_ms_min / 1000
+        since = now - self._silence_s_max
         if self.leads:
             heard = {voter for voter in self._voters if self.algorithm.heard_at(voter) > since}
             return self.majority(heard | {self._me})
@@ -151,7 +154,7 @@ class Consensus:
             if not self._has_vote and self.algorithm.leader_id() is None:
                 due += VOTELESS_LOOK_SECONDS  # it has no election to begin and no leader to forget
             if self.quorum(now):
-                due = min(due, self.leader_heard_at + self._settings.election_ms_min / 1000)
+                due = min(due, self.leader_heard_at + self._silence_s_max)
             return due + TIMER_GRAIN_SECONDS
         if self._voters == {self._me} and not self.learners:
             return float("inf")
@@ -159,6 +162,14 @@ class Consensus:
         return min(due, self._notice_at) if self._notice_at is not None else due
 
     # ---- input --------------------------------------------------------------------------------
+
+    def note_turn(self, due_s: float, ended_s: float) -> None:
+        """Adapts the timeouts to how late this member's turns end."""
+        before = self._slowness.stretch
+        self._slowness.note_turn(due_s, ended_s)
+        if (stretch := self._slowness.stretch) != before:
+            self._silence_s_max = stretch * self._settings.election_ms_min / 1000
+            self.algorithm.stretch_timeouts(stretch)
 
     def connected(self, member: str, up: bool) -> None:
         """Records that the connection to a member opened, or broke and lost the messages in flight."""

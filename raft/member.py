@@ -203,6 +203,10 @@ class Member:
 
     # ---- status -------------------------------------------------------------------------------
 
+    def may_be_deposed(self) -> bool:
+        """Returns whether this leader would have stepped down by now, if it were not slow (raft/slowness.py)."""
+        return self.status().majority_silent_s() > self.settings.leader_silence_ms_max / 1000
+
     def status(self) -> RaftStatus:
         if self._worker is None:
             return RaftStatus()

@@ -310,6 +310,7 @@ class Worker:
         self._publish(driver, transport, turn, now)
         self._mark.note(driver.journal, now)
         self._maintain_reserve(now)
+        driver.consensus.note_turn(min(now, self._turn_due), clock.monotonic_s())
 
     def _publish(self, driver: Driver, transport: Transport, turn: Turn, now: float) -> None:
         self._held += turn.batches

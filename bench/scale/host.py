@@ -15,7 +15,8 @@ import trio
 from bench.scale.instructions import read_instruction
 from daemon.agent.network.withdrawals import Withdrawals
 from daemon.agent.reports import Reports
-from daemon.agent.session.connection import Leader, LeaderConnection
+from daemon.agent.session.connection import LeaderConnection
+from daemon.agent.session.leader_search import Leader
 from daemon.agent.session.transport import RemoteTransport, Transport
 from daemon.node.config.sections import Config
 from daemon.node.host.description import fairway_version

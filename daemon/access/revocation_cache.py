@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 
 from daemon.access.revocations import RETURNED_AT_ONCE_MAX, REVOCATIONS_MAX, is_of_operator
 from daemon.access.rights import revocation_id, revoked
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.node.host.view import HostView
 from daemon.node.identity.certificates import PeerIdentity
 from daemon.node.rpc.peers import Peers

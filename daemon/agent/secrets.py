@@ -10,7 +10,7 @@ import grpc
 import trio
 
 from daemon.agent.disconnected.secret_cache import SecretCache
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.agent.task_failure import TaskFailure
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.view import HostView

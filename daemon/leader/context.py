@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import trio
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.leader.leadership import Leadership, Term
 from daemon.node.config.sections import Config
 from daemon.node.errors import Kind, NotLeading, Refused

@@ -198,7 +198,13 @@ class Leadership:
         writer = Writer(self._member, clock.unix_ms, new_id, self._check)
         process_clock = ProcessClock(tick_s=min(TICK_S, self._limits.down_s / 3), pause_s_max=self._limits.hold_s)
         sessions = Sessions(
-            writer, process_clock.now, clock.unix_ms, self._open_variables, self._heartbeat_s, self._limits.down_s
+            writer,
+            process_clock.now,
+            clock.unix_ms,
+            self._open_variables,
+            self._heartbeat_s,
+            self._limits.down_s,
+            self._member.may_be_deposed,
         )
         if former is not None:
             sessions.last_heard_s[former[0]] = process_clock.now() - (clock.monotonic_s() - former[1])

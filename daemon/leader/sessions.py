@@ -33,6 +33,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Symptom
 from proto.faults_pb2 import ReportedFault
 from proto.host_pb2 import HostInstruction, HostReport
+from proto.process import ticker
 from proto.process.fault_boundary import FaultBoundary
 from proto.rules.metadata import COPY_OF_HOST
 from raft.store import Store
@@ -91,7 +92,10 @@ class Sessions:
         open_variables: OpenVariables = lambda _: None,
         heartbeat_s: float = 1.0,
         down_s: float = 3.0,
+        may_be_deposed: Callable[[], bool] = bool,
     ) -> None:
+        """Nothing is acknowledged while `may_be_deposed`, since that would extend leases of floating addresses."""
+        self._may_be_deposed = may_be_deposed
         self._heartbeat_s = heartbeat_s
         # A host that has only moved is accepted before it would count as down.
         self._original_s_max = min(ORIGINAL_HEARTBEATS_MAX * heartbeat_s, down_s - heartbeat_s / 2)
@@ -177,6 +181,8 @@ class Sessions:
             return heartbeats.write_answer(session.pulse_key, heartbeats.STUCK)
         self.backlog.note(node_id, is_waiting=any(direction.lags for direction in directions))
         self.last_heard_s[node_id] = now_s
+        if self._may_be_deposed():
+            return heartbeats.write_answer(session.pulse_key, heartbeats.NO_MAJORITY)
         in_step = all(direction.sent == direction.received for direction in directions) and not session.outbox.is_due()
         revision = self._outboxes.withdrawn_revision(node_id) if in_step else 0
         if session.told_heartbeat_ms != heartbeat_ms_of(self._store, node_id):
@@ -341,6 +347,8 @@ class Sessions:
     async def _send_instructions(self, session: Session, send: Send) -> None:
         while True:
             await session.outbox.wake.wait()
+            while self._may_be_deposed():
+                await ticker.sleep(self._heartbeat_s)
             if session.outbox.digests is None:
                 await send(self._next_instruction(session))
             else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.monitoring.alerts.agent import AlertAgent
 from daemon.monitoring.alerts.controller import AlertController, alert_metrics
 from daemon.monitoring.alerts.log_watch import LogWatch

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 import grpc
 import trio
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.leader.context import VoterContext
 from daemon.leader.liveness.plan import is_not_ready
 from daemon.node.config.checks import unicast_address_error

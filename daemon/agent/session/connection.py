@@ -22,6 +22,7 @@ import grpc
 import trio
 
 from daemon.agent.session.datagram_path import WAIT_HEARTBEATS, DatagramPath
+from daemon.agent.session.leader_search import Leader, LeaderSearch
 from daemon.agent.session.transport import BROKEN, Transport
 from daemon.node.errors import Refused
 from daemon.node.rpc import heartbeats
@@ -35,9 +36,8 @@ from proto.rules.metadata import COPY_OF_HOST
 
 logger = logging.getLogger(__name__)
 
-FIND_TIMEOUT_S = 1.0
-VOTERS_MAX = 7
-CANDIDATES_MAX = 16  # that are asked in one try
+FIND_WAIT_S = 1.0  # before other hosts are asked
+FIND_CALL_RETRIES = 8  # the deadline of a call, in longest pauses between tries
 RETRY_S_MIN = 0.05
 RETRY_S_USUAL, RETRY_S_MAX = 1.0, 8.0  # the longest pause in a small cluster, and in any
 RETRIES_PER_SECOND = 10  # of all hosts together
@@ -48,15 +48,6 @@ MOVED = "this host has another address now"
 SILENT = "the leader is silent"
 PATIENCE_S_MAX = 60.0  # with a silent leader
 ANSWER_HEARTBEATS_MAX = 8  # for which the answer to a datagram is awaited
-
-
-@dataclass(frozen=True)
-class Leader:
-    """Identifies the leader and its address."""
-
-    node_id: str
-    address: str
-    api_port: int
 
 
 class SessionHost(Protocol):
@@ -147,6 +138,7 @@ class LeaderConnection:
         self._configured_silence_ms_max = silence_ms_max
         self._lengthened_ms = 0  # the heartbeat, where it is longer than configured
         self._heartbeat_assigned = False
+        self._search: LeaderSearch  # from the start of `run`
         self._fell_silent = False  # the last session
         self._successor: Leader | None = None  # named by another host while the leader was silent
 
@@ -168,7 +160,9 @@ class LeaderConnection:
     async def run(self) -> None:
         """Holds sessions, one after the other, until cancelled or stopped."""
         with self._running:
-            await self._hold_sessions()
+            async with trio.open_nursery() as nursery:
+                self._search = LeaderSearch(nursery, self._ask)
+                await self._hold_sessions()
 
     def stop(self) -> None:
         self._running.cancel()
@@ -178,7 +172,7 @@ class LeaderConnection:
         while True:
             if not self._heartbeat_assigned:
                 self._lengthened_ms = self._longer(heartbeats.lengthened_heartbeat_ms(self._host_count()))
-            leader = self._known_leader() or self._successor or await self._find(failures)
+            leader = self._known_leader() or self._successor or await self._find()
             self._fell_silent = False
             self._successor = None
             has_lasted = leader is not None and await self._session(leader)
@@ -203,33 +197,19 @@ class LeaderConnection:
         self.error = MOVED
         self._scope.cancel()
 
-    async def _find(self, failures: int) -> Leader | None:
-        candidates = self._candidates()
-        # A call that expires in a slow host's queue has cost it work for nothing.
-        patience_s = RETRY_S_MAX if len(candidates) == 1 else self._retry_s_max
-        if (found := await self._ask_all(candidates, delay_after(failures + 1, FIND_TIMEOUT_S, patience_s))) is None:
+    async def _find(self) -> Leader | None:
+        if (found := await self._ask_all(self._candidates())) is None:
             self.error = "no host that can be reached knows of a leader"
         return found
 
-    async def _ask_all(self, candidates: list[Leader], timeout_s: float) -> Leader | None:
-        found: list[Leader] = []
-        best, others = candidates[:VOTERS_MAX], candidates[VOTERS_MAX:]
-        others = random.sample(others, min(len(others), CANDIDATES_MAX - VOTERS_MAX))
-        async with trio.open_nursery() as nursery:
-            if not self._lengthened_ms:
-                for candidate in best + others:
-                    nursery.start_soon(self._ask, candidate, timeout_s, found, nursery.cancel_scope)
-            else:  # in turn, so that each voter is asked by its share of the hosts
-                random.shuffle(best)
-                for candidate in sorted(best, key=lambda each: each == self.leader) + others[:1]:
-                    await self._ask(candidate, timeout_s, found, nursery.cancel_scope)
-                    if found:
-                        break
-        return found[0] if found else None
+    async def _ask_all(self, candidates: list[Leader]) -> Leader | None:
+        if self._retry_s_max == RETRY_S_USUAL and not self._lengthened_ms:
+            return await self._search.ask_at_once(candidates, FIND_WAIT_S)
+        return await self._search.ask_in_turn(candidates, max(FIND_WAIT_S, self._lengthened_ms / 2000), self.leader)
 
-    async def _ask(self, candidate: Leader, timeout_s: float, found: list[Leader], scope: trio.CancelScope) -> None:
+    async def _ask(self, candidate: Leader) -> Leader | None:
         stub = self._peers.host(candidate.node_id, candidate.address, candidate.api_port)
-        timeout_s = max(timeout_s, self._lengthened_ms / 2000)
+        timeout_s = FIND_CALL_RETRIES * self._retry_s_max
         try:
             reply: FindLeaderReply = await call(
                 stub.FindLeader(FindLeaderRequest(), timeout=timeout_s)  # type: ignore[arg-type]
@@ -238,11 +218,11 @@ class LeaderConnection:
             self._check_removed(error)
             if self._lengthened_ms:
                 await self._peers.forget_unconnected(candidate.node_id)
-            return
-        if reply.node_id:
-            self._relay_heard(reply.relay_node_id)
-            found.append(Leader(reply.node_id, reply.address, reply.api_port))
-            scope.cancel()
+            return None
+        if not reply.node_id:
+            return None
+        self._relay_heard(reply.relay_node_id)
+        return Leader(reply.node_id, reply.address, reply.api_port)
 
     async def _session(self, leader: Leader) -> bool:
         """Runs one session, and returns whether it lasted long enough to end the back-off."""
@@ -299,6 +279,7 @@ class LeaderConnection:
         session.opened_s = min(session.opened_s, session.heard_s)
         session.silence.deadline = session.heard_s + self._silence_s_max
         session.heard_again.cancel()
+        self._search.forget()
         self.connected, self.error, self.is_copy = True, "", False
 
     async def _watch_silence(self, session: _Session, leader: Leader) -> None:
@@ -322,7 +303,7 @@ class LeaderConnection:
         pauses = Backoff(RETRY_S_USUAL / 4, self._retry_s_max)
         while True:
             others = [candidate for candidate in self._candidates() if candidate != leader]
-            named = self._known_leader() or await self._ask_all(others, FIND_TIMEOUT_S)
+            named = self._known_leader() or await self._ask_all(others)
             if named not in (None, leader):
                 self._successor = named
                 return
@@ -422,10 +403,12 @@ class LeaderConnection:
         if answer == heartbeats.STUCK:
             self._fell_silent = True
             raise ConnectionAbortedError("the stream to the leader is stuck")
-        if answer is None or answer.number != pulse.number:
+        if answer is None or (answer.number != pulse.number and answer != heartbeats.NO_MAJORITY):
             return
         answered.set()
         session.datagrams.note_answer(sent_s, trio.current_time(), self._heartbeat_s)
+        if answer == heartbeats.NO_MAJORITY:
+            return
         self._note_heard(session)
         self._acknowledge(session, sent_s, answer.leader_unix_ms)
         if session.instruction_count == pulse.instruction_count:  # else the stream has delivered something newer

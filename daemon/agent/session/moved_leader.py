@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from proto.process.signals import Signal
 
 VALID_S_MAX = 5.0  # by then the new address has arrived with the cluster's state

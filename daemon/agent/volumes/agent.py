@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import trio
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.agent.tasks.volumes import FenceKill, TaskVolume
 from daemon.agent.volumes.lease_renewal import RenewalThread, Renewer
 from daemon.agent.volumes.primary import POLL_INTERVAL_S, Primary, usable

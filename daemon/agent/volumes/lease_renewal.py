@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 import trio
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.agent.volumes.leases import LeasePlan
 from daemon.node.rpc.peers import Peers
 from proto.host_pb2_grpc import HostStub

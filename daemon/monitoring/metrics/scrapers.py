@@ -12,7 +12,7 @@ from cryptography import x509
 
 from daemon.access.revocation_cache import RevocationCache
 from daemon.access.rights import rights_of
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.leader.context import VoterContext, require_voter
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.certificates import PeerIdentity, PeerKind, check_issued_by, parse_peer

@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable
 from functools import partial
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.leader.context import VoterContext
 from daemon.network.ingress.certificates.issuing import workload_identity
 from daemon.network.ingress.secret_cache import NAMES_AT_ONCE_MAX, Source

@@ -14,6 +14,8 @@ from net.proxy.model import ProxySettings
 from raft.settings import RaftSettings
 from runtime.model import RuntimeSettings
 
+STEP_DOWN_MARGIN_MS = RaftSettings.leader_silence_ms_max - RaftSettings.election_ms_min
+
 
 def raft_settings(config: Config, identity: Identity, bootstrap: bool, address: str) -> RaftSettings:
     """Returns the Raft settings. `bootstrap` starts a new cluster; `address` is this host's current address."""
@@ -27,6 +29,7 @@ def raft_settings(config: Config, identity: Identity, bootstrap: bool, address: 
         heartbeat_ms=config.timing.raft_heartbeat_ms,
         election_ms_min=config.timing.raft_election_ms_min,
         election_ms_max=config.timing.raft_election_ms_max,
+        leader_silence_ms_max=config.timing.raft_election_ms_min + STEP_DOWN_MARGIN_MS,
     )
 
 

@@ -36,6 +36,7 @@ class Answer(NamedTuple):
 
 
 STUCK = Answer(0, 0, 0)  # asks for a new session; to hosts before 0.18.0 it is no answer
+NO_MAJORITY = Answer(0, 0, 1)  # acknowledges nothing, but shows that datagrams get through
 
 
 def lengthened_heartbeat_ms(host_count: int) -> int:

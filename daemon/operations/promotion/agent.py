@@ -9,7 +9,7 @@ import grpc
 import trio
 
 from daemon.agent.reports import Reports
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.system import System
 from daemon.node.host.view import HostView

@@ -17,7 +17,7 @@ from typing import Any
 import grpc
 import trio
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.caller import BEHALF_KEY, CALLER_KEY, ORIGIN_KEY, Caller, forwarded_actor
 from daemon.node.rpc.errors import NO_LEADER, refusal_code

@@ -8,7 +8,8 @@ from typing import Any
 import trio
 
 from daemon.agent.agent import Agent
-from daemon.agent.session.connection import Leader, LeaderConnection
+from daemon.agent.session.connection import LeaderConnection
+from daemon.agent.session.leader_search import Leader
 from daemon.agent.session.moved_leader import MovedLeader
 from daemon.agent.session.transport import LocalTransport, RemoteTransport, Transport
 from daemon.leader.context import VoterContext

@@ -7,7 +7,7 @@ from itertools import chain
 
 import trio
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.node.config.sections import Config
 from daemon.node.host.view import HostView
 from daemon.node.identity.identity import Identity, KnownNode

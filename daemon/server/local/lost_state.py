@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 import grpc
 import trio
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.monitoring.doctor.raft_status_plan import UP_ROLES
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.fan_out import ask_each

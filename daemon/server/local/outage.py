@@ -6,7 +6,7 @@ import grpc
 import trio
 
 from daemon.agent.disconnected.pinned import obstacle
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.node.host.view import HostView
 from daemon.server.assembly.parts import Parts
 from daemon.state.task_spec import spec_of

@@ -14,7 +14,7 @@ import trio.testing
 
 from daemon.agent import secrets
 from daemon.agent.secrets import SecretAgent
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.agent.task_failure import TaskFailure
 from daemon.node.host.view import HostView
 from proto import objects_pb2 as objects

@@ -11,7 +11,8 @@ import trio
 import trio.testing
 
 from daemon.agent.reports import Reports
-from daemon.agent.session.connection import PATIENCE_S_MAX, Leader, LeaderConnection
+from daemon.agent.session.connection import PATIENCE_S_MAX, LeaderConnection
+from daemon.agent.session.leader_search import Leader
 from daemon.agent.session.transport import LocalTransport
 from daemon.leader.backlog import STUCK_S
 from daemon.leader.copies import Origin
@@ -65,7 +66,13 @@ class World:
 
     def __init__(self) -> None:
         self.model, self.reports = ClusterModel(1), Reports()
-        self.sessions = Sessions(SimpleNamespace(store=self.model.store), trio.current_time, lambda: 1)
+        self.may_be_deposed = False
+        self.sessions = Sessions(
+            SimpleNamespace(store=self.model.store),
+            trio.current_time,
+            lambda: 1,
+            may_be_deposed=lambda: self.may_be_deposed,
+        )
         self.stream_stuck, self.datagrams_pass, self.was_removed = False, True, False
         self.opened = self.written = self.all_stand_at = 0
         self.acknowledged_s = self.delay_s = 0.0
@@ -278,5 +285,21 @@ def test_a_silent_leader_is_given_up_in_the_end() -> None:
         assert not world.connection.connected and world.opened == 1
         await trio.sleep(PATIENCE_S_MAX)
         assert world.opened == 2
+
+    in_session(body)
+
+
+@pytest.mark.parametrize("datagrams_pass", [True, False])
+def test_a_leader_that_hears_no_majority_extends_no_lease(datagrams_pass: bool) -> None:
+    async def body(world: World) -> None:
+        world.datagrams_pass, world.may_be_deposed = datagrams_pass, True
+        before_s, written = world.acknowledged_s, world.written
+        await trio.sleep(6)
+        assert world.acknowledged_s == before_s
+        assert world.written == written + (not datagrams_pass)
+        world.may_be_deposed = False
+        await trio.sleep(3)
+        assert trio.current_time() - world.acknowledged_s <= 1.5
+        assert world.opened == 1
 
     in_session(body)

@@ -11,7 +11,7 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.leader import context
 from daemon.leader.context import CATCH_UP_S_MAX, SILENT_S_MAX, VoterContext
 from daemon.node.errors import Refused

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.caller import Caller, require_node
 from daemon.operations.maintenance.agent import MaintenanceAgent

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.leader.context import VoterContext, require_voter
 from daemon.leader.node_certificates import sign_renewal
 from daemon.monitoring.doctor.raft_status import local_raft_status

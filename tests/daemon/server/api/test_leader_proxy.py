@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.agent.session.connection import Leader
+from daemon.agent.session.leader_search import Leader
 from daemon.node.errors import Kind, Refused
 from daemon.server.api.leader_proxy import CALLER_KEY, ELECTION_S_MAX, Forwarder
 

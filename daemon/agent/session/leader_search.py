@@ -1,0 +1,80 @@
+"""Asks other hosts who leads.
+
+A host has at most one call to each of them in flight, and keeps it open after it has stopped waiting. Calls that
+expired or were cancelled in a slow voter's queue would cost it work for nothing, until it answered none in time.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+import trio
+
+from proto.process.signals import Signal
+
+VOTERS_MAX = 7
+CANDIDATES_MAX = 16  # that are asked in one try
+
+
+@dataclass(frozen=True)
+class Leader:
+    """Identifies the leader and its address."""
+
+    node_id: str
+    address: str
+    api_port: int
+
+
+class LeaderSearch:
+    """Runs the calls in `nursery`. `ask` returns the leader that a candidate names, or None."""
+
+    def __init__(self, nursery: trio.Nursery, ask: Callable[[Leader], Awaitable[Leader | None]]) -> None:
+        self._nursery = nursery
+        self._ask = ask
+        self._in_flight: set[Leader] = set()
+        self._answered = Signal()
+        self._named: Leader | None = None
+        self._generation = 0
+
+    async def ask_at_once(self, candidates: list[Leader], wait_s: float) -> Leader | None:
+        """Takes the candidates best first."""
+        others = candidates[VOTERS_MAX:]
+        others = random.sample(others, min(len(others), CANDIDATES_MAX - VOTERS_MAX))
+        return await self._ask_together(candidates[:VOTERS_MAX] + others, wait_s)
+
+    async def ask_in_turn(self, candidates: list[Leader], wait_s: float, former: Leader | None) -> Leader | None:
+        """Asks in random order, so that each voter gets its share of the hosts. The `former` leader comes last."""
+        best, others = candidates[:VOTERS_MAX], candidates[VOTERS_MAX:]
+        random.shuffle(best)
+        best.sort(key=lambda each: each == former)
+        for candidate in best + random.sample(others, min(len(others), 1)):
+            if named := await self._ask_together([candidate], wait_s):
+                return named
+        return None
+
+    def forget(self) -> None:
+        """Discards the answers to all calls so far."""
+        self._named = None
+        self._generation += 1
+
+    async def _ask_together(self, candidates: list[Leader], wait_s: float) -> Leader | None:
+        if self._named is None:
+            asked = [each for each in candidates if each not in self._in_flight]
+            self._in_flight.update(asked)
+            for candidate in asked:
+                self._nursery.start_soon(self._call, candidate, self._generation)
+            with trio.move_on_after(wait_s):
+                while self._named is None and not self._in_flight.isdisjoint(asked):
+                    await self._answered.next.wait()
+        if named := self._named:
+            self.forget()
+        return named
+
+    async def _call(self, candidate: Leader, generation: int) -> None:
+        named = await self._ask(candidate)
+        if generation == self._generation:
+            self._named = named or self._named
+        self._in_flight.discard(candidate)
+        self._answered.set()
