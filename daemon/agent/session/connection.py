@@ -42,6 +42,7 @@ RETRY_S_MIN = 0.05
 RETRY_S_USUAL, RETRY_S_MAX = 1.0, 8.0  # the longest pause in a small cluster, and in any
 RETRIES_PER_SECOND = 10  # of all hosts together
 RETRY_HEARTBEATS_MAX = 2  # in a large cluster
+CONNECT_HEARTBEATS_MAX = 6  # in a large cluster
 SENT_TIMES_MAX = 1_000
 REPORT_INTERVAL_S_MIN = 0.02  # changes that come closer together share a report
 MOVED = "this host has another address now"
@@ -207,7 +208,13 @@ class LeaderConnection:
             return await self._search.ask_at_once(candidates, FIND_WAIT_S)
         return await self._search.ask_in_turn(candidates, max(FIND_WAIT_S, self._lengthened_ms / 2000), self.leader)
 
+    def _prepare_channel(self, to: Leader) -> None:
+        """Gives the handshake time in a large cluster, where all hosts connect at once. Repeats would add to that."""
+        if self._lengthened_ms:
+            self._peers.channel(to.node_id, to.address, to.api_port, CONNECT_HEARTBEATS_MAX * self._lengthened_ms)
+
     async def _ask(self, candidate: Leader) -> Leader | None:
+        self._prepare_channel(candidate)
         stub = self._peers.host(candidate.node_id, candidate.address, candidate.api_port)
         timeout_s = FIND_CALL_RETRIES * self._retry_s_max
         try:
@@ -227,6 +234,8 @@ class LeaderConnection:
     async def _session(self, leader: Leader) -> bool:
         """Runs one session, and returns whether it lasted long enough to end the back-off."""
         self.leader = leader
+        if leader.node_id != self._node_id:
+            self._prepare_channel(leader)
         line = self._open_transport(leader)
         try:
             async with trio.open_nursery() as nursery:
@@ -300,7 +309,7 @@ class LeaderConnection:
 
     async def _wait_for_successor(self, leader: Leader) -> None:
         """Returns when another host names another leader, or another address of this one."""
-        pauses = Backoff(RETRY_S_USUAL / 4, self._retry_s_max)
+        pauses = Backoff(max(RETRY_S_USUAL / 4, self._lengthened_ms / 2000), self._retry_s_max)
         while True:
             others = [candidate for candidate in self._candidates() if candidate != leader]
             named = self._known_leader() or await self._ask_all(others)

@@ -24,6 +24,7 @@ RECONNECT_BACK_OFF_MS_MAX = 1_000
 CONNECT_MS_MAX = 1_000
 CONNECT_OTHER_SITE_MS_MAX = 3_000  # five round trips with that of WireGuard, each around the world and through a relay
 _CONNECT_OPTION, _NAME_OPTION = "grpc.min_reconnect_backoff_ms", "grpc.ssl_target_name_override"
+_TIMEOUTS = (_CONNECT_OPTION, "grpc.keepalive_timeout_ms", "grpc.http2.ping_timeout_ms")
 
 # An idle connection to a host that has rebooted looks fine until it is used. Calls that change nothing are repeated.
 _HOST = "fairway.v1.Host"
@@ -78,12 +79,16 @@ class Peers:
         self._channels: dict[str, tuple[str, grpc.aio.Channel]] = {}
         self._retired: list[grpc.aio.Channel] = []  # grows by one per host at each renewal, every two months
 
-    def channel(self, node_id: str, address: str, port: int) -> grpc.aio.Channel:
-        """Returns the channel to a host, which connects on first use. Call it only from the gRPC thread."""
+    def channel(self, node_id: str, address: str, port: int, patience_ms: int = 0) -> grpc.aio.Channel:
+        """Returns the channel to a host, which connects on first use. Call it only from the gRPC thread.
+
+        A new channel waits at least `patience_ms` for its handshake and for the answers to its pings.
+        """
         where, options = self._way(node_id, address, port)
         known = self._channels.get(node_id)
         if known is not None and known[0] == where:
             return known[1]
+        options = [(name, max(int(value), patience_ms) if name in _TIMEOUTS else value) for name, value in options]
         channel = self._open(where, options)
         self._channels[node_id] = (where, channel)
         return channel

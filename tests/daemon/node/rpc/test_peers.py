@@ -8,7 +8,8 @@ import time
 import grpc
 import pytest
 
-from daemon.node.rpc.peers import CONNECT_MS_MAX, OPTIONS
+from daemon.node.rpc.peers import CONNECT_MS_MAX, OPTIONS, Peers
+from proto.process import grpc_trio
 
 
 def test_a_host_that_is_slow_to_greet_is_waited_for() -> None:
@@ -20,3 +21,16 @@ def test_a_host_that_is_slow_to_greet_is_waited_for() -> None:
         with pytest.raises(grpc.RpcError):
             channel.unary_unary("/any/Call")(b"", timeout=30)
         assert time.monotonic() - began > 0.9 * CONNECT_MS_MAX / 1000
+
+
+def test_a_patient_channel_waits_longer_for_its_handshake() -> None:
+    async def ask(port: int) -> grpc.StatusCode:
+        peers = Peers(grpc.ssl_channel_credentials)
+        channel = peers.channel("slow", "127.0.0.1", port, patience_ms=60_000)
+        with pytest.raises(grpc.RpcError) as failed:
+            await grpc_trio.call(channel.unary_unary("/any/Call")(b"", timeout=2 * CONNECT_MS_MAX / 1000))
+        await peers.close()
+        return failed.value.code()
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        assert grpc_trio.run(ask, silent.getsockname()[1]) == grpc.StatusCode.DEADLINE_EXCEEDED
