@@ -46,6 +46,7 @@ FEATURES = {
     "hosts": Feature(
         "joining, leaving, sessions, lost hosts and full disks",
         """node/ join leaving liveness distribution agent/session agent/agent system/sessions reports/reachability
+        agent/leader_search
         host_conditions host_trouble moved_hosts silent_host unreachable_hosts address_change cut_off failover survival
         power_cut lost_tasks partial_views large_clusters life_of_a_cluster disk_guard disk_meter disk_full full_disk
         failing_disk garbage contracts/system daemon/environment chaos disorder promises bad_input smoke stalled

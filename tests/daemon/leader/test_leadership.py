@@ -22,6 +22,9 @@ class ElectedTwice:
     def __init__(self) -> None:
         self.store = Store()
 
+    def may_be_deposed(self) -> bool:
+        return False
+
     def status(self, role: str = "leader") -> SimpleNamespace:
         return SimpleNamespace(role=role, leader_id=None, voters=("a", "b", "c"))
 
