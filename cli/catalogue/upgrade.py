@@ -16,7 +16,7 @@ UPGRADE = Command(
     "upgrade",
     "cli.commands.upgrade:upgrade",
     "Upgrade Fairway on one host after the other. Containers keep running, and a host that fails goes back.",
-    ("fairway upgrade", "fairway upgrade fairway_0.18.1_amd64.deb --hosts zone=a"),
+    ("fairway upgrade", "fairway upgrade fairway_0.19.0_amd64.deb --hosts zone=a"),
     (
         option(
             "package",

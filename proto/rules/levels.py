@@ -20,4 +20,5 @@ LIFE_CYCLE_LEVEL = 14  # host names of slots, silent ports, stopped services
 LAYER_LEVEL = 15  # writable layers that pass from task to task
 ORDER_LEVEL = 16  # the order of a release, held schedules, grants for previews
 STALL_LEVEL = 17  # lost tasks that stay until they are replaced, tasks that start without a leader
-FEATURE_LEVEL = 17
+PATCHING_LEVEL = 18  # built-in patching, the wanted build of a cluster
+FEATURE_LEVEL = 18

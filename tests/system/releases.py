@@ -37,6 +37,7 @@ COMMITS = {
     "0.15.0": "ee529157",
     "0.16.0": "d7fc602e",
     "0.17.0": "b5d1d9d5",
+    "0.18.0": "d7ad0e9f",
 }
 COPIED = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "2s"}}  # a volume, since 0.3.0
 
