@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator
 from functools import partial
+from operator import attrgetter
+from typing import Any
 
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from google.protobuf.message import DecodeError
@@ -19,17 +21,19 @@ from spec.problems import KeyPath
 PAGE_BYTES_MAX = 64 << 10
 WARNINGS_MAX = 5  # of one file
 ContentOf = Callable[[objects.FileMount], bytes | None]  # returns None if the content is not available here
+# Reading an absent message creates an empty one, which is slow, so the first field of each path is tested first.
+_ROUTE_FILES: list[tuple[Any, Callable[[Route], objects.FileMount]]] = [
+    (path.partition(".")[0], attrgetter(path))
+    for path in ("basic_auth", "jwt_auth.keys", "jwt_auth.ca", "respond.page", "transcode.descriptors")
+]
 
 
 def files_of_route(route: Route) -> list[objects.FileMount]:
     """Returns the route's secrets and configs, except its certificate and key, which belong to the host name."""
-    files = [route.basic_auth, route.jwt_auth.keys, route.jwt_auth.ca, route.respond.page, route.transcode.descriptors]
-    files += [backend.backend_tls.ca for backend in _ways(route)]
-    return [file for file in (*files, *(page.page for page in route.error_pages)) if file.name]
-
-
-def _ways(route: Route) -> list[Route | RouteBackend | RouteMirror]:
-    return [route, *route.backends, *route.mirrors]
+    files = [get(route) for field, get in _ROUTE_FILES if route.HasField(field)]
+    files += [way.backend_tls.ca for way in (route, *route.backends, *route.mirrors) if way.HasField("backend_tls")]
+    files += [entry.page for entry in route.error_pages]
+    return [file for file in files if file.name]
 
 
 def proxy_files(http: Http) -> Iterator[objects.FileMount]:
@@ -37,7 +41,8 @@ def proxy_files(http: Http) -> Iterator[objects.FileMount]:
         yield http.backend_tls.ca
     for route in http.routes:
         yield from files_of_route(route)
-        yield from (file for file in (route.tls.certificate, route.tls.key) if file.name)
+        if route.HasField("tls"):
+            yield from (file for file in (route.tls.certificate, route.tls.key) if file.name)
 
 
 def all_files(spec: objects.ServiceSpec) -> list[objects.FileMount]:

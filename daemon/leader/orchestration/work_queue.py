@@ -213,7 +213,9 @@ class WorkQueue:
         due.apps.update((network.meta.tenant, network.app) for network in self._versions(Network))
         for file in self._versions(TaskFile):
             due.files.update(each.meta.id for each in versions_of(store, file.meta.tenant, file.kind, file.meta.name))
-        due.files.update(file_id for each in self._versions(Release) for file_id in files_of_release(each))
+        has_files = len(store.table(TaskFile))
+        for release in self._versions(Release):
+            due.files.update(files_of_release(release) if has_files else ())
         for volume in self._versions(Volume):
             due.volumes.add(volume.meta.id)
             self._wake(each.service_id for each in store.table(Task).grouped(_absent_from, volume.node_id))

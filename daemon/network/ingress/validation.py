@@ -117,8 +117,9 @@ async def _validate(
             check_size(context.store, tenant, app, https, given)
     services = sample_services(tenant, app, specs)
     deployed = context.store.table(objects.Service).by("app", (tenant, app))
-    used = {(file.kind, file.name) for each in deployed for file in all_files(each.spec)}
-    for file in (file for each in services for file in proxy_files(each.http)):
+    files = [file for service in services for file in proxy_files(service.http)]
+    used = {(file.kind, file.name) for service in deployed for file in all_files(service.spec)} if files else set()
+    for file in files:
         key = file.kind, file.name
         usable = key in used or newest_of(context.store, tenant, *key)  # the commit refuses any other
         if key in given:

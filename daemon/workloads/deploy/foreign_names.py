@@ -19,8 +19,10 @@ from spec.http.files import all_files
 
 def foreign_name_warnings(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
     """Yields the warnings for an app whose external parts are resolved."""
-    before = (each.spec for each in store.table(objects.Service).by("app", (tenant, app.name)))
-    for word, name, owner in sorted(set(_parts(store, app.services.values())) - set(_parts(store, before))):
+    if parts := set(_parts(store, app.services.values())):
+        before = store.table(objects.Service).by("app", (tenant, app.name))
+        parts.difference_update(_parts(store, (service.spec for service in before)))
+    for word, name, owner in sorted(parts):
         names_owner = name.startswith(f"{owner}_") and not name.startswith(f"{app.name}_")
         if owner in ("", app.name) or names_owner:
             continue
