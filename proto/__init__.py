@@ -1,1 +1,1 @@
-"""Objects, services and their generated stubs; imports nothing of Fairway's."""
+"""Defines the objects and services, with their generated stubs. It imports no other package of Fairway."""

@@ -1,4 +1,4 @@
-"""Compiles the .proto files of this folder; `--check` only says whether the stubs are up to date."""
+"""Compiles the .proto files in this folder. `--check` only reports whether the stubs are up to date."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ WITH_SERVICES = ("control", "host")
 
 
 def compile_into(target: Path) -> None:
-    """Writes all stubs below `target`/proto; raises RuntimeError where protoc refuses a file."""
+    """Writes all stubs below `target`/proto. Raises RuntimeError if protoc rejects a file."""
     from grpc_tools import protoc
 
     root = FOLDER.parent
@@ -33,12 +33,12 @@ def compile_into(target: Path) -> None:
 
 
 def generated(folder: Path) -> dict[str, bytes]:
-    """File name -> content of every stub in `folder`."""
+    """Returns the content of every stub in `folder`, by file name."""
     return {path.name: path.read_bytes() for path in sorted(folder.glob("*_pb2*.py*")) if path.is_file()}
 
 
 def _undeclared() -> bool:
-    """Names methods of which nobody has said who may call them."""
+    """Prints the methods that have no access rule, and returns whether there are any."""
     found = False
     for name in WITH_SERVICES:
         for service in importlib.import_module(f"proto.{name}_pb2").DESCRIPTOR.services_by_name.values():

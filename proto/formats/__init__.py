@@ -1,1 +1,1 @@
-"""Backups, packages and archives, as clients and daemons read and write them."""
+"""Reads and writes backups, packages and archives, for clients and daemons."""

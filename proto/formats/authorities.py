@@ -1,6 +1,8 @@
-"""The CAs that a cluster has had, each signed by the one before, so that whoever knows one can verify the later ones.
+"""Verifies a cluster's succession of CAs.
 
-They are no X.509 chain: a CA's path length is 0.
+Each is signed by its predecessor, so a client that trusts one can verify the later ones.
+
+They do not form an X.509 chain, because a CA's path length is 0.
 """
 
 from __future__ import annotations
@@ -24,32 +26,32 @@ _SIGNATURE = ec.ECDSA(hashes.SHA256())
 
 
 def authorities_of(source: Cluster | JoinGreeting) -> list[Authority]:
-    """Oldest first. A cluster that has never replaced its CA lists none."""
+    """Returns the CAs, oldest first. A cluster that has never replaced its CA lists none, and has only its first."""
     return list(source.authorities) or [Authority(certificate_pem=source.ca_certificate_pem, trusted=True)]
 
 
 def bundle_of(source: Cluster | JoinGreeting) -> bytes:
-    """The CAs that are trusted now, oldest first: two during a rotation, else one."""
+    """Returns the trusted CAs as PEM, oldest first: two during a rotation, otherwise one."""
     return b"".join(each.certificate_pem for each in authorities_of(source) if each.trusted)
 
 
 def ca_fingerprint(ca: x509.Certificate) -> bytes:
-    """SHA-256 of the certificate's DER: what a token carries."""
+    """Returns the SHA-256 of the certificate's DER encoding, which tokens carry."""
     return hashlib.sha256(ca.public_bytes(serialization.Encoding.DER)).digest()
 
 
 def fingerprints(bundle_pem: bytes) -> list[bytes]:
-    """Raises ValueError."""
+    """Returns the fingerprint of each CA in a bundle. Raises ValueError."""
     return [ca_fingerprint(each) for each in x509.load_pem_x509_certificates(bundle_pem)]
 
 
 def all_fingerprints(source: Cluster | JoinGreeting) -> list[bytes]:
-    """Also of the CAs that were dropped. Raises ValueError."""
+    """Returns the fingerprints of all listed CAs, including those that are no longer trusted. Raises ValueError."""
     return fingerprints(b"".join(each.certificate_pem for each in authorities_of(source)))
 
 
 def issuer_among(certificate: x509.Certificate, cas: Iterable[x509.Certificate]) -> x509.Certificate | None:
-    """By its signature alone; dates are not checked."""
+    """Returns the CA that signed the certificate, or None. Validity dates are not checked."""
     return next((ca for ca in cas if _has_signed(ca, certificate)), None)
 
 
@@ -67,7 +69,7 @@ def endorse(key: ec.EllipticCurvePrivateKey, successor: x509.Certificate) -> byt
 
 
 def verified(source: Cluster | JoinGreeting, known: Collection[bytes]) -> list[x509.Certificate]:
-    """Those of the trusted CAs that have a `known` fingerprint or descend from one that has. Raises ValueError."""
+    """Returns the trusted CAs that have a `known` fingerprint or descend from such a CA. Raises ValueError."""
     listed = authorities_of(source)
     if len(listed) > AUTHORITIES_MAX:
         raise ValueError(f"more than {AUTHORITIES_MAX} CAs are listed")

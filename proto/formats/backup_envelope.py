@@ -1,10 +1,10 @@
-"""A backup file (proto/formats/backup_file.py) encrypted as a whole.
+"""Encrypts and decrypts a whole backup file (proto/formats/backup_file.py).
 
     "fairway encrypted backup 1\\n"
     length (1 byte), BackupSeal        salt and scrypt's numbers
     pieces                             AES-256-GCM of PIECE_BYTES each; the last one is shorter, and may be empty
 
-A piece's nonce is its number, so none can be moved. A file that is cut off lacks its short piece.
+A piece's nonce is its number, so pieces cannot be reordered. A truncated file lacks the short last piece.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from proto.formats.backup_file import BackupBroken
 
 MAGIC = b"fairway encrypted backup 1\n"
 PIECE_BYTES = 256 << 10
-_STORED_BYTES = PIECE_BYTES + 16  # with its tag
+_STORED_BYTES = PIECE_BYTES + 16  # includes the authentication tag
 _NONCE_BYTES = 12
 
 
 class Envelope:
-    """Writes an encrypted file: `write` for all of a backup, then `finish`. Raises OSError."""
+    """Writes an encrypted file. Pass the whole backup to `write`, then call `finish`. Raises OSError."""
 
     def __init__(self, file: BinaryIO, seal: BackupSeal, sealing_key: bytes) -> None:
-        """The seal must be a new one: its key encrypts one file only."""
+        """Writes the file's header. The seal must be new, because its key may encrypt only one file."""
         self._file = file
         self._cipher = _cipher(sealing_key)
         self._waiting = bytearray()
@@ -53,7 +53,7 @@ class Envelope:
 
 
 def read_seal(file: BinaryIO) -> BackupSeal | None:
-    """None where the file is not encrypted; it is at its beginning again then. BackupBroken."""
+    """Reads the seal. Rewinds the file and returns None if it is not encrypted. Raises BackupBroken."""
     if file.read(len(MAGIC)) != MAGIC:
         file.seek(0)
         return None
@@ -64,7 +64,7 @@ def read_seal(file: BinaryIO) -> BackupSeal | None:
 
 
 def decrypted(file: BinaryIO, sealing_key: bytes) -> BinaryIO:
-    """The backup within a file whose seal was just read. Reading it raises BackupBroken."""
+    """Returns a reader of the plaintext. Call it right after `read_seal`. Reads can raise BackupBroken."""
     return io.BufferedReader(_Decrypted(file, sealing_key), PIECE_BYTES)
 
 

@@ -1,11 +1,11 @@
-"""The format of a backup file: written by whoever holds the state, read by whoever checks or restores it.
+"""Writes, reads and verifies backup files.
 
     "fairway backup\\n"                            15 bytes
     length (4 bytes, big-endian), BackupRecord     header; pieces of data; pieces of files; end
 
-The data pieces, joined and inflated (one zlib stream, RFC 1950), are the stream of a snapshot: records of
-RaftSnapshotRecord behind lengths of their own. The end holds the SHA-256 of every byte before it, so that a
-cut, a flipped bit or a swapped piece is noticed before anything is made of the file.
+The data pieces form one zlib stream (RFC 1950). It inflates to a snapshot stream: length-prefixed RaftSnapshotRecord
+messages. The end record holds the SHA-256 of all bytes before it, so truncation, a flipped bit or a swapped piece is
+detected before the file is used.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from proto.raft_pb2 import RaftSnapshotHeader, RaftSnapshotRecord
 
 MAGIC = b"fairway backup\n"
 FORMAT = 1
-FILES_FORMAT = 2  # files of projects follow the state
+FILES_FORMAT = 2  # project files follow the state
 RECORD_BYTES_MAX = 16 << 20
 DATA_BYTES_MAX = 4 << 30  # of the snapshot's stream
 COMPRESSION_LEVEL = 6
@@ -36,40 +36,43 @@ _LENGTH = struct.Struct(">I")
 
 
 class BackupBroken(ValueError):
-    """The file is no backup, is damaged, or is of a newer format; the message says which."""
+    """The file is not a backup, is damaged, or has a newer format. The message says which."""
 
 
 class BackupWriter:
-    """Makes the bytes of a file: `begin`, then `add` for every piece of the snapshot's stream, `finish`, `files` for
-    every piece of an archive of files, then `end`."""
+    """Produces the bytes of a backup file.
+
+    Call `begin`, `add` for each piece of the snapshot stream, `finish`, `files` for each piece of a file archive, and
+    then `end`.
+    """
 
     def __init__(self, sealing_key: bytes = b"") -> None:
-        """With the key that seals the cluster key, only who has the passphrase can change the file unnoticed."""
+        """Starts a backup. With `sealing_key` it gets an HMAC, so changing it undetected takes the passphrase."""
         self._sealing_key = sealing_key
         self._digest = hashlib.sha256()
         self._compress = zlib.compressobj(COMPRESSION_LEVEL)
         self._data_bytes = 0
 
     def begin(self, header: BackupHeader) -> bytes:
-        """The first bytes."""
+        """Returns the magic string and the header record."""
         self._digest.update(MAGIC)
         return MAGIC + self._record(BackupRecord(header=header))
 
     def add(self, piece: bytes) -> bytes:
-        """What a piece of the stream becomes; often nothing yet, for it gathers before it is compressed."""
+        """Compresses a piece of the stream. The result is often empty, because the compressor buffers its input."""
         self._data_bytes += len(piece)
         return self._data(self._compress.compress(piece))
 
     def finish(self) -> bytes:
-        """What is left of the stream."""
+        """Flushes the compressor, and returns the last data record."""
         return self._data(self._compress.flush())
 
     def files(self, name: str, piece: bytes) -> bytes:
-        """A piece of an archive; its first one has the image's name."""
+        """Returns the record for a piece of an archive. The first piece carries the image's name."""
         return self._record(BackupRecord(files=BackupFiles(name=name, data=piece)))
 
     def end(self) -> bytes:
-        """The last bytes."""
+        """Returns the end record, with the checksum and the optional HMAC."""
         last = BackupEnd(data_bytes=self._data_bytes, sha256=self._digest.digest())
         if self._sealing_key:
             last.hmac_sha256 = passphrase.authentication(self._sealing_key, last.sha256)
@@ -87,25 +90,27 @@ class BackupWriter:
 
 @dataclass
 class BackupContents:
-    """What a whole and undamaged file holds."""
+    """Summarizes the contents of a complete, undamaged backup."""
 
     header: BackupHeader
     snapshot: RaftSnapshotHeader = field(default_factory=RaftSnapshotHeader)
-    counts: dict[str, int] = field(default_factory=dict)  # table -> objects
+    counts: dict[str, int] = field(default_factory=dict)  # number of objects, by table
     data_bytes: int = 0
-    files: list[str] = field(default_factory=list)  # images of projects' files
+    files: list[str] = field(default_factory=list)  # image names of project files
 
 
 def read_files(file: BinaryIO) -> Iterator[BackupFiles]:
-    """The pieces of all archives in it. BackupBroken."""
+    """Yields the pieces of all archives in the backup. Raises BackupBroken."""
     for record, _ in _records(file, hashlib.sha256()):
         if record.WhichOneof("record") == "files":
             yield record.files
 
 
 def check_author(file: BinaryIO, header: BackupHeader, sealing_key: bytes) -> None:
-    """BackupBroken where somebody without the passphrase has changed the file. What an earlier version wrote tells
-    nothing of that."""
+    """Raises BackupBroken if somebody without the passphrase has changed the file.
+
+    Backups from earlier versions have no HMAC, and always pass.
+    """
     if not passphrase.authenticates(header.seal):
         return
     file.seek(0)
@@ -117,12 +122,12 @@ def check_author(file: BinaryIO, header: BackupHeader, sealing_key: bytes) -> No
 
 
 def read_header(file: BinaryIO) -> BackupHeader:
-    """The header at the beginning of `file`. BackupBroken."""
+    """Reads the header at the start of `file`. Raises BackupBroken."""
     return _header(_records(file, hashlib.sha256()))
 
 
 def read_stream(file: BinaryIO) -> Iterator[RaftSnapshotRecord]:
-    """All records of the snapshot, in order. BackupBroken, at the latest after the last one."""
+    """Yields the snapshot's records in order. Raises BackupBroken, possibly only after the last record."""
     digest = hashlib.sha256()
     records = _records(file, digest)
     _header(records)
@@ -130,7 +135,7 @@ def read_stream(file: BinaryIO) -> Iterator[RaftSnapshotRecord]:
 
 
 def verify(file: BinaryIO) -> BackupContents:
-    """Reads the whole file and every object in it. BackupBroken where anything is not as it was written."""
+    """Parses the whole file and every object in it. Raises BackupBroken if anything has changed."""
     contents = BackupContents(read_header(file))
     classes = {table: _message_class(table, name) for table, name in contents.header.tables.items()}
     file.seek(0)
@@ -191,7 +196,7 @@ def _header(records: Iterator[tuple[BackupRecord, bytes]]) -> BackupHeader:
 
 
 def _records(file: BinaryIO, digest: hashlib._Hash) -> Iterator[tuple[BackupRecord, bytes]]:
-    """Every record, with the digest of all before it."""
+    """Yields each record with the digest of all bytes before it."""
     magic = file.read(len(MAGIC))
     if magic != MAGIC:
         raise BackupBroken("this is no backup of Fairway" if magic else "it is empty")

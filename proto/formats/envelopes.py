@@ -1,7 +1,8 @@
 """Encrypts one request and its reply between a client and the holder of a known key: X25519, HKDF, AES-GCM.
 
-Every host has a certificate that passes at a join port. This keeps a worker that poses as one from reading a token,
-from using it for another key, and from answering."""
+Every host has a certificate that clients accept at a join port. The encryption keeps a worker that impersonates a join
+port from reading a token, using it for another key, or replying.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +25,7 @@ def public_key_of(secret: bytes) -> bytes:
 
 
 class Envelopes:
-    """The same on both sides. All methods raise ValueError for a key or an envelope that does not fit."""
+    """Seals and opens messages on either side. All methods raise ValueError for an invalid key or envelope."""
 
     def __init__(self, own_secret: bytes, other_public_key: bytes, certificate_request_pem: bytes) -> None:
         shared = _private_key(own_secret).exchange(X25519PublicKey.from_public_bytes(other_public_key))

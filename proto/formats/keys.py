@@ -1,4 +1,4 @@
-"""Private keys (EC P-256) and certificate requests, as daemons and clients make them."""
+"""Creates private keys (EC P-256) and certificate requests, for daemons and clients."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ PrivateKey = ec.EllipticCurvePrivateKey
 
 
 def new_private_key() -> PrivateKey:
-    """A fresh key on P-256."""
+    """Generates a P-256 key."""
     return ec.generate_private_key(ec.SECP256R1())
 
 
 def private_key_pem(key: PrivateKey) -> bytes:
-    """PKCS #8, not encrypted: the file's mode protects it."""
+    """Encodes the key as unencrypted PKCS #8. Only the file's mode protects it."""
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
 
 
 def load_private_key(pem: bytes) -> PrivateKey:
-    """Raises ValueError where `pem` is no unencrypted key on P-256."""
+    """Parses a key. Raises ValueError unless `pem` is an unencrypted P-256 key."""
     try:
         key = serialization.load_pem_private_key(pem, None)
     except (TypeError, UnsupportedAlgorithm) as error:
@@ -35,7 +35,7 @@ def load_private_key(pem: bytes) -> PrivateKey:
 
 
 def certificate_request_pem(key: PrivateKey) -> bytes:
-    """A request (RFC 2986) signed by `key`. Nothing but the public key is ever read out of it."""
+    """Returns a certificate request (RFC 2986) signed by `key`. The CA reads only the public key from it."""
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "fairway")])
     request = x509.CertificateSigningRequestBuilder().subject_name(name).sign(key, hashes.SHA256())
     return request.public_bytes(serialization.Encoding.PEM)

@@ -1,6 +1,6 @@
-"""From a passphrase to the key that seals the cluster key in a backup, and the seal itself.
+"""Derives a key from a passphrase, and seals the cluster key with it for a backup.
 
-scrypt (RFC 7914) with N = 2^17, r = 8, p = 1 takes about half a second and 128 MiB a try: what a guess costs.
+Each guess costs about half a second and 128 MiB, with scrypt (RFC 7914) at N = 2^17, r = 8 and p = 1.
 """
 
 from __future__ import annotations
@@ -20,23 +20,23 @@ SALT_BYTES = 16
 PASSPHRASE_BYTES_MIN = 12
 PASSPHRASE_BYTES_MAX = 4096
 SCRYPT_LOG2_N = 17
-SCRYPT_LOG2_N_MAX = 20  # 1 GiB with r = 8: a file must not make its reader take more
+SCRYPT_LOG2_N_MAX = 20  # 1 GiB with r = 8; limits the memory that a file can demand of its reader
 SCRYPT_R = 8
 SCRYPT_P = 1
 _FORMAT = b"\x01"
 _NONCE_BYTES = 12  # NIST SP 800-38D, section 8.2
 _TAG_BYTES = 16
-# The last bytes of the nonce in a backup that also has an HMAC. Nobody can change a nonce without the key, and so pass
-# such a backup off as one of an earlier version, which has none. Earlier versions open it as before.
+# The nonce ends in these bytes if the backup also has an HMAC. Changing the nonce takes the key, so nobody can pass the
+# backup off as one from an earlier version, which has no HMAC. Earlier versions can still open it.
 _AUTHENTICATES = b"HMAC"
 
 
 class WrongPassphrase(ValueError):
-    """The seal does not open, or a passphrase cannot be used; the message says why."""
+    """The seal does not open, or the passphrase is invalid. The message says why."""
 
 
 def passphrase_of(content: bytes) -> bytes:
-    """The passphrase in a file's content: its first line. WrongPassphrase where it is too short or too long."""
+    """Returns the first line of a passphrase file. Raises WrongPassphrase if it is too short or too long."""
     passphrase = content.split(b"\n", 1)[0].rstrip(b"\r")
     if not PASSPHRASE_BYTES_MIN <= len(passphrase) <= PASSPHRASE_BYTES_MAX:
         raise WrongPassphrase(
@@ -47,25 +47,25 @@ def passphrase_of(content: bytes) -> bytes:
 
 
 def spellings(passphrase: bytes) -> list[bytes]:
-    """Itself, and how it may have been saved when the backup was made: an editor adds what nobody sees."""
+    """Returns the passphrase and its variants with the invisible characters that an editor may have added."""
     others = (start + visible(passphrase) + end for end in (b"", b" ") for start in (b"", codecs.BOM_UTF8))
     return [*dict.fromkeys((passphrase, *others))]
 
 
 def visible(passphrase: bytes) -> bytes:
-    """Without a byte order mark and the spaces around it."""
+    """Strips a byte order mark and surrounding whitespace."""
     return passphrase.removeprefix(codecs.BOM_UTF8).strip()
 
 
 def new_seal() -> BackupSeal:
-    """A fresh salt and scrypt's numbers, nothing sealed yet."""
+    """Returns an empty seal with a new salt and the scrypt parameters."""
     return BackupSeal(
         salt=secrets.token_bytes(SALT_BYTES), scrypt_log2_n=SCRYPT_LOG2_N, scrypt_r=SCRYPT_R, scrypt_p=SCRYPT_P
     )
 
 
 def sealing_key(passphrase: bytes, seal: BackupSeal) -> bytes:
-    """The key that a passphrase makes with a seal's salt and numbers. WrongPassphrase for absurd numbers."""
+    """Derives the key with the seal's salt and parameters. Raises WrongPassphrase if they are out of range."""
     if not (
         SALT_BYTES <= len(seal.salt) <= 64
         and 10 <= seal.scrypt_log2_n <= SCRYPT_LOG2_N_MAX
@@ -78,8 +78,10 @@ def sealing_key(passphrase: bytes, seal: BackupSeal) -> bytes:
 
 
 def sealed(seal: BackupSeal, key: bytes, secret: bytes, cluster_id: str, *, authenticates: bool = False) -> BackupSeal:
-    """`seal` with `secret` in it, bound to the cluster's id. A key seals one secret only. `authenticates`: the file is
-    not to be believed without its HMAC."""
+    """Returns a copy of `seal` that holds `secret`, bound to the cluster id.
+
+    A key may seal only one secret. `authenticates` marks the file as invalid without its HMAC.
+    """
     nonce = secrets.token_bytes(_NONCE_BYTES)
     if authenticates:
         nonce = nonce[: -len(_AUTHENTICATES)] + _AUTHENTICATES
@@ -90,7 +92,7 @@ def sealed(seal: BackupSeal, key: bytes, secret: bytes, cluster_id: str, *, auth
 
 
 def unsealed(seal: BackupSeal, key: bytes, cluster_id: str) -> bytes:
-    """What was sealed. WrongPassphrase."""
+    """Returns the sealed secret. Raises WrongPassphrase."""
     content = seal.sealed_cluster_key
     if len(content) < 1 + _NONCE_BYTES + _TAG_BYTES or content[:1] != _FORMAT or len(key) != KEY_BYTES:
         raise WrongPassphrase("the cluster key in the backup is not sealed in a known way")
@@ -102,12 +104,12 @@ def unsealed(seal: BackupSeal, key: bytes, cluster_id: str) -> bytes:
 
 
 def authenticates(seal: BackupSeal) -> bool:
-    """Whether the backup must have an HMAC. To be asked once `unsealed` has opened the seal."""
+    """Returns whether the backup must have an HMAC. Call it only after `unsealed` has opened the seal."""
     return seal.sealed_cluster_key[1 : 1 + _NONCE_BYTES].endswith(_AUTHENTICATES)
 
 
 def authentication(key: bytes, digest: bytes) -> bytes:
-    """HMAC-SHA256 of a backup's digest, under a key of its own that `key` makes."""
+    """Returns the HMAC-SHA256 of a backup's digest, under a key derived from `key`."""
     own = hmac.digest(key, b"fairway/backup/hmac", "sha256")
     return hmac.digest(own, digest, "sha256")
 

@@ -1,7 +1,7 @@
-"""How the files of a project are stored: as an image of one layer, the same bytes wherever it is packed.
+"""Stores a project's files as a single-layer image, whose bytes are the same wherever it is packed.
 
-The layer is an uncompressed tar archive whose entries are below `TOP`, sorted, with time 0 (hosts give the files the
-time at which the image came to the cluster). Its platform is one that no container can be made of.
+The layer is an uncompressed tar archive. Its entries are below `TOP`, sorted, and have the time 0; hosts give the files
+the time at which the image reached the cluster. Its platform is one on which no container can run.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ import json
 import re
 import tarfile
 
-REPOSITORY = "fairway.internal/project-files"  # images of this name belong to services, not to people
+REPOSITORY = "fairway.internal/project-files"  # these images belong to services, not to users
 TOP = "files"
 OPERATING_SYSTEM, ARCHITECTURE = "fairway-files", "any"
-# The owner of files that belong to whoever packed them: on a host, the user that the container runs as. The largest
-# number that a ustar header holds.
+# Marks files that belong to the user who packed them. Hosts give them to the container's user. This is the largest
+# number that fits in a ustar header.
 OWNER_ID = 0o7777777
 
 MOUNT_BYTES_MAX = 100 << 20
@@ -30,22 +30,22 @@ _LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
 
 
 def image_name(manifest_digest: str) -> str:
-    """The name in the cluster of the files with this digest."""
+    """Returns the cluster's image name for the files with this digest."""
     return f"{REPOSITORY}:{manifest_digest.removeprefix('sha256:')}"
 
 
 def is_project_files(image: str) -> bool:
-    """Whether a normalised image name is that of project files."""
+    """Returns whether a normalised image name refers to project files."""
     return image.startswith((f"{REPOSITORY}:", f"{REPOSITORY}@"))
 
 
 def is_digest(text: str) -> bool:
-    """Whether it is of the one form of digest that is understood."""
+    """Returns whether the text is a SHA-256 digest, the only supported kind."""
     return _DIGEST.fullmatch(text) is not None
 
 
 def documents(layer_digest: str, layer_bytes: int) -> tuple[bytes, bytes]:
-    """Manifest and configuration of the image with this layer."""
+    """Returns the manifest and the configuration of the image with this layer."""
     config = _json(
         {
             "architecture": ARCHITECTURE,
@@ -65,8 +65,10 @@ def documents(layer_digest: str, layer_bytes: int) -> tuple[bytes, bytes]:
 
 
 def archive_ends(manifest: bytes, config: bytes) -> tuple[bytes, bytes]:
-    """What stands before and after the layer in an OCI layout that holds the image and names it
-    (https://github.com/opencontainers/image-spec/blob/main/image-layout.md)."""
+    """Returns the bytes before and after the layer in an OCI layout archive that holds and names the image.
+
+    See https://github.com/opencontainers/image-spec/blob/main/image-layout.md.
+    """
     document = json.loads(manifest)
     layer_digest, layer_bytes = str(document["layers"][0]["digest"]), int(document["layers"][0]["size"])
     digest = digest_of(manifest)

@@ -1,4 +1,4 @@
-"""Extended attributes, ACLs and exact times as pax records, in the form that GNU tar and libarchive use. Pure.
+"""Converts extended attributes, ACLs and exact times to and from the pax records of GNU tar and libarchive. Pure.
 
 Linux keeps ACLs as extended attributes with numeric ids, so they are written as such.
 """
@@ -11,7 +11,7 @@ import struct
 import urllib.parse
 from collections.abc import Mapping
 
-# The policy of each host sets the first; xfs shows each ACL a second time under the others.
+# Each host's SELinux policy sets the first. xfs lists each ACL a second time under the other two.
 _LEFT_OUT = ("security.selinux", "trusted.SGI_ACL_FILE", "trusted.SGI_ACL_DEFAULT")
 _PREFIX = "SCHILY.xattr."
 _ACLS = {"SCHILY.acl.access": "system.posix_acl_access", "SCHILY.acl.default": "system.posix_acl_default"}
@@ -21,12 +21,15 @@ _ACL_TAGS = {"user": (0x1, 0x2), "group": (0x4, 0x8), "mask": (0x10, 0x10), "oth
 
 
 def is_essential(name: str) -> bool:
-    """The others belong to one kind of file system, or to another operating system."""
+    """Returns whether an attribute must be kept. The others are specific to a file system or another OS."""
     return name.startswith(_ESSENTIAL)
 
 
 def is_plain_mode(name: str, value: bytes) -> bool:
-    """An ACL that says no more than the mode does. `tar --acls` writes one for every folder with a default ACL."""
+    """Returns whether this is an ACL that only repeats the mode.
+
+    `tar --acls` writes one for every folder with a default ACL.
+    """
     return name == _ACLS["SCHILY.acl.access"] and len(value) == len(_acl("user::,group::,other::"))
 
 
@@ -39,7 +42,7 @@ def records_of(attributes: Mapping[str, bytes]) -> dict[str, str]:
 
 
 def attributes_of(records: Mapping[str, str]) -> dict[str, bytes]:
-    """Raises ValueError for an ACL that cannot be applied."""
+    """Returns the extended attributes in pax records. Raises ValueError for an ACL that cannot be applied."""
     found = {
         os.fsdecode(urllib.parse.unquote_to_bytes(key.removeprefix(_PREFIX).encode("utf-8", "surrogateescape"))): (
             value.encode("utf-8", "surrogateescape")
@@ -58,19 +61,19 @@ def time_text(unix_ns: int) -> str:
 
 
 def time_ns(text: str) -> int:
-    """Raises ArithmeticError, ValueError."""
+    """Parses a pax time as nanoseconds. Raises ArithmeticError or ValueError."""
     return int(decimal.Decimal(text[:40]).scaleb(9).quantize(1))
 
 
 def _escaped(name: str) -> str:
-    """A key is UTF-8, and ends at the first `=`."""
+    """Escapes a name for use as a pax key, which must be UTF-8 and ends at the first `=`."""
     return "".join(
         f"%{os.fsencode(each)[0]:02X}" if each in "%=" or "\udc80" <= each <= "\udcff" else each for each in name
     )
 
 
 def _acl(text: str) -> bytes:
-    """From the text form of acl(5). libarchive adds the id as a fourth field."""
+    """Converts the text form of acl(5) to the kernel's binary form. libarchive adds the id as a fourth field."""
     entries = []
     for line in text.replace(",", "\n").splitlines():
         if line := line.partition("#")[0].strip():

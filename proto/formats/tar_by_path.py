@@ -1,6 +1,6 @@
 """Packs and unpacks tar streams by path names, for `fairway cp` on macOS and Windows.
 
-tar_out.py and tar_in.py use descriptors as only Linux has them, and are safe in a tree that others change meanwhile.
+tar_out.py and tar_in.py use descriptor calls that only Linux has, and are safe against concurrent changes to the tree.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _NOT_ON_WINDOWS = re.compile(
 
 
 def pack(path: Path, name: str, mode_of: Callable[[int], int]) -> Iterator[bytes]:
-    """The archive of `path` as `name`. No link is followed. Raises OSError, CopyRefused."""
+    """Streams an archive that holds `path` as `name`, without following links. Raises OSError or CopyRefused."""
 
     def pieces(here: Path, name: str, depth: int) -> Iterator[bytes]:
         info, header = here.lstat(), tarfile.TarInfo(name)
@@ -50,13 +50,13 @@ def pack(path: Path, name: str, mode_of: Callable[[int], int]) -> Iterator[bytes
                     left -= count
             yield bytes(-header.size % tarfile.BLOCKSIZE)
 
-    path.lstat()  # fails now, not in the stream
+    path.lstat()  # raises now instead of during the stream
     return in_chunks(pieces(path, name, 0))
 
 
 @dataclass
 class Unpacking:
-    """As that of tar_in.py. All files belong to the user who unpacks."""
+    """Unpacks an archive like `tar_in.Unpacking`, except that all files belong to the current user."""
 
     folder: Path
     windows_names: bool = sys.platform == "win32"
@@ -79,7 +79,7 @@ class Unpacking:
             raise CopyRefused(f"this is no whole tar archive: {error}") from error
 
     def _path(self, parts: list[str]) -> Path:
-        """Makes the folders above it. None may be a link: it could be the container's own."""
+        """Returns an entry's path, and creates its parents. None may be a link, which the container could control."""
         if self.windows_names and (bad := next(filter(_NOT_ON_WINDOWS.fullmatch, parts), "")):
             raise CopyRefused(f"Windows does not allow the file name {bad!r}; copy to - to get a tar archive")
         path = self.folder
@@ -106,7 +106,8 @@ class Unpacking:
                     while data := content.read(CHUNK_BYTES):
                         self.byte_count += file.write(data)
                 os.utime(temporary, (entry.mtime, entry.mtime))
-                temporary.chmod(entry.mode & 0o777 | (0o200 if self.windows_names else 0))  # or it cannot be replaced
+                # Windows cannot replace a read-only file.
+                temporary.chmod(entry.mode & 0o777 | (0o200 if self.windows_names else 0))
             temporary.replace(path)
         finally:
             temporary.unlink(missing_ok=True)

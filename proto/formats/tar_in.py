@@ -1,7 +1,7 @@
-"""Unpacks a tar archive that comes as a stream below a folder, in bounded memory.
+"""Unpacks a tar stream into a folder, in bounded memory.
 
-A file gets its name when it is whole: until then it has a name that begins with ".fairway-". What exists as a folder
-stays as it is, what exists as anything else is replaced.
+A file has a temporary name that begins with ".fairway-" until it is complete. Existing folders stay as they are, and
+all other existing entries are replaced.
 """
 
 from __future__ import annotations
@@ -26,17 +26,23 @@ _MAGIC = slice(257, 262)  # in a header
 
 
 class Incoming(Protocol):
-    """Bytes as they come; b"" at the end."""
+    """Provides a stream of bytes. `read` returns b"" at the end."""
 
     def read(self, count: int, /) -> bytes: ...
 
 
 @dataclass
 class Unpacking:
-    """`open_folder`: a descriptor of the folder with these names below the goal; FileNotFoundError, NotADirectoryError.
-    `owner`: (user, group) for a file of the archive with these; None: whoever unpacks.
-    `exact`, for a goal that is new: also devices, extended attributes and ACLs, and the archive must be whole.
-    `needs_attributes`: an attribute that the file system does not take is an error, not a warning."""
+    """Unpacks one archive, and counts what it wrote.
+
+    `open_folder` returns a descriptor of the folder with the given path components below the destination. It raises
+    FileNotFoundError or NotADirectoryError.
+
+    `owner` maps an entry's user and group to those of the new file, or to None for the current user.
+
+    `exact` is for a new destination. It also restores devices, extended attributes and ACLs, and requires a complete
+    archive. With `needs_attributes`, an attribute that the file system rejects is an error instead of a warning.
+    """
 
     open_folder: Callable[[Sequence[str]], int]
     owner: Callable[[int, int], tuple[int, int] | None]
@@ -51,8 +57,11 @@ class Unpacking:
     _made: list[tuple[list[str], tarfile.TarInfo]] = field(default_factory=list)
 
     def unpack(self, incoming: Incoming, first: str | None, name: str) -> None:
-        """Entries below the name `first` get `name` instead ("": none); with `first` None all keep their own. Raises
-        OSError whose filename is the entry's, CopyRefused."""
+        """Unpacks the stream, and renames the top entry `first` to `name`.
+
+        An empty `name` strips that prefix. If `first` is None, all entries keep their names. Raises CopyRefused, or
+        OSError with the entry's name as its filename.
+        """
         kind = _WholeEntry if self.exact else tarfile.TarInfo
         try:
             with tarfile.open(fileobj=incoming, mode="r|", bufsize=CHUNK_BYTES, tarinfo=kind) as archive:  # type: ignore[call-overload]
@@ -65,7 +74,7 @@ class Unpacking:
                             if self.before_file is not None and entry.isreg() and entry.sparse is None:
                                 self.before_file(entry.size)
                             self._take(archive, entry, regions, parts, first, name)
-                    if entry.sparse is not None:  # after a large one, tarfile looks in the wrong place
+                    if entry.sparse is not None:  # after a large sparse file, tarfile seeks to the wrong offset
                         stored = sum(length for _, length in regions)
                         archive.offset = entry.offset_data + stored + -stored % tarfile.BLOCKSIZE
                 if self.exact:
@@ -107,13 +116,13 @@ class Unpacking:
             try:
                 os.mkdir(parts[-1], 0o700, dir_fd=above)
             except FileExistsError:
-                os.close(self.open_folder(parts))  # NotADirectoryError: it is something else
-                if not self.exact:  # else the archive lists the folder after its content
+                os.close(self.open_folder(parts))  # raises NotADirectoryError if it is not a folder
+                if not self.exact:  # in exact mode, the archive has listed the folder after its contents
                     return
         self._made.append((parts, entry))
 
     def _finish_folders(self, next_parts: list[str]) -> None:
-        """Describes the folders that have been made, once nothing more comes into them."""
+        """Sets the metadata of each new folder once no more entries go into it."""
         while self._made and next_parts[: len(self._made[-1][0])] != self._made[-1][0]:
             parts, entry = self._made.pop()
             with suppress(*() if self.exact else (OSError,)), naming(entry.name), self._open(parts) as folder:
@@ -165,7 +174,7 @@ class Unpacking:
             os.utime(temporary, ns=_times(entry), dir_fd=folder, follow_symlinks=False)
 
     def _describe(self, made: int, entry: tarfile.TarInfo) -> None:
-        """The owner comes first, since its change clears set-user-ID bits and capabilities."""
+        """Sets a file's metadata. The owner comes first, because chown clears set-user-ID bits and capabilities."""
         if (owner := self.owner(entry.uid, entry.gid)) is not None:
             os.fchown(made, *owner)
         if self.exact:
@@ -200,7 +209,7 @@ class Unpacking:
 
     @contextmanager
     def _open(self, parts: Sequence[str]) -> Iterator[int]:
-        """Of folders that an archive leaves out, as it may, those that are missing are made."""
+        """Opens a folder. Creates it and its parents if they are missing, since an archive need not list them."""
         try:
             folder = self.open_folder(parts)
         except FileNotFoundError:
@@ -219,19 +228,19 @@ class Unpacking:
 
     @contextmanager
     def _placed(self, parts: list[str]) -> Iterator[tuple[int, str]]:
-        """(folder, name) to make something under; afterwards it gets the name of `parts`, or on failure goes away."""
+        """Yields a folder and a temporary name in it. Renames the new file to `parts`, or removes it on failure."""
         with self._open(parts[:-1]) as folder:
             temporary = f".fairway-{secrets.token_hex(8)}"
             try:
                 yield folder, temporary
                 os.rename(temporary, parts[-1], src_dir_fd=folder, dst_dir_fd=folder)
             finally:
-                with suppress(FileNotFoundError):  # renamed; not of a hard link to what has the name already
+                with suppress(FileNotFoundError):  # already renamed, unless both names were links to the same file
                     os.unlink(temporary, dir_fd=folder)
 
 
 class _WholeEntry(tarfile.TarInfo):
-    """tarfile takes a damaged or missing header for the end of the archive."""
+    """Raises an error for a damaged or missing header, which tarfile would treat as the end of the archive."""
 
     @classmethod
     def fromtarfile(cls, archive: tarfile.TarFile) -> Self:
@@ -244,7 +253,7 @@ class _WholeEntry(tarfile.TarInfo):
 
 
 def _check_rest(archive: tarfile.TarFile) -> None:
-    """Reads what follows the block that ends the archive."""
+    """Reads past the end-of-archive block, and raises ReadError if more entries follow."""
     while block := _read(archive, tarfile.BLOCKSIZE):
         if block[_MAGIC] == b"ustar":
             raise tarfile.ReadError("entries follow its end; it is damaged, or several archives were concatenated")
@@ -272,7 +281,7 @@ def naming(name: str) -> Iterator[None]:
 
 def entries(archive: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
     while (entry := archive.next()) is not None:
-        archive.members.clear()  # type: ignore[attr-defined]  # it keeps all of them otherwise
+        archive.members.clear()  # type: ignore[attr-defined]  # otherwise tarfile keeps every entry
         yield entry
 
 

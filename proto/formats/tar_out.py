@@ -1,7 +1,7 @@
 """Packs a file or folder into a tar archive (POSIX.1-2001 pax) as a stream, in bounded memory.
 
-Everything is reached from descriptors and never by following a link below the first one, so whoever changes the tree
-meanwhile gets nothing into the archive that is not in the tree.
+It opens everything through descriptors, and follows no link below the top. So a concurrent change to the tree cannot
+bring outside files into the archive.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from proto.formats import tar_attributes, tar_sparse
 from proto.rules.copy_rules import CopyRefused, printable
 
 CHUNK_BYTES = 128 << 10
-DEPTH_MAX = 200  # one descriptor each
-HARD_LINKS_MAX = 1_000_000  # files of which further names are still to come
-REGIONS_MAX = 250_000  # of data in a file with holes
+DEPTH_MAX = 200  # each level holds a descriptor
+HARD_LINKS_MAX = 1_000_000  # files whose other names have not been seen yet
+REGIONS_MAX = 250_000  # data regions in a sparse file
 WARNINGS_MAX = 20
 _SUBVOLUME_INODE = 256  # of the top folder of each btrfs subvolume
 _DEVICES = {stat.S_IFCHR: tarfile.CHRTYPE, stat.S_IFBLK: tarfile.BLKTYPE}
@@ -34,15 +34,18 @@ Owner = Callable[[int, int], tuple[int, int]]
 
 
 def as_it_is(user: int, group: int) -> tuple[int, int]:
-    """The numbers that the file system has."""
+    """Keeps the user and group ids of the file system."""
     return user, group
 
 
 @dataclass
 class Packing:
-    """`owner`: (user, group) to write for those of a file; folders on file systems of `left_out` (st_dev) are passed
-    over, but for the first. `exact`: also devices, holes, extended attributes, ACLs and nanoseconds; `warnings` then
-    names what an archive cannot hold."""
+    """Packs one archive.
+
+    `owner` maps a file's user and group to those in the archive. Folders on the file systems in `left_out` (st_dev) are
+    skipped, except for the top one. `exact` also keeps devices, holes, extended attributes, ACLs and nanoseconds;
+    `warnings` then lists what an archive cannot hold.
+    """
 
     owner: Owner = as_it_is
     left_out: Collection[int] = ()
@@ -51,8 +54,11 @@ class Packing:
     _links: dict[tuple[int, int], tuple[str, int]] = field(default_factory=dict)  # first name, names to come
 
     def pack(self, descriptor: int, name: str) -> Generator[bytes, None, None]:
-        """The archive of what an O_PATH descriptor stands for, as `name`: chunks of CHUNK_BYTES, the last shorter.
-        The descriptor is closed when they are used up or closed. Raises OSError, CopyRefused."""
+        """Streams an archive that holds the target of an O_PATH descriptor as `name`.
+
+        All chunks but the last have CHUNK_BYTES. The descriptor is closed when the generator ends or is closed. Raises
+        OSError or CopyRefused.
+        """
 
         def chunks() -> Generator[bytes, None, None]:
             try:
@@ -109,7 +115,7 @@ class Packing:
         return header
 
     def _first_name(self, info: os.stat_result, name: str) -> str:
-        """Of a file that is already in the archive; else empty."""
+        """Returns the name under which a hard-linked file is already in the archive, or ""."""
         if info.st_nlink < 2:
             return ""
         first, left = self._links.pop((info.st_dev, info.st_ino), ("", info.st_nlink))
@@ -120,7 +126,7 @@ class Packing:
         return first
 
     def _file(self, descriptor: int, header: tarfile.TarInfo) -> Iterator[bytes]:
-        """Exactly as long as its header says, however the file grows or shrinks meanwhile."""
+        """Yields the header and exactly as many bytes as it states, even if the file grows or shrinks meanwhile."""
         opened = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOCTTY)
         try:
             header.size = os.fstat(opened).st_size
@@ -139,7 +145,7 @@ class Packing:
             os.close(opened)
 
     def _regions(self, file: int, header: tarfile.TarInfo) -> list[tar_sparse.Region]:
-        """Where it has data, in whole blocks of the archive."""
+        """Returns the file's data regions, aligned to tar blocks."""
         found: list[tar_sparse.Region] = []
         end = 0
         while end < header.size:
@@ -179,7 +185,7 @@ class Packing:
 
 
 def in_chunks(entries: Iterator[bytes]) -> Generator[bytes, None, None]:
-    """Packed entries, and the end of the archive."""
+    """Yields the packed entries and the end-of-archive marker, in chunks of CHUNK_BYTES."""
     waiting = bytearray()
     for piece in itertools.chain(entries, [bytes(2 * tarfile.BLOCKSIZE)]):
         waiting += piece

@@ -1,4 +1,4 @@
-"""Files with holes in a tar archive. Pure.
+"""Encodes and decodes sparse files in a tar archive. Pure.
 
 They are written in GNU's pax format 1.0: https://www.gnu.org/software/tar/manual/html_node/PAX-1.html
 """
@@ -14,7 +14,10 @@ _SIZE, _CHECKSUM = slice(124, 136), slice(148, 156)  # in a ustar header
 
 
 def head(header: tarfile.TarInfo, regions: Sequence[Region]) -> bytes:
-    """All that comes before the data of these regions. Changes `header`, which has the file's name and size."""
+    """Returns the headers and the sparse map that precede the data.
+
+    Modifies `header`, which must have the file's name and size.
+    """
     ended = [*regions, (header.size, 0)]
     listed = f"{len(ended)}\n{''.join(f'{offset} {length} ' for offset, length in ended)}".replace(" ", "\n").encode()
     listed += bytes(-len(listed) % tarfile.BLOCKSIZE)
@@ -39,8 +42,10 @@ def head(header: tarfile.TarInfo, regions: Sequence[Region]) -> bytes:
 
 
 def regions_of(entry: tarfile.TarInfo) -> list[Region]:
-    """Of a regular file in any format. Corrects its name and size, for which tarfile takes whichever pax record comes
-    last. Raises ValueError."""
+    """Returns the data regions of a regular file in any tar format. Raises ValueError.
+
+    It also corrects the entry's name and size, which tarfile takes from whichever pax record comes last.
+    """
     if entry.sparse is None:
         return [(0, entry.size)]
     entry.name = entry.pax_headers.get("GNU.sparse.name", entry.name)

@@ -1,4 +1,4 @@
-"""Tokens and invitations as text: `fairway-KIND-`, then a Ticket and its CRC-32 in base 32. Pure."""
+"""Encodes tokens and invitations as text: `fairway-KIND-`, then a Ticket and its CRC-32 in base 32. Pure."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def encode(kind: str, ticket: Ticket) -> str:
 
 
 def decode(kind: str, text: str) -> Ticket:
-    """Raises ValueError, whose message never repeats the text."""
+    """Parses a ticket of the given kind. Raises ValueError, whose message never repeats the text."""
     found, body = _split(text)
     word = "token" if kind == REGION else kind
     if found != kind:
@@ -50,26 +50,30 @@ def decode(kind: str, text: str) -> Ticket:
 
 
 def kind_of(text: str) -> str:
-    """The word after "fairway-"; empty where there is none."""
+    """Returns the word after "fairway-", or "" if there is none."""
     return _split(text)[0]
 
 
 def digest(secret: bytes) -> bytes:
-    """All that the cluster stores of a secret."""
+    """Returns the hash of a secret. The cluster stores only this."""
     return hashlib.sha256(secret).digest()
 
 
 def mask(value: bytes, secret_sha256: bytes, certificate_request_pem: bytes) -> bytes:
-    """Masks a secret, or unmasks it: the ClientProof of SCRAM (RFC 5802, section 3).
+    """Masks or unmasks a secret, like the ClientProof of SCRAM (RFC 5802, section 3).
 
-    Any host of the cluster can pose as a join port. This way a worker that does so learns nothing, and can use what
-    it received only to get a certificate for the client's own key."""
+    Any host of the cluster can impersonate a join port. A worker that does so learns nothing from the masked value, and
+    can use it only to get a certificate for the client's own key.
+    """
     pad = hmac.digest(secret_sha256, certificate_request_pem, hashlib.sha256)
     return bytes(one ^ other for one, other in zip(value, pad, strict=False))
 
 
 def _split(text: str) -> tuple[str, str]:
-    """Mail and chats wrap and quote long lines, and people copy the prompt, the command or the variable's name too."""
+    """Finds a ticket's kind and body in pasted text.
+
+    Mail and chat programs wrap and quote long lines, and people also copy the prompt, the command or a variable's name.
+    """
     bare = re.sub(r"[\s>\ufeff\u200b]", "", text[:TEXT_CHARACTERS_MAX])
     match = re.search(r"fairway-([a-z]+)-([0-9A-Za-z]*)", bare)
     return (match[1], match[2]) if match else ("", "")

@@ -1,1 +1,1 @@
-"""What all parts of a process share: the event loop with gRPC, the ticker of loops, the umask."""
+"""Provides what all parts of a process share, such as the event loop with gRPC, the ticker and the umask."""

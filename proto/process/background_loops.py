@@ -1,6 +1,7 @@
-"""Restarts a loop that tasks can do without for a moment, so that an error in it does not end the daemon.
+"""Restarts a background loop after an error, so that the daemon keeps running.
 
-Not for the loops that own tasks, volumes or consensus: after an unexpected error there, a new process is safer.
+Use it for loops that tasks can briefly do without. For those that own tasks, volumes or consensus, a new process is
+safer after an unexpected error.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ logger = logging.getLogger(__name__)
 
 BACK_OFF_S_MIN = 0.1
 BACK_OFF_S_MAX = 30.0
-STEADY_S = 120.0  # without an error, after which the earlier ones are forgotten
+STEADY_S = 120.0  # after this long without an error, earlier errors are forgotten
 
-_failing: dict[str, tuple[float, str]] = {}  # by name: since when, and the last error
+_failing: dict[str, tuple[float, str]] = {}  # by name: the time of the first error, and the last error
 
 
 async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
@@ -43,7 +44,7 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
                     await run()
                     nursery.cancel_scope.cancel()
                 return
-            except* Exception as error:  # also one that comes in a group with a cancellation
+            except* Exception as error:  # includes errors that are grouped with a cancellation
                 words = kind_and_place(error)
                 if logged:
                     _failing[name] = first_s, words
@@ -58,19 +59,19 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
 
 
 def failing() -> list[tuple[str, float, str]]:
-    """Loops that have failed again after their restart: name, seconds since the first error, the last error."""
+    """Lists the loops that failed again after a restart: name, seconds since the first error, and last error."""
     return [(name, trio.current_time() - since_s, words) for name, (since_s, words) in sorted(_failing.items())]
 
 
 def innermost(error: BaseException) -> BaseException:
-    """The first error of a group, however deeply it is nested."""
+    """Returns the first error of a group, however deeply it is nested."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
 
 
 def kind_and_place(error: BaseException) -> str:
-    """Of an unexpected error, whose text may hold secrets."""
+    """Describes an unexpected error by its type and source line, because its text may hold secrets."""
     first = innermost(error)
     frame = traceback.extract_tb(first.__traceback__ or error.__traceback__)[-1]
     return f"{type(first).__name__} in {Path(frame.filename).name}, line {frame.lineno}"

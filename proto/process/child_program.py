@@ -9,9 +9,9 @@ SOURCE = Path(__file__).parents[2]  # the folder that holds Fairway's packages
 
 
 def python_command(name: str, module: str, *arguments: str) -> list[str]:
-    """The process calls `main(*arguments)` of `module`, and `ps` shows `name`.
+    """Returns a command that calls `main(*arguments)` of `module`, and that `ps` shows as `name`.
 
-    It loads its code as root, since Fairway may be installed where only root can read. `main` may then change the user.
+    The process loads its code as root, since only root may be able to read it. `main` may then change the user.
     """
     code = f"import sys; sys.path.insert(0, sys.argv[2]); from {module} import main; main(*sys.argv[3:])"
     return [sys.executable, "-I", "-c", code, name, str(SOURCE), *arguments]

@@ -1,4 +1,4 @@
-"""The clocks of the machine that a trio task runs on. Each host of a simulated cluster has its own."""
+"""Reads the clocks of the machine that a trio task runs on. Each host of a simulated cluster has its own."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextvars import ContextVar
 
 
 class Clock:
-    """The kernel's clocks."""
+    """Reads the kernel's clocks."""
 
     def unix_ns(self) -> int:
         return time.time_ns()
@@ -27,12 +27,12 @@ _current = ContextVar("clock", default=_KERNEL)
 
 
 def use(clock: Clock) -> None:
-    """For this task, and the tasks and thread calls that it starts from now on."""
+    """Sets the clock for this task, and for the tasks and thread calls that it starts from now on."""
     _current.set(clock)
 
 
 def unix_ms() -> int:
-    """The time of day, which may jump."""
+    """Returns the wall-clock time, which may jump."""
     return _current.get().unix_ns() // 1_000_000
 
 
@@ -41,15 +41,15 @@ def unix_s() -> float:
 
 
 def monotonic_s() -> float:
-    """Never jumps, and can be compared between threads."""
+    """Returns a time that never jumps, and is comparable between threads."""
     return _current.get().monotonic_s()
 
 
 def boot_s() -> float:
-    """The clock of leases: it never jumps, and runs while the host is suspended."""
+    """Returns the time for leases. It never jumps, and advances while the host is suspended."""
     return _current.get().boot_s()
 
 
 def thread_cpu_s() -> float:
-    """CPU time that the calling thread has used."""
+    """Returns the CPU time that the calling thread has used."""
     return _current.get().thread_cpu_s()

@@ -1,4 +1,4 @@
-"""Damaged files are kept beside their place as NAME.damaged-UNIX_MS. Nothing in Fairway deletes them. All blocks."""
+"""Quarantines damaged files as NAME.damaged-UNIX_MS, which Fairway never deletes. All functions block."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ _MARK = ".damaged-"
 
 
 def place_for(path: Path) -> Path:
-    """A name that is free."""
+    """Returns an unused quarantine name beside `path`."""
     names = (path.with_name(f"{path.name}{_MARK}{unix_ms}") for unix_ms in itertools.count(clock.unix_ms()))
     return next(each for each in names if not os.path.lexists(each))
 
 
 def set_aside(path: Path) -> Path | None:
-    """Renames a file or folder, and returns where it is; None if there is none. Raises OSError."""
+    """Quarantines a file or folder, and returns its new path, or None if it does not exist. Raises OSError."""
     if not os.path.lexists(path):
         return None
     durable.rename(path, kept := place_for(path))

@@ -1,6 +1,8 @@
-"""Writes that survive a power cut. Every function blocks until the disk has the result, and raises OSError.
+"""Writes files so that they survive a power cut.
 
-New content is synced before it gets its name, and the folder is synced after. A power cut leaves the old or the new.
+Every function blocks until the disk has the result, and raises OSError.
+
+New content is synced before the rename, and the folder after it. A power cut leaves the old or the new content.
 """
 
 from __future__ import annotations
@@ -19,7 +21,10 @@ SINGLE_SYNCS_MAX = 64  # for a larger tree, one sync of the whole file system is
 
 @contextlib.contextmanager
 def replacing(path: Path, mode: int = 0o600) -> Iterator[BinaryIO]:
-    """A new file that replaces `path` when the block succeeds. It has `mode` from the start, whatever the umask is."""
+    """Yields a new file that replaces `path` if the block succeeds.
+
+    It has `mode` from the start, regardless of the umask.
+    """
     temporary = path.with_name(f".{path.name[:40]}.{os.urandom(8).hex()}")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), 0o600)
     try:
@@ -41,13 +46,13 @@ def write(path: Path, data: bytes, mode: int = 0o600) -> None:
 
 
 def replace(fresh: Path, path: Path) -> None:
-    """Puts a finished file or folder in the place of `path`."""
+    """Syncs a finished file or folder, and renames it to `path`."""
     sync_tree(fresh)
     rename(fresh, path)
 
 
 def rename(old: Path, new: Path) -> None:
-    """For content that is already on the disk."""
+    """Renames a file or folder whose content is already synced, and syncs both parent folders."""
     old.replace(new)
     for folder in {new.parent, old.parent}:
         sync(folder)
@@ -68,7 +73,7 @@ def sync(path: Path) -> None:
         with _opened(path) as descriptor:
             os.fsync(descriptor)
     except OSError as error:
-        # Some network file systems cannot sync a folder, and a drop folder can be written but not opened.
+        # Some network file systems cannot sync a folder, and a write-only folder cannot be opened.
         if not is_folder or error.errno not in (errno.EINVAL, errno.ENOTSUP, errno.EACCES):
             raise
 
@@ -84,13 +89,13 @@ def sync_tree(top: Path) -> None:
 
 
 def sync_file_system(within: Path) -> None:
-    """Linux only."""
-    import ctypes  # slow to load, for the command line
+    """Syncs the whole file system that holds `within`. It works only on Linux."""
+    import ctypes  # imported late, because it would slow the command line's start
 
     with _opened(within) as descriptor:
         if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(within))
-        os.fsync(descriptor)  # without a journal, ext4 flushes the disk's cache only for this
+        os.fsync(descriptor)  # without a journal, ext4 flushes the disk's cache only on fsync
 
 
 def _files_and_folders(path: Path) -> Iterator[Path]:
@@ -104,7 +109,7 @@ def _files_and_folders(path: Path) -> Iterator[Path]:
 
 @contextlib.contextmanager
 def _opened(path: Path) -> Iterator[int]:
-    # Windows syncs only what is open for writing, and opens no folder.
+    # Windows can sync only files that are open for writing, and cannot open folders.
     descriptor = os.open(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY | os.O_NONBLOCK)
     try:
         yield descriptor

@@ -1,4 +1,4 @@
-"""A limit on concurrent work that groups share fairly."""
+"""Limits concurrent work, and shares the limit fairly between groups."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ import trio
 
 
 class FairSlots:
-    """A free slot goes to the waiting group that holds the fewest, and among those to each in turn. So a long queue of
-    one group delays another by one piece of work at most."""
+    """Gives each free slot to the waiting group that holds the fewest, and breaks ties round-robin.
+
+    So one group's long queue delays another group by at most one piece of work.
+    """
 
     def __init__(self, count: int) -> None:
         self._free = count
@@ -38,7 +40,7 @@ class FairSlots:
         while self._free and self._waiting:
             group = min(self._waiting, key=self._held.__getitem__)
             turn = next(iter(self._waiting[group]))
-            self._waiting[group] = self._waiting.pop(group)  # behind the others
+            self._waiting[group] = self._waiting.pop(group)  # moves the group to the back
             self._leave(group, turn)
             self._free -= 1
             self._held[group] += 1

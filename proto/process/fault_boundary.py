@@ -1,4 +1,4 @@
-"""Runs a planner so that a fault stays with the object that causes it.
+"""Runs a planner so that a fault affects only the object that causes it.
 
 A planner that handles objects one at a time uses `FaultBoundary`, or `RoundFaultBoundary` if it meets an object in
 several steps. One whose result another program accepts or refuses as a whole uses `PartFaultBoundary`. Either way,
@@ -36,20 +36,20 @@ class Inconclusive(Exception):
 
 
 def describe(error: Exception) -> str:
-    """The text of an unexpected error may hold secrets, so it is described by its type and place."""
+    """Describes an error. An unexpected one is given by its type and place, since its text may hold secrets."""
     first = innermost(error)
     return str(first)[:ERROR_CHARACTERS_MAX] if isinstance(first, Rejected) else kind_and_place(error)
 
 
 class FaultBoundary:
-    """`faults` maps the id of each object that cannot be planned to its error. Not for two threads at once."""
+    """Records in `faults` the error of each object that cannot be planned, by id. It is not thread-safe."""
 
     def __init__(self, planner: str) -> None:
         self.planner = planner
         self.faults: dict[str, str] = {}
 
     def plan(self, owner_id: str, plan: Callable[[], T], otherwise: Callable[[], T]) -> T:
-        """Returns what `plan` does. If it raises, records the fault and returns what `otherwise` does."""
+        """Returns the result of `plan`. If that raises, records the fault and returns the result of `otherwise`."""
         try:
             planned = plan()
         except Exception as error:
@@ -59,12 +59,12 @@ class FaultBoundary:
         return planned
 
     def run(self, owner_id: str, step: Callable[[*Arguments], T], *arguments: *Arguments) -> T | None:
-        """Like `plan`, for an object that is left out if its step raises. The result is then None."""
+        """Returns the result of `step`. If that raises, records the fault and returns None."""
         return self.plan(owner_id, lambda: step(*arguments), lambda: None)
 
     @contextlib.contextmanager
     def containing(self, owner_id: str) -> Iterator[None]:
-        """Like `run`, for a block that may await."""
+        """Records an error in the block as the object's fault. Unlike a step of `run`, the block may await."""
         try:
             yield
         except Exception as error:
@@ -73,7 +73,7 @@ class FaultBoundary:
             self.clear(owner_id)
 
     def record(self, owner_id: str, error: Exception) -> None:
-        """Logs a fault once."""
+        """Records a fault, and logs it if it is new."""
         self._record(owner_id, describe(error), error)
 
     def _record(self, owner_id: str, text: str, error: Exception) -> None:
@@ -92,15 +92,20 @@ class FaultBoundary:
 
 
 class Part(NamedTuple):
-    """A part of an object that can be left out alone, such as "route 2". Without a name, it is the object itself."""
+    """Names a part of an object that can be left out alone, such as "route 2".
+
+    Without a name, it is the whole object.
+    """
 
     owner_id: str
     name: str = ""
 
 
 class PartFaultBoundary(FaultBoundary, Generic[Input]):
-    """For a joint plan that must fail closed. A part that spoils it is replaced by the first of its `stand_ins` that
-    works, or is left out. The caller plans as usual, and calls `search` only after a failure and for a retry.
+    """Isolates the faults in a joint plan that must fail closed.
+
+    A part that breaks the plan is replaced by the first of its `stand_ins` that works, or is left out. The caller plans
+    as usual, and calls `search` only after a failure and for a retry.
 
     The result depends only on the parts, so all hosts find the same one, also after a reboot."""
 
@@ -147,14 +152,15 @@ class PartFaultBoundary(FaultBoundary, Generic[Input]):
 
         if failure(parts) is not None:
             attempt({})
-            for _, run in groupby(parts, lambda part: part if part in self._bad else None):  # spares known faults
+            # Known faults need no bisection.
+            for _, run in groupby(parts, lambda part: part if part in self._bad else None):
                 add(list(run))
         before = self._bad
         self._take(found)
         return {part: bad[:2] for part, bad in before.items()} != {part: bad[:2] for part, bad in found.items()}
 
     def _take(self, bad: dict[Part, tuple[Input, Input | None, Exception]]) -> None:
-        """An object's fault is that of its first bad part."""
+        """Stores the bad parts. Each object gets the fault of its first bad part."""
         self._bad = bad
         first = {part.owner_id: (part.name, error) for part, (_, _, error) in reversed(bad.items())}
         for owner_id in self.faults.keys() - first.keys():
@@ -164,13 +170,13 @@ class PartFaultBoundary(FaultBoundary, Generic[Input]):
 
 
 class RetrySchedule:
-    """Says when a planner tries its faulty objects again. Slow retries are rare, since they hold up other changes."""
+    """Decides when a planner retries its faulty objects. Slow retries run rarely, since they delay other changes."""
 
     def __init__(self) -> None:
         self.due_s = math.inf
 
     def take(self, now_s: float) -> bool:
-        """Whether the pass that begins now is a retry."""
+        """Returns whether the pass that begins now is a retry, and consumes that retry."""
         due = now_s >= self.due_s
         if due:
             self.due_s = math.inf
@@ -184,7 +190,7 @@ class RetrySchedule:
 
 
 class RoundFaultBoundary(FaultBoundary):
-    """For a planner that works in rounds, in which it may meet an object several times or not at all.
+    """Tracks faults for a planner that works in rounds, and may visit an object several times or not at all.
 
     A fault lasts until a whole round has passed without it."""
 
@@ -198,7 +204,7 @@ class RoundFaultBoundary(FaultBoundary):
             super().record(owner_id, error)
 
     def clear(self, owner_id: str) -> None:
-        """One step that succeeds says nothing about the object's other steps."""
+        """Does nothing, because one successful step says nothing about the object's other steps."""
 
     def end_round(self) -> None:
         for owner_id in self.faults.keys() - self._failed:

@@ -1,4 +1,4 @@
-"""Folders that may not have been created yet."""
+"""Inspects the disks of folders that may not exist yet."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ FREE_BYTES_MIN = 1 << 20  # with less, a disk counts as full
 
 
 def nearest_existing(folder: Path) -> Path:
-    """The folder itself or its nearest ancestor that exists, which is on the file system that it will be on."""
+    """Returns the folder or its nearest existing ancestor, which is on the same file system as it will be."""
     return next(each for each in (folder, *folder.parents) if each.exists())
 
 
 def is_full(folder: Path) -> bool:
-    """Whether its disk has next to no free space, or no free inode. False if the disk does not tell."""
+    """Returns whether the folder's disk has almost no free space, or no free inode. Returns False if unknown."""
     try:
         disk = os.statvfs(nearest_existing(folder))
     except OSError:

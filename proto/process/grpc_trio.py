@@ -1,7 +1,7 @@
-"""gRPC from trio: asyncio hosts grpc.aio, trio runs as its guest in the same thread.
+"""Lets trio use gRPC: asyncio hosts grpc.aio, and trio runs as its guest in the same thread.
 
-`run` starts both; `call` awaits something of asyncio's from a trio task; `Portal` runs a trio function
-for an asyncio task, as the handlers of a gRPC server need it. Both directions pass cancellation on.
+`run` starts both. `call` awaits an asyncio awaitable from a trio task. `Portal` runs a trio function for an asyncio
+task, as gRPC server handlers need. Cancellation propagates in both directions.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class Aborted(grpc.aio.AioRpcError, ConnectionAbortedError):
-    """This side has closed the channel of a call under way. To the caller it is a lost connection like any other."""
+    """This side closed the channel during a call. The caller sees an ordinary lost connection."""
 
     def __init__(self, details: str) -> None:
         super().__init__(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
@@ -56,10 +56,10 @@ def run(main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
 async def call(awaitable: Awaitable[T], grace_s: float = 0.0) -> T:
     """Awaits `awaitable` (a grpc.aio call, an asyncio future or coroutine) from a trio task.
 
-    When the trio side is cancelled the asyncio side is cancelled too, after `grace_s`, and its end is waited for.
-    Raises Aborted, and ConnectionAbortedError where a stream had ended before it was written to.
+    If the trio task is cancelled, this cancels the asyncio side after `grace_s`, and waits for it to end. Raises
+    Aborted, or ConnectionAbortedError for a write to a stream that has already ended.
 
-    Where trio runs without asyncio, so do the channels (a simulated cluster has such), and `awaitable` is trio's own.
+    If trio runs without asyncio, as in a simulated cluster, so do the channels, and `awaitable` is awaited directly.
     """
     if not _asyncio_runs():
         return await awaitable
@@ -87,7 +87,7 @@ async def call(awaitable: Awaitable[T], grace_s: float = 0.0) -> T:
         raise Aborted("the connection was closed")
     try:
         return future.result()
-    except asyncio.InvalidStateError as error:  # of a write to a stream that has ended since it was made
+    except asyncio.InvalidStateError as error:  # from a write to a stream that has ended meanwhile
         raise ConnectionAbortedError(f"this call is over: {error}") from error
 
 
@@ -107,10 +107,10 @@ class Portal:
         self._token = trio.lowlevel.current_trio_token()
 
     async def enter(self, function: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
-        """From asyncio: runs `function(*arguments)` under trio; its result or error is the caller's.
+        """Runs `function(*arguments)` under trio for an asyncio task, and passes on its result or error.
 
-        Cancelling the asyncio task cancels the trio one. Raises asyncio.CancelledError where trio was
-        cancelled from elsewhere (the daemon shuts down).
+        Cancelling the asyncio task cancels the trio task. Raises asyncio.CancelledError if something else cancelled the
+        trio task, such as the daemon's shutdown.
         """
         loop = asyncio.get_running_loop()
         result: asyncio.Future[T] = loop.create_future()
@@ -123,8 +123,8 @@ class Portal:
                     if not result.done():
                         result.set_result(value)
             except Exception as error:
-                # Errors belong to the caller, never to the nursery that serves everybody. Around the scope, not in it:
-                # of an error that came together with a cancellation the scope leaves the error.
+                # Errors go to the caller, never to the shared nursery. The handler is outside the scope, so that the
+                # scope first removes a cancellation that is grouped with the error.
                 if not result.done():
                     result.set_exception(error)
 
@@ -138,7 +138,7 @@ class Portal:
         def start() -> None:
             try:
                 self._nursery.start_soon(guarded)
-            except RuntimeError:  # the nursery is closed: the daemon is going down
+            except RuntimeError:  # the nursery is closed, because the daemon is shutting down
                 result.cancel()
 
         self._token.run_sync_soon(start)
@@ -150,10 +150,10 @@ class Portal:
 
 
 def patient(stream: Any) -> Any:
-    """A call of grpc.aio that sends a stream, made to end with the server's own status.
+    """Makes a client-streaming grpc.aio call end with the server's own status.
 
-    Where a write meets the end of the call before its status has come, grpc.aio (1.85, `_call.py`) makes up one:
-    "Internal error from Core". The server's is on its way, and the writer waits for it instead.
+    If a write hits the end of the call before the status has arrived, grpc.aio (1.85, `_call.py`) invents one:
+    "Internal error from Core". With this patch, the writer waits for the server's status instead.
     """
     stream._cython_call = _AsTheServerSays(stream._cython_call)
     return stream
@@ -167,4 +167,4 @@ class _AsTheServerSays:
         return getattr(self._inner, name)
 
     def set_internal_error(self, _details: str) -> None:
-        """Leaves the status to come."""
+        """Ignores the invented status, so that the server's can arrive."""

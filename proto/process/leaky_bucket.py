@@ -1,4 +1,4 @@
-"""A rate limit that delays instead of refusing."""
+"""Limits a rate by delaying work instead of refusing it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import trio
 
 
 class LeakyBucket:
-    """Work is measured in seconds at the allowed rate. Up to `burst_s` of idle time can be spent at once."""
+    """Measures work in seconds at the allowed rate. Up to `burst_s` of idle time can be spent at once."""
 
     def __init__(self, burst_s: float) -> None:
         self._burst_s = burst_s
@@ -16,7 +16,7 @@ class LeakyBucket:
 
     @property
     def is_idle(self) -> bool:
-        """Whether a new bucket would behave the same."""
+        """Returns whether a new bucket would behave the same."""
         return self.paid_until_s <= trio.current_time() - self._burst_s
 
     def charge(self, cost_s: float) -> float:

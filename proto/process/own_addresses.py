@@ -15,7 +15,10 @@ _ANSWER_BYTES_MAX = 4096
 
 
 def reaches_this_host(text: str) -> bool:
-    """Whether packets to a resolved address are delivered here. Sends none, and does not wait. Raises OSError."""
+    """Returns whether packets to a resolved address are delivered locally.
+
+    It sends none, and does not block. Raises OSError.
+    """
     address = address_in(text)
     if address is None or address.is_loopback or address.is_unspecified:
         return True

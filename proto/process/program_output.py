@@ -1,4 +1,4 @@
-"""Runs a program that an operator has named, for what it prints."""
+"""Runs a program that an operator has configured, and captures its output."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ _END_S_MAX = 30.0  # after SIGKILL
 
 
 async def output_of(argv: Sequence[str], given: bytes, output_bytes_max: int) -> bytes:
-    """Its standard output, with `given` as its input. When cancelled, its process group is killed.
+    """Returns the program's standard output for the input `given`. Cancellation kills its process group.
 
-    Raises OSError, and ValueError with words that follow the program's name and quote none of its output."""
+    Raises OSError or ValueError. The latter's message is meant to follow the program's name, and quotes no output.
+    """
     process = await trio.lowlevel.open_process(
         argv,
         stdin=subprocess.PIPE,
@@ -31,7 +32,7 @@ async def output_of(argv: Sequence[str], given: bytes, output_bytes_max: int) ->
     output = b""
     try:
         async with process.stdio as pipes:
-            with contextlib.suppress(trio.BrokenResourceError):  # it need not read
+            with contextlib.suppress(trio.BrokenResourceError):  # the program need not read its input
                 await pipes.send_all(given)
             await pipes.send_eof()
             async for chunk in pipes:

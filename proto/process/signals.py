@@ -1,4 +1,4 @@
-"""Wakes tasks that wait for something that happens again and again."""
+"""Wakes tasks that wait for a recurring event."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import trio
 
 
 class Signal:
-    """`next` is the event of the next `set`. Take it before you look at the state, and then wait for it."""
+    """Fires the event `next` on each `set`. Take `next` before you check the state, and then wait for it."""
 
     def __init__(self) -> None:
         self.next = trio.Event()

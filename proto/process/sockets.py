@@ -1,4 +1,4 @@
-"""The host's plain sockets: TCP connections, probes by UDP, and what the kernel knows of addresses and routes."""
+"""Opens TCP connections, sends UDP probes, and asks the kernel about addresses and routes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import trio
 
 from proto.process.packet_filter import LOAD_BYTE, LOAD_HALF_WORD, accept_only
 
-PROBE_BYTES = 16  # fewer than any message of WireGuard has
+PROBE_BYTES = 16  # shorter than any WireGuard message
 _UDP_HEADER_BYTES = 8
 # The EtherType, the length of the IP header, and the offset of the protocol in it.
 _IPV4, _IPV6 = (0x0800, 20, 9), (0x86DD, 40, 6)
@@ -22,14 +22,14 @@ _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2  # <linux/in6.h>, RFC 50
 
 
 class Sockets:
-    """Those of the machine that this process runs on."""
+    """Uses the sockets of the machine that this process runs on."""
 
     async def connect(self, host: str, port: int) -> trio.SocketStream:
-        """Raises OSError."""
+        """Opens a TCP connection. Raises OSError."""
         return await trio.open_tcp_stream(host, port)
 
     async def listen(self, address: str, port: int) -> trio.SocketListener:
-        """ "::" means all addresses of both families. Raises OSError."""
+        """Listens on a TCP port. The address "::" means all addresses of both families. Raises OSError."""
         if address == "::" and socket.has_dualstack_ipv6():
             both = socket.create_server((address, port), family=socket.AF_INET6, backlog=_BACKLOG, dualstack_ipv6=True)
             return trio.SocketListener(trio.socket.from_stdlib_socket(both))
@@ -37,9 +37,11 @@ class Sockets:
         return (await trio.open_tcp_listeners(port, host=anywhere, backlog=_BACKLOG))[0]
 
     async def answers(self, address: str, port: int, timeout_s: float) -> bool:
-        """Whether a kernel at the IP address accepts or refuses a connection in time, whatever its daemon does. The
-        socket is asked for the outcome after the wait: an answer counts even if this process got no processor until
-        then."""
+        """Returns whether the kernel at the IP address accepts or refuses a connection in time.
+
+        The state of its daemon does not matter. The outcome is read after the wait, so an answer counts even if this
+        process was not scheduled until then.
+        """
         try:
             with socket.socket(_family(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as connection:
                 code = connection.connect_ex((address, port))
@@ -52,13 +54,15 @@ class Sockets:
         return code in (0, errno.ECONNREFUSED, errno.ECONNRESET)
 
     def send_probe(self, address: str, port: int, probe: bytes) -> None:
-        """Sends PROBE_BYTES in a datagram. If that fails, it is lost like any other."""
+        """Sends a datagram of PROBE_BYTES. A failure to send counts as packet loss."""
         with contextlib.suppress(OSError), socket.socket(_family(address), socket.SOCK_DGRAM) as sender:
             sender.sendto(probe, socket.MSG_DONTWAIT, (address, port))
 
     async def await_probes(self, port: int, probes: Set[bytes], timeout_s: float, *, ipv6: bool) -> set[bytes]:
-        """Returns those that arrive for the UDP port in time. It sees them before the host's firewall does, and
-        whoever has the port. Needs CAP_NET_RAW."""
+        """Returns the probes that arrive at the UDP port in time. Needs CAP_NET_RAW.
+
+        It sees them before the host's firewall does, and regardless of who has bound the port.
+        """
         ether_type, udp_at, protocol_at = _IPV6 if ipv6 else _IPV4
         probe_at, arrived = udp_at + _UDP_HEADER_BYTES, set[bytes]()
         tests = [
@@ -69,7 +73,7 @@ class Sockets:
         with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ether_type)) as tap:
             accept_only(tap, tests, probe_at + PROBE_BYTES)
             with contextlib.suppress(BlockingIOError):
-                while tap.recv(1):  # what came before the filter
+                while tap.recv(1):  # discards packets from before the filter
                     pass
             with trio.move_on_after(timeout_s):
                 while arrived != probes:
@@ -78,7 +82,7 @@ class Sockets:
         return arrived
 
     def is_own_address(self, address: str) -> bool:
-        """Whether a socket can be bound to `address` here. Where any may be (ip_nonlocal_bind), it says yes."""
+        """Returns whether a socket can be bound to `address`. With ip_nonlocal_bind, that is always true."""
         with socket.socket(_family(address), socket.SOCK_DGRAM) as probe:
             try:
                 probe.bind((address, 0))
@@ -87,13 +91,16 @@ class Sockets:
         return True
 
     def address_towards(self, place: str) -> str | None:
-        """The source address of packets to the IP address `place`; None where no route leads there from an address
-        that other hosts can use. A permanent IPv6 address is preferred to a temporary one. Nothing is sent."""
+        """Returns the source address of packets to the IP address `place`, without sending any.
+
+        Returns None if there is no route from an address that other hosts can use. Prefers a permanent IPv6 address to
+        a temporary one.
+        """
         with socket.socket(_family(place), socket.SOCK_DGRAM) as probe:
             try:
                 if probe.family == socket.AF_INET6:
                     probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC)
-                probe.connect((place, _DISCARD_PORT))  # of a datagram socket: only looks up the route (udp(7))
+                probe.connect((place, _DISCARD_PORT))  # for UDP, this only looks up the route (udp(7))
             except OSError:
                 return None
             address = str(probe.getsockname()[0])

@@ -1,7 +1,7 @@
-"""Lets asyncio wait for its guest trio: for trio's epoll descriptor and its next deadline.
+"""Lets asyncio wait for the epoll descriptor and the next deadline of its guest, trio.
 
-By itself a guest hands every wait to a thread, which costs two switches of threads and four system calls each time.
-Trio has no public way around that. Where its internals are not as expected here, it waits in its own way.
+By default a guest hands every wait to a thread, which costs two thread switches and four system calls. Trio has no
+public way to avoid that. If its internals are not as expected, this module falls back to the default.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ STEPS_AT_ONCE_MAX = 4  # of trio's scheduler, before asyncio has its turn
 
 
 def schedule(tick: Callable[[], object]) -> None:
-    """For `run_sync_soon_not_threadsafe` of `start_guest_run`: takes over the run with its first tick."""
+    """Takes over the guest run at its first tick. Pass it to `start_guest_run` as `run_sync_soon_not_threadsafe`."""
     loop = asyncio.get_running_loop()
     try:
         guest = _Guest(loop, tick)
@@ -29,7 +29,7 @@ def schedule(tick: Callable[[], object]) -> None:
 
 
 class _Guest:
-    """In place of `GuestState.guest_tick` (trio/_core/_run.py)."""
+    """Replaces `GuestState.guest_tick` (trio/_core/_run.py)."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, tick: Any) -> None:
         state = tick.__self__
@@ -53,7 +53,7 @@ class _Guest:
             for _ in range(STEPS_AT_ONCE_MAX):
                 pause_s = self._step(self._events(0))
                 if pause_s > 0:
-                    # From now on trio makes its descriptor readable where asyncio's side wakes one of its tasks.
+                    # From now on, trio makes its descriptor readable when asyncio wakes one of its tasks.
                     self._runner.guest_tick_scheduled = False
                     self._next = self._loop.call_later(pause_s, self._tick)
                     return

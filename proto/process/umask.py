@@ -1,4 +1,4 @@
-"""The daemon makes files for root alone, except those that it makes for the users of containers."""
+"""Sets umasks. The daemon's files are private to root, except those that it creates for containers' users."""
 
 from __future__ import annotations
 
@@ -15,8 +15,11 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 @contextlib.contextmanager
 def usual_umask() -> Iterator[None]:
-    """For blocking code. Other threads keep their umask, since this one stops sharing it (unshare(2)). Unlike a chmod
-    afterwards, it follows no link that a task has put there, and respects default ACLs. Raises OSError."""
+    """Applies the usual umask to blocking code in this thread. Raises OSError.
+
+    Other threads keep theirs, because this one stops sharing it (unshare(2)). Unlike a later chmod, this follows no
+    link that a task has planted, and respects default ACLs.
+    """
     if _libc.unshare(_CLONE_FS):
         raise OSError(ctypes.get_errno(), "the thread cannot have a umask of its own")
     before = os.umask(_USUAL)

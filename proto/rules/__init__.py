@@ -1,1 +1,1 @@
-"""What clients and daemons must agree on, beside the messages."""
+"""Defines the rules that clients and daemons must agree on, besides the messages."""

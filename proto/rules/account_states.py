@@ -1,4 +1,4 @@
-"""Whether an account can be used. Pure."""
+"""Decides whether an account can be used. Pure."""
 
 from __future__ import annotations
 
@@ -23,5 +23,5 @@ def state_of(account: Account, now_unix_ms: int) -> State:
 
 
 def ends_unix_ms(account: Account) -> int:
-    """When it expires if nobody does anything; 0: never."""
+    """Returns when the account or its invitation expires, whichever is first, or 0 for never."""
     return min(filter(None, (account.expires_unix_ms, account.invitation_expires_unix_ms)), default=0)

@@ -1,4 +1,4 @@
-"""The layout of Fairway's apt repository, for the release that writes it and the client that installs from it."""
+"""Defines the layout of Fairway's apt repository, for the release that writes it and the client that reads it."""
 
 SUITE = "stable"
 COMPONENT = "main"

@@ -1,6 +1,6 @@
-"""What settings of a container may say, for those who write them (cli) and for those who carry them out (runtime).
+"""Validates container settings, for both the command line and the runtime.
 
-Each `*_problem` gives a sentence that says what is wrong, or an empty text.
+Each `*_problem` function returns an error message, or "" if the value is valid.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ ULIMITS = frozenset(
         "stack",
     ]
 )
-LOG_SIZE_BYTES_MIN = 16 << 10  # of one file of a task's log: the longest record
+LOG_SIZE_BYTES_MIN = 16 << 10  # for one log file; it must hold the longest record
 LOG_SIZE_BYTES_MAX = 256 << 20
 LOG_FILES_MAX = 100
 LOG_AGE_S_MIN, LOG_AGE_S_MAX = 60, 366 * 86_400
@@ -42,12 +42,12 @@ CPU_SHARES_MIN, CPU_SHARES_MAX = 2, 262_144
 CPU_PERIOD_US_MIN, CPU_PERIOD_US_MAX = 1_000, 1_000_000
 CORES_MAX = 8192
 OOM_SCORE_ADJ_MAX = 1000
-SECCOMP_BYTES_MAX = 64 << 10  # it is part of every task that has it
+SECCOMP_BYTES_MAX = 64 << 10  # every task that uses the profile carries a copy
 UNCONFINED = "unconfined"
-RUNC = "runc"  # the runtime of those that name none
+RUNC = "runc"  # the default runtime
 SHIM_PREFIX = "io.containerd."
 
-# Settings of a namespace that every container has of its own; others are the whole host's (namespaces(7), ipc(7)).
+# These sysctls belong to a container's own namespace. Others affect the whole host (namespaces(7), ipc(7)).
 _IPC_SYSCTLS = frozenset(
     f"kernel.{name}" for name in ["msgmax", "msgmnb", "msgmni", "sem", "shmall", "shmmax", "shmmni", "shm_rmid_forced"]
 )
@@ -56,23 +56,23 @@ _RUNTIME = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 _SHIM = re.compile(r"io\.containerd\.[a-z0-9-]{1,40}\.v[0-9]{1,3}")
 _SYSCTL = re.compile(r"[A-Za-z0-9_.*/:-]+")
 _NAMES_OF_HOST = {"kernel.hostname": "hostname", "kernel.domainname": "domainname"}
-# What whoever runs the container reads in its annotations.
+# Container runtimes read the annotations with these prefixes.
 _TAKEN_ANNOTATIONS = (
     "io.containerd.",
     "org.systemd.",
     "run.oci.",  # crun
     "io.katacontainers.",
     "dev.gvisor.",
-    "io.kubernetes.cri",  # both, and CRI-O: what kind of container it is
+    "io.kubernetes.cri",  # both of the above, and CRI-O: the container's type
     "cdi.k8s.io/",  # devices
     "nvidia.cdi.k8s.io/",
 )
 _ANNOTATION = re.compile(r"[!-~]{1,253}")
 STORAGE_LEVEL_FILE_SYSTEMS = ("smb3", "ceph", "glusterfs")  # need feature level 4
 REMOTE_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", *STORAGE_LEVEL_FILE_SYSTEMS)
-# Of a bind mount, as mount(8) calls them.
+# The propagation modes of a bind mount, as mount(8) names them.
 PROPAGATIONS = ("private", "rprivate", "slave", "rslave", "shared", "rshared")
-# Of a tmpfs, besides those that have fields of their own: mount(8) and tmpfs(5).
+# The tmpfs options that have no field of their own (mount(8), tmpfs(5)).
 _TMPFS_FLAGS = frozenset(
     ["async", "defaults", "dirsync", "sync", "strictatime", "nostrictatime"]
     + [f"{no}{name}" for name in ("atime", "dev", "diratime", "exec", "mand", "relatime", "suid") for no in ("", "no")]
@@ -101,7 +101,7 @@ def sysctl_problem(name: str) -> str:
 
 
 def tmpfs_option_problem(option: str) -> str:
-    """Of one that a tmpfs has besides size, mode, ro and rw."""
+    """Validates a tmpfs option other than size, mode, ro and rw."""
     name, equals, value = option.partition("=")
     if not equals and name in _TMPFS_FLAGS:
         return ""
@@ -111,7 +111,7 @@ def tmpfs_option_problem(option: str) -> str:
 
 
 def remote_option_problem(option: str) -> str:
-    """Of an option of mount(8) for a file system of another machine."""
+    """Validates a mount(8) option for a network file system."""
     if re.fullmatch(r"[!-+\--~]{1,256}", option):
         return ""
     name = option.partition("=")[0][:40]  # the value may be a password
@@ -119,7 +119,7 @@ def remote_option_problem(option: str) -> str:
 
 
 def ipc_sysctl(name: str) -> bool:
-    """Whether it is a setting of the IPC namespace (ipc_namespaces(7))."""
+    """Returns whether a sysctl belongs to the IPC namespace (ipc_namespaces(7))."""
     return name in _IPC_SYSCTLS or name.startswith("fs.mqueue.")
 
 
@@ -137,7 +137,7 @@ def annotation_problem(name: str) -> str:
 
 
 def seccomp_problem(text: str) -> str:
-    """Of a profile as Docker writes it (https://docs.docker.com/engine/security/seccomp/)."""
+    """Validates a profile in Docker's format (https://docs.docker.com/engine/security/seccomp/)."""
     if text in ("", UNCONFINED):
         return ""
     if len(text.encode()) > SECCOMP_BYTES_MAX:
@@ -172,7 +172,7 @@ def _rule_problem(rule: Any) -> str:
 
 
 def ulimit_problem(name: str, soft: int, hard: int) -> str:
-    """-1 stands for no limit."""
+    """Validates a resource limit. -1 means unlimited."""
     if name not in ULIMITS:
         return f"{name!r} is not one of {', '.join(sorted(ULIMITS))}"
     if soft < -1 or hard < -1:
@@ -192,7 +192,7 @@ def device_problem(source: str, target: str, permissions: str) -> str:
 
 
 def cores_problem(text: str) -> str:
-    """Why a list of cores is none; empty where it is one: "0-3,6"."""
+    """Validates a list of cores, such as "0-3,6"."""
     for part in text.split(","):
         if _CORES.fullmatch(part) is None:
             return f'{text!r} is not a list of cores; write it like "0-3,6"'
@@ -203,7 +203,7 @@ def cores_problem(text: str) -> str:
 
 
 def cores_of(text: str) -> frozenset[int]:
-    """The cores of a list that is one."""
+    """Parses a valid list of cores."""
     found: set[int] = set()
     for part in filter(None, text.split(",")):
         first, _, last = part.partition("-")

@@ -1,7 +1,7 @@
-"""Where a copied file or folder goes: the rules of `docker cp`, for both directions. Pure.
+"""Decides where a copied file or folder goes, by the rules of `docker cp`, in both directions. Pure.
 
-https://docs.docker.com/reference/cli/docker/container/cp/ has them in words. One differs: what exists already as a
-folder keeps its mode and owner.
+See https://docs.docker.com/reference/cli/docker/container/cp/. One rule differs: an existing folder keeps its mode and
+owner.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 
 class Present(enum.Enum):
-    """What stands at a destination, links followed."""
+    """Says what exists at a destination, after following links."""
 
     NOTHING = "nothing"
     FILE = "file"
@@ -20,32 +20,35 @@ class Present(enum.Enum):
 
 
 class CopyRefused(Exception):
-    """The message says what is wrong and what to do."""
+    """The copy is not possible. The message says what is wrong and what to do."""
 
     def __init__(self, message: str) -> None:
         super().__init__(printable(message))
 
 
 def printable(text: str) -> str:
-    """For messages with names of files, which need not be UTF-8 and may hold control characters."""
+    """Escapes unprintable characters for messages. File names need not be UTF-8, and may hold control characters."""
     return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
 
 
 @dataclass(frozen=True)
 class Goal:
-    """The entries go into `folder`, which exists; the archive's first name is replaced by `name` ("": left out)."""
+    """Names the existing `folder` for the entries, and the `name` that replaces the top entry's ("" strips it)."""
 
     folder: str
     name: str
 
 
 def takes_contents(source: str) -> bool:
-    """Of a folder written as "DIR/." only what is in it is meant."""
+    """Returns whether the source is written as "DIR/.", which means only the folder's contents."""
     return source == "." or source.endswith("/.")
 
 
 def goal_of(destination: str, present: Present, name: str, folder: bool, contents: bool) -> Goal:
-    """`name`, `folder`, `contents`: what is copied; `present`: what stands at `destination`. Raises CopyRefused."""
+    """Returns where a copy goes. Raises CopyRefused.
+
+    `name`, `folder` and `contents` describe the source. `present` is what exists at `destination`.
+    """
     if present is Present.FOLDER:
         return Goal(destination, "" if contents and folder else name)
     meant_as_folder = destination.endswith(("/", "/."))
@@ -60,7 +63,7 @@ def goal_of(destination: str, present: Present, name: str, folder: bool, content
 
 
 def parts_of(name: str) -> list[str]:
-    """Of an archive's entry. Raises CopyRefused where it leads upwards."""
+    """Splits an entry's name into path components. Raises CopyRefused if one of them is ".."."""
     parts = [part for part in name.split("/") if part not in ("", ".")]
     if ".." in parts:
         raise CopyRefused(f"the archive's entry {name!r} leads upwards")

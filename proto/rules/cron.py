@@ -1,12 +1,12 @@
-"""The five fields of cron, as schedules of jobs have them: read, checked, and the next moment of one. Pure.
+"""Parses the five-field cron schedules of jobs, and computes when they fire. Pure.
 
-Fields (crontab(5)): minute, hour, day of the month, month, day of the week; `*`, numbers, ranges, lists, steps, names
-of months and days, 7 for Sunday; or @hourly, @daily, @weekly, @monthly, @yearly. Where both days are limited, either
-may match.
+The fields (crontab(5)) are minute, hour, day of the month, month and day of the week. They accept `*`, numbers, ranges,
+lists, steps, names of months and days, and 7 for Sunday. The macros are @hourly, @daily, @weekly, @monthly and @yearly.
+If both day fields are restricted, either may match.
 
-Where clocks change (as crontab(5) has it): with `*` as hour a schedule follows time as it passes, so it does not come
-while the clock skips an hour, and comes in both hours of the same name. With hours said, it comes once a day for each
-of them: one that the clock skips comes as long after midnight as on other days, one that comes twice is the first.
+Clock changes are handled as in crontab(5). With `*` as the hour, a schedule follows elapsed time: it does not fire in a
+skipped hour, and fires in both occurrences of a repeated hour. With explicit hours, it fires once a day for each. A
+skipped time then fires as long after midnight as on other days, and a repeated time fires at its first occurrence.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from zoneinfo import ZoneInfo
 
-YEARS_MAX = 9  # between two moments: 29 February, around a century that has none
+YEARS_MAX = 9  # the longest gap between runs: 29 February, around a century year without one
 MINUTE_MS = 60_000
-CHANGE_MAX = timedelta(hours=3)  # by which a clock is put forward or back
+CHANGE_MAX = timedelta(hours=3)  # the largest clock change
 _MACROS = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -41,16 +41,16 @@ _FIELDS: tuple[tuple[str, int, int, dict[str, int]], ...] = (
 
 
 class CronError(ValueError):
-    """A schedule that cannot be read, or a time zone that is not known here; says why."""
+    """The schedule is invalid, or this host does not know the time zone. The message says why."""
 
 
 class UnknownZone(CronError):
-    """The time zone is what is wrong."""
+    """This host does not know the time zone."""
 
 
 @dataclass(frozen=True)
 class Cron:
-    """One schedule. The sets hold the values that match; `by_time`: it follows time as it passes (see above)."""
+    """Holds the matching values of each field. With `by_time`, the schedule follows elapsed time (see above)."""
 
     minutes: tuple[int, ...]
     hours: tuple[int, ...]
@@ -62,20 +62,20 @@ class Cron:
     zone: tzinfo
 
     def next_after(self, unix_ms: int) -> int | None:
-        """The first moment after `unix_ms`; None where there is none (31 February)."""
+        """Returns the first run time after `unix_ms`, or None if there is none, as for 31 February."""
         day = datetime.fromtimestamp(unix_ms // 1000, self.zone).date() - timedelta(days=1)
         last = day.replace(year=min(day.year + YEARS_MAX, 9990), day=1)
         found: int | None = None
         while day <= last:
             if found is not None and found < _unix_ms(datetime(day.year, day.month, day.day, tzinfo=self.zone)):
-                return found  # nothing of this day or a later one can come before it
+                return found  # no run on this or a later day can be earlier
             first = self._first(day, unix_ms)
             found = first if found is None or (first is not None and first < found) else found
             day += timedelta(days=1)
         return found
 
     def last_before(self, unix_ms: int, since_unix_ms: int) -> int | None:
-        """The last moment that is after `since_unix_ms` and not after `unix_ms`."""
+        """Returns the last run time that is after `since_unix_ms` and not after `unix_ms`."""
         for step in (timedelta(hours=1), timedelta(days=1), timedelta(days=32), timedelta(days=367)):
             begin = unix_ms - int(step.total_seconds() * 1000)
             if begin > since_unix_ms and (found := self._last(begin, unix_ms)) is not None:
@@ -96,14 +96,14 @@ class Cron:
         return by_month or by_week if self.either_day else by_month and by_week
 
     def _first(self, day: date, after_ms: int) -> int | None:
-        """The first moment of a day that is after `after_ms`."""
+        """Returns the day's first run time after `after_ms`."""
         if not self._matches(day):
             return None
         midnight = datetime(day.year, day.month, day.day, tzinfo=self.zone)
         if (midnight - CHANGE_MAX).utcoffset() != (midnight + timedelta(days=1) + CHANGE_MAX).utcoffset():
             return min((each for each in self._moments(midnight) if each > after_ms), default=None)
         begin = _unix_ms(midnight)
-        for hour in self.hours:  # no clock is changed on the day: the hours are as long as they should be
+        for hour in self.hours:  # the clock does not change on this day, so offsets from midnight are exact
             if begin + (hour + 1) * 60 * MINUTE_MS <= after_ms:
                 continue
             for minute in self.minutes:
@@ -113,7 +113,7 @@ class Cron:
         return None
 
     def _moments(self, midnight: datetime) -> Iterator[int]:
-        """All of the day that begins at `midnight`, in no order."""
+        """Yields all run times of the day that begins at `midnight`, in no particular order."""
         for hour in self.hours:
             for minute in self.minutes:
                 first = midnight.replace(hour=hour, minute=minute)
@@ -126,7 +126,7 @@ class Cron:
 
 
 def parse(text: str, zone: str = "") -> Cron:
-    """Raises CronError. `zone`: an IANA name; empty: UTC."""
+    """Parses a schedule. `zone` is an IANA name, or empty for UTC. Raises CronError."""
     words = _MACROS.get(text.strip().lower(), text).lower().split()
     if len(words) != len(_FIELDS):
         raise CronError(f"{text!r} has {len(words)} fields and not five, like '0 3 * * *' (every day at 3:00)")
@@ -144,7 +144,7 @@ def parse(text: str, zone: str = "") -> Cron:
 
 
 def parse_zone(name: str) -> tzinfo:
-    """An IANA name; empty: UTC. Raises UnknownZone."""
+    """Returns the time zone with this IANA name, or UTC for an empty name. Raises UnknownZone."""
     try:
         return UTC if name in ("", "UTC") else ZoneInfo(name)  # minimal hosts have no tzdata
     except (KeyError, OSError, ValueError, RecursionError) as error:  # ZoneInfoNotFoundError is a KeyError

@@ -4,22 +4,25 @@ from __future__ import annotations
 
 from proto.objects_pb2 import HEALTH_HEALTHY, ServiceSpec, Task
 
-TRIES_MAX = 3  # with the waits between them some two seconds
-TRIES_WITH_OTHERS_MAX = 6  # some 15 seconds
-ANSWERING_S = 1.0  # its ports answer
-RUNNING_S = 3.0  # all that is known is that it runs
-FAILED_BEFORE_S = 5.0  # this is not its first try
+TRIES_MAX = 3  # about two seconds, with the delays between them
+TRIES_WITH_OTHERS_MAX = 6  # about 15 seconds
+ANSWERING_S = 1.0  # for a task whose ports answer
+RUNNING_S = 3.0  # for a task that is only known to be running
+FAILED_BEFORE_S = 5.0  # for a task that has failed before
 
 
 def tries_max(spec: ServiceSpec, unhealthy: bool = False) -> int:
-    """How often in a row a task may fail before nobody waits for it: more often where what it needs may only be
-    starting, such as a database without a health check. A health check has tried several times by itself."""
+    """Returns how many consecutive failures of a task end the wait for it.
+
+    A task with dependencies gets more tries, because they may still be starting, like a database without a health
+    check. An unhealthy task gets fewer, because its health check has already retried.
+    """
     tries = TRIES_WITH_OTHERS_MAX if spec.depends_on else TRIES_MAX
     return tries // TRIES_MAX if unhealthy else tries
 
 
 def settle_s(task: Task, spec: ServiceSpec) -> float:
-    """How long a new task must stay ready."""
+    """Returns how long a new task must stay ready."""
     if task.status.health == HEALTH_HEALTHY:
         return 0.0
     if task.attempt:

@@ -1,4 +1,4 @@
-"""How devices by CDI are named and asked for, for those who write it (cli) and for those who carry it out (daemon)."""
+"""Validates CDI device names and requests, for both the command line and the daemon."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from proto import devices_pb2
 
 REQUESTS_MAX = 16  # of one task
 DEVICES_MAX = 64  # of one task, all requests together
-SHARED_ANNOTATION = "fairway.shared"  # of a CDI device or specification: "true", or how many tasks at a time
+SHARED_ANNOTATION = "fairway.shared"  # on a CDI device or spec: "true", or the number of concurrent tasks
 
 # As the CDI library checks them: https://github.com/cncf-tags/container-device-interface, pkg/parser.
 _KIND = re.compile(r"[A-Za-z](?:[A-Za-z0-9_.-]*[A-Za-z0-9])?/[A-Za-z](?:[A-Za-z0-9_.-]*[A-Za-z0-9])?")
@@ -19,7 +19,7 @@ _PROPERTY = re.compile(r"\s*([!-~]{1,253}?)\s*(==|!=)\s*(\S(?:.{0,255}\S)?)\s*")
 
 
 def is_kind(text: str) -> bool:
-    """ "vendor.com/class" """
+    """Returns whether the text has the form "vendor.com/class"."""
     return len(text) <= _CHARACTERS_MAX and _KIND.fullmatch(text) is not None
 
 
@@ -28,19 +28,19 @@ def is_name(text: str) -> bool:
 
 
 def split_name(text: str) -> tuple[str, str] | None:
-    """ "vendor.com/class=name" -> kind and name; None where it is none such."""
+    """Splits "vendor.com/class=name" into kind and name. Returns None for any other form."""
     kind, equals, name = text.partition("=")
     return (kind, name) if equals and is_kind(kind) and is_name(name) else None
 
 
 def parse_property(text: str) -> tuple[str, bool, str] | None:
-    """ "model == A100" -> ("model", True, "A100"); None where it cannot be read."""
+    """Parses "model == A100" as ("model", True, "A100"). Returns None if the text is invalid."""
     match = _PROPERTY.fullmatch(text)
     return None if match is None else (match[1], match[2] == "==", match[3])
 
 
 def request_problem(request: devices_pb2.DeviceRequest) -> str:
-    """What is wrong with one request, in words; empty where nothing is."""
+    """Returns an error message for an invalid request, or ""."""
     if not is_kind(request.kind):
         return f"{request.kind!r} is not a kind of device; write it like nvidia.com/gpu"
     if request.names and (request.count or request.properties):
@@ -57,7 +57,7 @@ def request_problem(request: devices_pb2.DeviceRequest) -> str:
 
 
 def requests_problem(requests: Iterable[devices_pb2.DeviceRequest]) -> str:
-    """The same of all of a task."""
+    """Validates all requests of a task, and returns an error message or ""."""
     found = list(requests)
     if len(found) > REQUESTS_MAX:
         return f"{len(found)} requests for devices; at most {REQUESTS_MAX} are possible"
@@ -67,7 +67,7 @@ def requests_problem(requests: Iterable[devices_pb2.DeviceRequest]) -> str:
 
 
 def request_words(request: devices_pb2.DeviceRequest) -> str:
-    """ "2 nvidia.com/gpu with model == A100", "all nvidia.com/gpu", "nvidia.com/gpu=0" """
+    """Formats a request, as in "2 nvidia.com/gpu with model == A100", "all nvidia.com/gpu" or "nvidia.com/gpu=0"."""
     if request.names:
         return ", ".join(f"{request.kind}={name}" for name in request.names)
     words = f"{request.count or 'all'} {request.kind}"

@@ -1,4 +1,4 @@
-"""How the fault of a planner is put to people, wherever it is shown."""
+"""Formats a planner's fault for users, the same way everywhere."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which metrics the history has, and their units."""
+"""Lists the metrics in the history, and their units."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The entries of `[join] addresses`: where a host looks for its cluster. Pure."""
+"""Validates the entries of `[join] addresses`, which tell a host where to look for its cluster. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TOKEN_FILE_DEFAULT = "/etc/fairway/join-token"  # noqa: S105 - a path
 
 
 def command_of(entry: str) -> list[str]:
-    """The words of `exec:PROGRAM ARGUMENT...`, split as by a shell. Raises ValueError."""
+    """Splits `exec:PROGRAM ARGUMENT...` into arguments, as a shell would. Raises ValueError."""
     try:
         words = shlex.split(entry.removeprefix(PROGRAM_PREFIX))
     except ValueError:
@@ -25,7 +25,7 @@ def command_of(entry: str) -> list[str]:
 
 
 def entries_error(entries: Sequence[str]) -> str | None:
-    """None where all can be used."""
+    """Returns an error message, or None if all entries are valid."""
     if len(entries) > ENTRIES_MAX:
         return f"{len(entries)} addresses are given; the limit is {ENTRIES_MAX}"
     for entry in entries:

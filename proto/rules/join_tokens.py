@@ -1,4 +1,4 @@
-"""What daemons and clients both need to know of a join token. Pure."""
+"""Decides whether a join token is used up, for daemons and clients. Pure."""
 
 from __future__ import annotations
 

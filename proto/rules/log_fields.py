@@ -1,4 +1,4 @@
-"""Lines of logs that are JSON objects: their fields, and which lines a filter wants. Pure."""
+"""Reads the fields of JSON log lines, and filters lines by them. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 @dataclass(frozen=True)
 class Filter:
-    """One `--where`: a field, as a path of names, and the text that it is to have, or not to have."""
+    """Holds one `--where` condition: a field's path, and the value that it must or must not have."""
 
     path: tuple[str, ...]
     value: str
@@ -18,7 +18,7 @@ class Filter:
 
 
 def parse_filter(text: str) -> Filter:
-    """Of "level=error", "http.status!=200". Raises ValueError."""
+    """Parses a condition such as "level=error" or "http.status!=200". Raises ValueError."""
     name, equals, value = text.partition("=")
     wanted = not name.endswith("!")
     name = name.removesuffix("!").strip()
@@ -28,18 +28,18 @@ def parse_filter(text: str) -> Filter:
 
 
 def object_of(text: bytes) -> dict[str, Any] | None:
-    """What a line says; None where it is no JSON object."""
+    """Parses a line. Returns None if it is not a JSON object."""
     if not text.lstrip().startswith(b"{"):
         return None
     try:
         found = json.loads(text)
-    except (ValueError, RecursionError):  # also of bytes that are no UTF-8
+    except (ValueError, RecursionError):  # includes invalid UTF-8
         return None
     return found if isinstance(found, dict) else None
 
 
 def field(found: dict[str, Any], path: Sequence[str]) -> object:
-    """The value at a path; "a.b" is the field "a.b" or the "b" of the "a". None where there is none."""
+    """Returns the value at a path, or None. "a.b" means the field "a.b", or else the field "b" inside "a"."""
     if ".".join(path) in found:
         return found[".".join(path)]
     value: object = found
@@ -49,12 +49,12 @@ def field(found: dict[str, Any], path: Sequence[str]) -> object:
 
 
 def text_of(value: object) -> str:
-    """As JSON has it, texts without quotes; a field that is not there: empty."""
+    """Formats a value as JSON, but a string without quotes, and a missing field as ""."""
     if value is None:
         return ""
     return value if isinstance(value, str) else json.dumps(value)
 
 
 def matches(found: dict[str, Any] | None, filters: Sequence[Filter]) -> bool:
-    """Whether a line has what all of them want; one that is no object has no fields."""
+    """Returns whether a line passes all filters. A line that is not a JSON object has no fields."""
     return all((text_of(field(found or {}, each.path)) == each.value) == each.wanted for each in filters)

@@ -1,4 +1,4 @@
-"""Regular expressions for log lines. They see a line as a terminal shows it, and take linear time (RE2). Pure."""
+"""Matches regular expressions against log lines as a terminal shows them, in linear time (RE2). Pure."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ _TOKEN = re.compile(
 
 
 class LogPattern:
-    """May be shared between threads."""
+    """Holds a compiled pattern. It may be shared between threads."""
 
     def __init__(self, pattern: str, *, ignore_case: bool = False, fixed_string: bool = False) -> None:
-        """Raises ValueError, with a message for the user."""
+        """Compiles the pattern. Raises ValueError, with a message for the user."""
         if _SURROGATES.search(pattern):
             raise ValueError("the pattern is not valid UTF-8; write . for any other byte")
         if len(pattern.encode()) > PATTERN_BYTES_MAX:
@@ -48,11 +48,11 @@ class LogPattern:
             raise ValueError("the pattern is too complex; use smaller counts in {}")
 
     def matches(self, text: bytes) -> bool:
-        """`text`: one line, without its end."""
+        """Returns whether the pattern matches one line, given without its line ending."""
         return self._regex.search(visible(text)) is not None
 
     def spans(self, text: bytes) -> list[int] | None:
-        """Start and end of the first matches that are not empty, as offsets in `text`. None: it does not match."""
+        """Returns the start and end offsets in `text` of the first non-empty matches, or None if nothing matches."""
         shown = visible(text)
         found = [match.span() for match in itertools.islice(self._regex.finditer(shown), MATCHES_MAX)]
         if not found:
@@ -62,7 +62,7 @@ class LogPattern:
 
 
 def compile_regex(source: str, ignore_case: bool) -> Any:
-    """For bytes; never matches a line end. Raises ValueError."""
+    """Compiles a pattern for bytes that never matches a line ending. Raises ValueError."""
     try:
         return compile_re2(
             source.encode(),
@@ -76,7 +76,7 @@ def compile_regex(source: str, ignore_case: bool) -> Any:
 
 
 def visible(text: bytes) -> bytes:
-    """What a pattern is matched against; also of many lines at once."""
+    """Returns the text that patterns are matched against. It accepts many lines at once."""
     return without_escapes(as_utf8(text))
 
 
@@ -87,7 +87,7 @@ def without_escapes(text: bytes) -> bytes:
 
 
 def as_utf8(text: bytes) -> bytes:
-    """Of the same length."""
+    """Replaces each byte that is not valid UTF-8, and keeps the length."""
     if not text.isascii():
         try:
             text.decode()
@@ -97,7 +97,7 @@ def as_utf8(text: bytes) -> bytes:
 
 
 def _with_hidden(text: bytes, offsets: list[int]) -> list[int]:
-    """From offsets in the visible text, starts and ends in turn, to those in `text`."""
+    """Maps alternating start and end offsets in the visible text to offsets in `text`."""
     hidden = _HIDDEN.finditer(text)
     moved, shift, ahead = [], 0, next(hidden, None)
     for index, offset in enumerate(offsets):

@@ -1,4 +1,4 @@
-"""How far a reader is in the log of a task: what comes again after a reconnection is passed over. Pure."""
+"""Tracks a reader's position in a task's log, to skip the lines that repeat after a reconnection. Pure."""
 
 from __future__ import annotations
 
@@ -6,24 +6,28 @@ from collections import Counter
 
 from proto.host_pb2 import LogLine
 
-STREAMS_APART_MS_MAX = 60_000  # what was read at one time is in the file long before that has passed
+STREAMS_APART_MS_MAX = 60_000  # lines that were read together reach the file well within this time
 
 LINES_MAX = 1 << 62  # more than any log has
 
 
 class LogPlace:
-    """Stamps grow within a stream; lines that were read at once have the same one, so those are counted."""
+    """Tracks the newest timestamp of each stream. Lines that were read together share one, so it also counts them."""
 
     def __init__(self, *, of_tail: bool = False) -> None:
-        """`of_tail`: the reader began with the last lines, and may have left out some with the stamp of the first."""
+        """Starts tracking.
+
+        `of_tail` means that the reader began with the last lines, and may have skipped some that share the first line's
+        timestamp.
+        """
         self._of_tail = of_tail
         self._oldest_ns: dict[bool, int] = {}  # by stream
-        self._newest: dict[bool, tuple[int, int]] = {}  # by stream: the newest stamp, and how many lines have it
-        self._seen: dict[bool, tuple[int, int]] = {}  # the same when the reader began again
-        self._again: Counter[bool] = Counter()  # lines with that stamp that have come again
+        self._newest: dict[bool, tuple[int, int]] = {}  # by stream: the newest timestamp and its line count
+        self._seen: dict[bool, tuple[int, int]] = {}  # the same, as of the last reconnection
+        self._again: Counter[bool] = Counter()  # repeated lines with that timestamp
 
     def begin_again(self) -> int | None:
-        """From when on the log has to be read again, in milliseconds since 1970; None: nothing was read of it."""
+        """Returns the Unix time in milliseconds from which to read the log again, or None if nothing was read."""
         self._seen = {
             stream: (newest_ns, LINES_MAX if self._of_tail and newest_ns == self._oldest_ns[stream] else lines)
             for stream, (newest_ns, lines) in self._newest.items()
@@ -35,7 +39,7 @@ class LogPlace:
         return max(min(stamps_ms), max(stamps_ms) - STREAMS_APART_MS_MAX)
 
     def is_new(self, line: LogLine) -> bool:
-        """Whether the reader has not had this one; to be asked once for each line, in the order of the log."""
+        """Returns whether the reader has not seen this line. Call it once for each line, in log order."""
         stream = line.standard_error
         seen_ns, seen_lines = self._seen.get(stream, (-1, 0))
         if line.unix_ns < seen_ns:

@@ -1,6 +1,6 @@
-"""Where the logs of tasks may be sent besides the host's files, by Docker's names of drivers and options.
+"""Parses and validates the external receivers of task logs, with Docker's names for drivers and options.
 
-For those who write them (cli), those who check them (daemon) and those who carry them out (runtime).
+The command line, the daemon and the runtime all use it.
 """
 
 from __future__ import annotations
@@ -89,12 +89,12 @@ class Address:
 
 
 def driver_name(driver: _Logging.Driver.ValueType) -> str:
-    """Empty where it sends nothing anywhere."""
+    """Returns the driver's name, or "" if it does not forward logs."""
     return next((name for name, value in DRIVERS.items() if value == driver), "")
 
 
 def address_of(driver: str, options: Mapping[str, str]) -> Address:
-    """Where the driver sends to. Raises ValueError."""
+    """Returns the address that the driver sends to. Raises ValueError."""
     if driver == "journald":
         return Address("unix", JOURNAL_SOCKET)
     text = options.get(_KEYS[driver], "") or _USUAL[driver]
@@ -119,18 +119,21 @@ def address_of(driver: str, options: Mapping[str, str]) -> Address:
 
 
 def receiver_of(logging: _Logging) -> Address | None:
-    """None where the logs stay in the host's files, or the address is wrong."""
+    """Returns the receiver's address, or None if the logs stay in the host's files or the address is invalid."""
     driver = driver_name(logging.driver)
     try:
         return address_of(driver, logging.options) if driver else None
-    except ValueError:  # which is said elsewhere
+    except ValueError:  # validation reports it
         return None
 
 
 def of_the_host(logging: _Logging) -> list[str]:
-    """What of its own host a task has its logs sent by: sockets and ports of the host, its metadata service, and files
-    that are read for it. Not the journal and the system's log, which every program may write to. Only the host knows
-    where a name leads: it checks that when it connects."""
+    """Lists the host resources that a task's log forwarding uses.
+
+    These are the host's sockets and ports, its metadata service, and files that are read for the task. The journal and
+    the system log do not count, since every program may write to them. Only the host knows what a name resolves to, so
+    it checks that when it connects.
+    """
     address, options = receiver_of(logging), logging.options
     if address is None:
         return []
@@ -143,7 +146,7 @@ def of_the_host(logging: _Logging) -> list[str]:
 
 
 def headers_of(options: Mapping[str, str]) -> dict[str, str]:
-    """ "a=b,c=d" of otlp-headers. Raises ValueError."""
+    """Parses otlp-headers, which has the form "a=b,c=d". Raises ValueError."""
     found = {}
     for entry in filter(None, options.get("otlp-headers", "").split(",")):
         name, equals, value = entry.partition("=")
@@ -154,7 +157,7 @@ def headers_of(options: Mapping[str, str]) -> dict[str, str]:
 
 
 def option_problem(driver: str, name: str, value: str) -> str:
-    """What is wrong with one option, in words; empty where it is right."""
+    """Returns an error message for an invalid option, or ""."""
     if name not in OPTIONS[driver]:
         return f"is no option of the driver {driver}, as Fairway has it"
     if len(value.encode()) > OPTION_BYTES_MAX:
@@ -183,5 +186,5 @@ def option_problem(driver: str, name: str, value: str) -> str:
 
 
 def tag_of(options: Mapping[str, str], words: Mapping[str, str]) -> str:
-    """The tag with its templates filled in; `words`: by TAG_WORDS."""
+    """Returns the tag with its templates expanded. The keys of `words` are TAG_WORDS."""
     return _TEMPLATE.sub(lambda match: words.get(match[1], ""), options.get("tag", "") or "{{.Name}}")

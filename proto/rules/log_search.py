@@ -29,7 +29,7 @@ def is_asked(search: LogSearch) -> bool:
 
 
 def checked(search: LogSearch, *, follow: bool) -> Search:
-    """Raises ValueError, with a message for the user."""
+    """Validates and compiles a search. Raises ValueError, with a message for the user."""
     if not search.pattern and (search.context_lines or search.newest_first or search.invert):
         raise ValueError("context_lines, newest_first and invert need a pattern")
     if search.newest_first and follow:

@@ -1,8 +1,8 @@
-"""By which path, and at which address, one host reaches another. Pure.
+"""Decides by which path, and at which address, one host reaches another. Pure.
 
-A cluster is *stretched* once a host has a public address. Each zone is a site then: its hosts use each other's private
-addresses, and all that they send to other sites goes through a WireGuard tunnel, to an address inside of it. Two sites
-may use the same private range, so a private address means nothing outside of its zone.
+A cluster is *stretched* once a host has a public address. Each zone is then a site. Its hosts use each other's private
+addresses, and reach other sites through a WireGuard tunnel, at addresses inside that tunnel. Two sites may use the same
+private range, so a private address means nothing outside its zone.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from proto import objects_pb2 as objects
 from proto.rules.addresses import host_port_text, is_in, is_on_internet, parse_address
 
 ZONE_LABEL = "zone"
-# The second half of the benchmarks' addresses (RFC 2544), and a ULA (RFC 4193): never seen outside of the tunnel.
+# The second half of the benchmarking range (RFC 2544), and a ULA (RFC 4193). They never appear outside the tunnel.
 SITE_POOL, SITE_POOL_IPV6 = "198.19.0.0/16", "fdfa:6972:7761:7901::/112"
-# The first half: inside of the devices that encrypt between hosts. Encryption may be turned on at any time.
+# The first half is used inside the devices that encrypt between hosts. Encryption may be turned on at any time.
 INNER_POOL, INNER_POOL_IPV6 = "198.18.0.0/16", "fdfa:6972:7761:7900::/112"
 SITE_PORT = 51873  # UDP
 UNREACHABLE = "unreachable"  # the condition of a host that the overlay does not reach; only the leader sets it
@@ -36,7 +36,7 @@ class Path(enum.Enum):
 
 
 def as_given(_node_id: str, address: str) -> str:
-    """The `AddressOf` of a cluster that is not stretched."""
+    """Returns the address unchanged. This is the `AddressOf` of a cluster that is not stretched."""
     return address
 
 
@@ -57,7 +57,10 @@ def path_between(here: objects.Node, there: objects.Node, stretched: bool) -> Pa
 
 
 def address_from(here: objects.Node | None, there: objects.Node, stretched: bool) -> str:
-    """At which `here` reaches `there`. With None, at which the world outside does: empty if it does not."""
+    """Returns the address at which `here` reaches `there`.
+
+    If `here` is None, returns the address for clients outside the cluster, or "" if there is none.
+    """
     if here is None:
         own = there.address if not stretched or is_on_internet(there.address) else ""
         return (there.public_address if stretched else "") or own
@@ -65,17 +68,20 @@ def address_from(here: objects.Node | None, there: objects.Node, stretched: bool
 
 
 def site_address(node: objects.Node) -> str:
-    """Inside of the tunnel. It is of the private address's family, since a VXLAN device sends by one family only."""
+    """Returns the host's address inside the tunnel.
+
+    It has the family of the private address, since a VXLAN device sends by only one family.
+    """
     return _site_address(node.network.ordinal, site_pool(node.address))
 
 
 def site_pool(address: str) -> str:
-    """Of hosts whose addresses are of this one's family."""
+    """Returns the pool of tunnel addresses for this address's family."""
     return SITE_POOL_IPV6 if ":" in address else SITE_POOL
 
 
 def inner_pool_clash(name: str, address: str) -> str:
-    """In words, where a host's address lies in the range of encryption; else empty."""
+    """Returns an error message if a host's address lies in the range that encryption uses, or else ""."""
     pool = INNER_POOL_IPV6 if ":" in address else INNER_POOL
     if not address or not is_in(address, [pool]):
         return ""
@@ -83,12 +89,12 @@ def inner_pool_clash(name: str, address: str) -> str:
 
 
 def public_place(node: objects.Node) -> str:
-    """As operators write it."""
+    """Formats the host's public address and optional port as operators write them."""
     return host_port_text(node.public_address, node.public_port) if node.public_port else node.public_address
 
 
 def read_public_place(text: str) -> tuple[str, int]:
-    """(IP address, port or 0) of "ADDRESS", "ADDRESS:PORT" or "[IPV6]:PORT". Raises ValueError."""
+    """Parses "ADDRESS", "ADDRESS:PORT" or "[IPV6]:PORT" into an IP address and a port or 0. Raises ValueError."""
     found = re.fullmatch(r"(?:\[(.+)\]|([^:]+)):([0-9]{1,5})", text)
     if found is None:
         return str(parse_address(text)), 0

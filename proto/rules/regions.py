@@ -1,4 +1,4 @@
-"""Names and bounds of regions. Pure."""
+"""Defines the names and limits of regions. Pure."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ _RESERVED = ("all", "local", "localhost", "internal", "fairway", "arpa", "com", 
 
 
 def region_name_problem(name: str) -> str:
-    """Empty for a valid name."""
+    """Returns an error message for an invalid name, or ""."""
     if not _NAME.fullmatch(name):
         return "use at most 32 lower-case letters, digits and '-', beginning with a letter and not ending in '-'"
     return "that word is reserved" if name in _RESERVED else ""
 
 
 def account_name(region: str) -> str:
-    """No user or token can have such a name."""
+    """Returns the name of a paired region's account. No user or token can have such a name."""
     return f"region/{region}"

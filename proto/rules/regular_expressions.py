@@ -11,7 +11,7 @@ from typing import Any, AnyStr
 
 
 def compile_re2(pattern: AnyStr, **settings: bool | int) -> Any:
-    """`settings` are RE2's options. Raises ValueError with the reason."""
+    """Compiles a pattern with `settings` as RE2's options. Raises ValueError with the reason."""
     try:
         import re2  # an idle daemon does not need it
     except ImportError:

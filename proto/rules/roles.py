@@ -1,4 +1,4 @@
-"""What each role may do. proto/rules/callers.py says which verb each method needs."""
+"""Defines what each role may do. proto/rules/callers.py says which verb each method needs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class Verb(enum.Enum):
-    """A right. Each role has its own and those before it."""
+    """Names a permission. A role that has one also has all those before it."""
 
     VIEW = "view"
     DEPLOY = "deploy"
@@ -32,12 +32,12 @@ _NAMES = dict(enumerate(ROLES, start=1))
 
 
 def role_name(number: int) -> str:
-    """Of a value of Role; empty for one that this build does not know, which may do nothing."""
+    """Returns the name of a Role value, or "" for one that this build does not know. Such a role may do nothing."""
     return _NAMES.get(number, "")
 
 
 def verbs_of(number: int) -> frozenset[Verb]:
-    """Of a value of Role."""
+    """Returns the permissions of a Role value."""
     return ROLES.get(role_name(number), frozenset())
 
 
@@ -50,7 +50,7 @@ def scope_text(tenant: str, app: str = "") -> str:
 
 
 def covers_app(granted: str, app: str) -> bool:
-    """Whether the app of a grant includes `app`. Either may be empty for all apps, or end in * for any ending."""
+    """Returns whether a grant's app includes `app`. Either may be empty for all apps, or end in the wildcard *."""
     return granted in ("", app) or (is_pattern(granted) and app.startswith(granted[:-1]))
 
 

@@ -6,5 +6,5 @@ from proto.objects_pb2 import Task
 
 
 def run_number(task: Task) -> int:
-    """A service that is no job runs once for each revision."""
+    """Returns the number of a task's run. A service that is not a job runs once for each revision."""
     return task.run or task.generation

@@ -1,11 +1,11 @@
-"""What hosts and a Prometheus configuration must agree on."""
+"""Defines the names and paths that hosts and a Prometheus configuration must agree on."""
 
 from __future__ import annotations
 
 import re
 from urllib.parse import parse_qsl
 
-METRICS_NAME = "metrics.fairway"  # in the certificate of every host: Prometheus expects one name of all its targets
+METRICS_NAME = "metrics.fairway"  # in every host's certificate, since Prometheus expects one name for all targets
 METRICS_PATH = "/metrics"
 HOSTS_PATH = "/discovery/hosts"
 SERVICES_PATH = "/discovery/services"
@@ -29,5 +29,5 @@ def query_parameters(path: str) -> tuple[dict[str, str], list[str]]:
 
 
 def without_query(path: str) -> str:
-    """For messages: a query may hold a token."""
+    """Strips the query from a path for use in messages, because it may hold a token."""
     return path.partition("?")[0]

@@ -1,4 +1,4 @@
-"""The listings of WatchTasks with `changes_only`: what the daemon leaves out, and how a client puts it back."""
+"""Computes and applies the deltas that WatchTasks sends with `changes_only`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def changes_between(before: ListTasksReply, after: ListTasksReply) -> ListTasksR
 
 
 def whole_listings(replies: Iterable[ListTasksReply]) -> Iterator[ListTasksReply]:
-    """Of one stream. Daemons before 0.6.0 send only whole ones."""
+    """Yields a full listing for each reply of one stream. Daemons before 0.6.0 send only full listings."""
     listing = ListTasksReply()
     for reply in replies:
         listing = _applied(listing, reply) if reply.partial else reply
