@@ -1,4 +1,4 @@
-"""Calls by the Connect protocol (https://connectrpc.com/docs/protocol/), and streams as lines of JSON for curl."""
+"""Serves calls by the Connect protocol (https://connectrpc.com/docs/protocol/), and streams as JSON lines for curl."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def end_of_stream(failure: Failure | None) -> str:
 
 
 async def serve_call(request: Request, method: Method, upstream: Upstream) -> None:
-    """Returns the call's failure to the client. Raises Failure for a request that is no call."""
+    """Serves one call, and sends any failure to the client. Raises Failure if the request is not a valid call."""
     if method.descriptor.client_streaming:
         raise Failure(StatusCode.UNIMPLEMENTED, "this method takes a stream; call it through a WebSocket")
     if request.method != "POST":
@@ -63,7 +63,7 @@ async def serve_call(request: Request, method: Method, upstream: Upstream) -> No
 
 
 async def refuse_call(request: Request, method: Method, failure: Failure) -> None:
-    """In the form that the client expects."""
+    """Sends a failure in the format that the client expects."""
     in_stream = request.content_type in (_STREAM_JSON, _STREAM_PROTO) and failure.status not in (405, 415)
     await (_Stream if in_stream else _Reply)(request, method).fail(failure)
 
@@ -76,7 +76,7 @@ def _timeout_s(request: Request) -> float:
 
 
 class _Reply:
-    """Of a unary call."""
+    """Writes the reply of a unary call."""
 
     def __init__(self, request: Request, method: Method) -> None:
         self._request, self._method = request, method
@@ -116,7 +116,7 @@ class _Reply:
 
 
 class _Lines(_Reply):
-    """The status waits for the first message, so that a refusal is an HTTP error."""
+    """Writes a stream as JSON lines. The status is sent with the first message, so a refusal is an HTTP error."""
 
     async def add(self, message: bytes) -> None:
         await self._write((await self._encoded(message, False))[0])

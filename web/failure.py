@@ -1,4 +1,4 @@
-"""Why a request fails, in the codes that gRPC and the Connect protocol share."""
+"""Describes failed requests with the codes that gRPC and the Connect protocol share."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ _STATUSES = {
 
 
 class Failure(Exception):
-    """`refusal`: the daemon's own code, if a daemon refused. `status`: of HTTP, where the code does not imply it."""
+    """A request has failed.
+
+    `refusal` is the daemon's own code, if a daemon refused. `status` overrides the HTTP status that `code` implies.
+    """
 
     def __init__(self, code: StatusCode, message: str, *, refusal: str = "", status: int = 0) -> None:
         super().__init__(message)
@@ -36,9 +39,9 @@ class Failure(Exception):
 
     @classmethod
     def of(cls, error: grpc.RpcError) -> Failure:
-        call: Any = error  # grpcio's errors are calls as well, which its types do not say
+        call: Any = error  # grpcio's errors are also calls, but its type hints omit that
         refusal = next((str(value) for key, value in call.trailing_metadata() or () if key == REFUSAL_CODE), "")
-        if call.code() == StatusCode.CANCELLED:  # not by the client, which would not hear of it
+        if call.code() == StatusCode.CANCELLED:  # not by the client, which would no longer be listening
             return cls(StatusCode.UNAVAILABLE, "the connection to the cluster was lost")
         code = StatusCode.UNAUTHENTICATED if refusal in (REVOKED, EXPIRED) else call.code()
         return cls(code, call.details() or code.value[1], refusal=refusal)

@@ -1,4 +1,4 @@
-"""The built files of the page."""
+"""Serves the page's built files."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from web.request import COMPRESSED_BYTES_MIN, Headers, Request, compressed
 
 FOLDER = Path(__file__).with_name("static")
 HTML, CSS = "text/html; charset=utf-8", "text/css; charset=utf-8"
-# Not the module mimetypes, which takes them from the machine.
+# The mimetypes module is not used, because its table depends on the machine.
 _TYPES = {
     ".html": HTML,
     ".css": CSS,
@@ -34,7 +34,7 @@ class _File:
 
 
 class Files:
-    """A request only chooses among the files that were found; it never names a path."""
+    """Serves files from memory. A request only selects among those found on disk, and is never used as a path."""
 
     def __init__(self, folder: Path = FOLDER) -> None:
         self._folder = folder
@@ -43,7 +43,7 @@ class Files:
         self._load()
 
     async def serve(self, request: Request, name: str, headers: Headers | None = None) -> None:
-        """Raises Failure."""
+        """Responds with the named file. Raises Failure if there is none."""
         self._load()
         if (file := self._files.get(name)) is None:
             raise not_found("there is no such file")
@@ -57,7 +57,7 @@ class Files:
             await request.respond(200, {**headers, "content-type": kind}, file.content)
 
     def _load(self) -> None:
-        """Follows a new build. Files stay when an upgrade removes them, or the process may no longer read them."""
+        """Loads new and changed files. Loaded files stay if an upgrade removes them or they become unreadable."""
         with contextlib.suppress(OSError):
             for path in self._folder.rglob("*"):
                 if path.is_file() and (stamp := path.stat().st_mtime_ns) != self._stamps.get(path):

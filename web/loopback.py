@@ -1,4 +1,4 @@
-"""The page on the operator's own machine: one identity, handed to a browser by a one-time link.
+"""Serves the page on the operator's own machine, and hands its one identity to a browser by a one-time link.
 
 Other users of the machine can connect to the port too. They can also read the arguments of the browser's process, and
 get the cookie if the browser visits a port of theirs. So the link that is passed to a browser works only for this user,
@@ -45,7 +45,7 @@ class LoopbackSite(Site):
         with_token: Callable[[str], Connection],
         tenant: str = "",
     ) -> None:
-        """`tenant`: the one that links open with."""
+        """Creates the site. Its links open the page with `tenant` selected."""
         super().__init__(Sessions(SESSION_S_MAX, SESSION_S_MAX), with_token)
         self.cookie_name = f"fairway-{port}"
         self._port, self._context, self._upstream = port, context, upstream
@@ -53,7 +53,7 @@ class LoopbackSite(Site):
         self._links: dict[str, _Link] = {}
 
     def new_link(self, user_ids: Collection[int] = ()) -> str:
-        """With `user_ids`, only for processes of these users; that needs Linux."""
+        """Returns a one-time link. With `user_ids`, which needs Linux, only processes of those users can use it."""
         if len(self._links) >= LINKS_MAX:
             del self._links[next(iter(self._links))]
         self._links[code := new_secret()] = _Link(now_s(), user_ids)
@@ -91,7 +91,7 @@ class LoopbackSite(Site):
 
 
 def _user_of(client_port: int, server_port: int) -> int | None:
-    """Who owns the client's end of an open connection on loopback."""
+    """Returns the id of the user who owns the client's end of an open loopback connection."""
     address = "0100007F" if sys.byteorder == "little" else "7F000001"
     ends, established = (f"{address}:{client_port:04X}", f"{address}:{server_port:04X}"), "01"
     try:

@@ -1,4 +1,4 @@
-"""The process that a voter starts for `fairway ui enable`. daemon/server/web_page/process.py is the other end."""
+"""Runs the process that a voter starts for `fairway ui enable`; see daemon/server/web_page/process.py."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from web import server
 from web.files import Files
 from web.team import TeamSite
 
-IP_FREEBIND = 15  # of Linux: the tunnel's address may come later
+IP_FREEBIND = 15  # a Linux socket option; the tunnel's address may appear later
 OPEN_FILES_MAX = 16_384
 
 
 class _Credentials:
-    """A web.team.Credentials, by the latest order."""
+    """Implements web.team.Credentials with the daemon's latest order."""
 
     def __init__(self, order: WebPageOrder) -> None:
         self.order = order
@@ -88,11 +88,11 @@ def _next_order() -> WebPageOrder:
 
 
 def _give_up_root(user_id: int) -> None:
-    """A process that has changed its user also dumps no core, and cannot be traced by that user."""
-    import resource  # only hosts run this, and Windows has none
+    """Drops root privileges. The process then dumps no core, and its new user cannot trace it."""
+    import resource  # Windows lacks this module, and only hosts run this code
 
     with open("/proc/self/oom_score_adj", "w") as file:  # noqa: PTH123
-        file.write("0")  # the daemon's protection is inherited
+        file.write("0")  # drops the OOM protection inherited from the daemon
     files_max = min(OPEN_FILES_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     os.setgroups([])
@@ -101,7 +101,7 @@ def _give_up_root(user_id: int) -> None:
 
 
 def _load_identity(tls: ssl.SSLContext, pem: bytes) -> None:
-    """The module ssl reads keys only from files."""
+    """Loads the key and certificate through a memfd, because the ssl module reads keys only from files."""
     with os.fdopen(os.memfd_create("identity"), "wb", 0) as file:
         file.write(pem)
         tls.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

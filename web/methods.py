@@ -1,4 +1,4 @@
-"""The methods that the gateway serves: those of Control, from its descriptor. Pure."""
+"""Lists the methods that the gateway serves, from the descriptor of the Control service. Pure."""
 
 from __future__ import annotations
 
@@ -28,10 +28,13 @@ class Method:
         return rule_of(self.path).mutates
 
     def request_from_json(self, text: bytes) -> bytes:
-        """An unknown field is an error: a misspelt filter or `dryRun` must not be ignored. Raises Failure."""
+        """Converts a JSON request to protobuf. Raises Failure.
+
+        An unknown field is an error, because a misspelt filter or `dryRun` must not be ignored.
+        """
         message = message_factory.GetMessageClass(self.descriptor.input_type)()
         try:
-            fields = json.loads(text.strip() or b"{}")  # also finds a BOM and UTF-16
+            fields = json.loads(text.strip() or b"{}")  # also detects a BOM and UTF-16
             if not isinstance(fields, dict):
                 raise invalid("the request must be a JSON object")
             return json_format.ParseDict(fields, message).SerializeToString()
@@ -40,7 +43,7 @@ class Method:
             raise invalid(f"the request is not a valid {self.descriptor.input_type.name}: {problem}") from None
 
     def reply_as_json(self, data: bytes) -> bytes:
-        """On one line."""
+        """Converts a protobuf reply to one line of JSON."""
         message = message_factory.GetMessageClass(self.descriptor.output_type).FromString(data)
         return json.dumps(json_format.MessageToDict(message, always_print_fields_with_no_presence=True)).encode()
 
@@ -50,7 +53,7 @@ METHODS = {path: Method(path, each) for each in _CONTROL.methods for path in [f"
 
 
 def method_at(path: str) -> Method:
-    """Raises Failure."""
+    """Returns the method at a URL path. Raises Failure if there is none."""
     if path not in METHODS:
         problem = f"there is no such method; the API is at /{_CONTROL.full_name}/METHOD"
         raise Failure(StatusCode.UNIMPLEMENTED, problem, status=404)

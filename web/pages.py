@@ -1,4 +1,4 @@
-"""The pages that come before a session. They need no script."""
+"""Renders the sign-in pages, which need no JavaScript."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ code { font: .9em ui-monospace, monospace }
 
 
 def next_path(text: str) -> str:
-    """Where to go after signing in: always a view of this site."""
+    """Returns the path to open after signing in, which is always a view of this site."""
     path = quote(text.partition("#")[0], safe="/?&=%:@+,;*", errors="replace")
     is_view = re.match(r"/(?!/|auth/)", path) and len(path) <= NEXT_CHARACTERS_MAX
     return path if is_view else "/"
@@ -47,7 +47,7 @@ def next_path(text: str) -> str:
 async def show(
     request: Request, body: str, problem: str = "", status: int = 200, headers: Headers | None = None
 ) -> None:
-    """`body` is markup, `problem` is text."""
+    """Responds with a sign-in page. `body` is HTML, and `problem` is plain text."""
     alert = f'<p role="alert">{escape(problem[:1].upper() + problem[1:])}</p>' if problem else ""
     page = (
         '<!doctype html><html lang="en"><meta charset="utf-8"><title>Sign in to Fairway</title>'
@@ -81,7 +81,7 @@ def choices(providers: Sequence[str], then: str) -> str:
 
 
 def confirmation(url: str, code: str) -> str:
-    """`url` and `code` are the provider's."""
+    """Returns the HTML that shows the provider's `url` and `code` for a login."""
     opens = ""
     if urlsplit(url).scheme in ("http", "https"):
         opens = f'<a class="button" href="{escape(url)}" target="_blank" rel="noreferrer">Open your provider</a>'

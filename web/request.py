@@ -1,4 +1,4 @@
-"""One ASGI request and its response, with the security headers that every response carries."""
+"""Wraps an ASGI request and its response, and adds the security headers to every response."""
 
 from __future__ import annotations
 
@@ -55,14 +55,17 @@ class Request:
         self.path: str = scope["path"]
         self.query = dict(parse_qsl(scope["query_string"].decode("latin-1")))
         self.subprotocols: list[str] = scope.get("subprotocols") or []
-        self.has_begun = False  # the response
+        self.has_begun = False  # whether the response has started
 
     def header(self, name: str) -> str:
         values = (value.decode("latin-1") for key, value in self.scope["headers"] if key == name.encode())
         return ("; " if name == "cookie" else ", ").join(values)
 
     def cookie(self, name: str) -> str:
-        """http.cookies would drop all of them for one odd cookie of another program on the same host name."""
+        """Returns a cookie's value, or "".
+
+        http.cookies would drop all cookies if another program on the same host name had set a malformed one.
+        """
         pairs = (each.strip().partition("=") for each in self.header("cookie").split(";"))
         return next((value for key, _, value in pairs if key == name), "")
 
@@ -75,7 +78,7 @@ class Request:
         return any(name == "gzip" and (not weight or weight.strip("0.")) for name, _, weight in offers)
 
     async def body(self, bytes_max: int) -> bytes:
-        """Raises Failure, Disconnected."""
+        """Reads the whole body. Raises Failure or Disconnected."""
         received = bytearray()
         with trio.move_on_after(BODY_S_MAX):
             while (event := await self.receive())["type"] == "http.request":
@@ -96,7 +99,10 @@ class Request:
         await (self.end if last else self.send)({"type": "http.response.body", "body": data, "more_body": not last})
 
     async def end(self, last: Event) -> None:
-        """hypercorn waits for room in the queue of what the client has sent, also if that was refused unread."""
+        """Sends the last event while discarding the client's input.
+
+        hypercorn waits for room in its receive queue, even if the request was refused unread.
+        """
 
         async def discard() -> None:
             while True:
@@ -132,7 +138,7 @@ def compressor() -> zlib._Compress:
 
 
 def decompressed(data: bytes, encoding: str, bytes_max: int) -> bytes:
-    """Raises Failure."""
+    """Decompresses a request body of at most `bytes_max`. Raises Failure."""
     if encoding.lower() in ("", "identity") or not data:
         return data
     if encoding.lower() != "gzip":

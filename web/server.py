@@ -1,4 +1,4 @@
-"""The ASGI application, and hypercorn around it."""
+"""Defines the ASGI application, and runs it with hypercorn."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 EXPIRY_INTERVAL_S = 30.0
 KEEP_ALIVE_S = 330.0  # longer than the proxies keep a connection
 PING_INTERVAL_S = 25.0  # of WebSockets; proxies and balancers drop silent connections after a minute
-HEADER_BYTES_MAX = 128 << 10  # the cookies of all programs on localhost come along
+HEADER_BYTES_MAX = 128 << 10  # browsers also send the cookies of all other programs on localhost
 CONNECTIONS_MAX, BACKLOG_CONNECTIONS = 4096, 512
 
 
@@ -49,8 +49,10 @@ class Gateway:
                 await (request.end({"type": "websocket.close"}) if request.is_websocket else request.refuse(failure))
 
     def _check_origin(self, request: Request) -> None:
-        """Other sites may link to the page, and nothing else. To a browser another port or subdomain is the same site,
-        so the cookie's SameSite is not enough."""
+        """Refuses cross-origin requests other than links to the page.
+
+        The cookie's SameSite is not enough, because browsers treat another port or subdomain as the same site.
+        """
         own, origin = self._site.origin(request.header("host").lower()), request.header("origin").lower()
         said = request.header("sec-fetch-site")  # still right where a proxy in front has dropped the port from Host
         foreign = said not in ("none", "same-origin") if said else origin not in ("", own)
@@ -88,7 +90,7 @@ class Gateway:
 
 
 async def _stay_with_http1(*_: object) -> None:
-    """hypercorn has no setting against upgrades to HTTP/2, and a malformed one hangs its connection."""
+    """Ignores an upgrade to HTTP/2. hypercorn cannot disable these, and a malformed one hangs its connection."""
 
 
 class _Connection(TCPServer):
@@ -100,7 +102,7 @@ class _Connection(TCPServer):
 
 
 async def serve(site: Site, files: Files, listener: socket.socket, tls: ssl.SSLContext | None = None) -> None:
-    """Until cancelled. Takes the socket over."""
+    """Serves until it is cancelled. Takes ownership of the socket."""
     H11Protocol._check_protocol = _stay_with_http1  # type: ignore[assignment,method-assign]
     config = Config()
     config.errorlog = logger
@@ -113,7 +115,7 @@ async def serve(site: Site, files: Files, listener: socket.socket, tls: ssl.SSLC
     connections = trio.CapacityLimiter(CONNECTIONS_MAX)
 
     async def connected(plain: trio.SocketStream) -> None:
-        """hypercorn's own loop has no limit, and ends the process for an error in one connection."""
+        """Serves one connection. hypercorn's own accept loop has no limit, and exits on any connection's error."""
         if not connections.available_tokens:
             return
         stream: Any = trio.SSLStream(plain, tls, server_side=True, https_compatible=True) if tls else plain

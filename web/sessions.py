@@ -1,4 +1,4 @@
-"""Who is signed in. Sessions exist only in this process's memory, and each calls the cluster as its own user."""
+"""Tracks who is signed in. Sessions exist only in memory, and each calls the cluster as its own user."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ OWNER_SESSIONS_MAX = 20
 
 
 def now_s() -> float:
-    """Unlike the monotonic clock, it runs while the machine sleeps."""
+    """Returns the wall-clock time, which advances while the machine sleeps, unlike the monotonic clock."""
     return time.time_ns() / 1e9
 
 
@@ -23,21 +23,21 @@ def now_s() -> float:
 class Session:
     upstream: Upstream
     owner: str = ""  # the account
-    key: str = field(default="", repr=False)  # that the page must send beside the cookie
-    log_out: Callable[[], None] = lambda: None  # at its provider; blocks
+    key: str = field(default="", repr=False)  # the page must send it with the cookie
+    log_out: Callable[[], None] = lambda: None  # logs out at the provider; blocks
     began_s: float = field(default_factory=now_s)
     used_s: float = field(default_factory=now_s)
 
 
 class Sessions:
-    """By a secret, of which only the hash is kept."""
+    """Stores sessions by the hash of their secret."""
 
     def __init__(self, age_s_max: float, idle_s_max: float) -> None:
         self._age_s_max, self._idle_s_max = age_s_max, idle_s_max
         self._sessions: dict[bytes, Session] = {}
 
     def add(self, secret: str, session: Session) -> None:
-        """An owner with too many sessions loses the one that was unused for longest. Raises Failure."""
+        """Adds a session. An owner with too many loses the least recently used one. Raises Failure."""
         self.expire()
         self.end(secret)
         own = {digest: each for digest, each in self._sessions.items() if each.owner == session.owner}

@@ -1,4 +1,4 @@
-"""What the page on loopback and the page behind a route share: cookies, bearer tokens and signing out."""
+"""Handles cookies, bearer tokens and signing out, both for the page on loopback and for the page behind a route."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from web.request import Request
 from web.sessions import Session, Sessions
 from web.upstream import Call, Connection, Upstream, in_thread
 
-BEARER_S_MAX, BEARER_IDLE_S_MAX = float("inf"), 300.0  # of the connection that is kept for a token
+BEARER_S_MAX, BEARER_IDLE_S_MAX = float("inf"), 300.0  # for a token's cached connection
 SIGN_INS_AT_ONCE_MAX = 16  # each takes a connection to the join port
 WAITING_MAX, CLIENT_WAITING_MAX = 512, 64  # sign-ins
 SIGN_IN_S_MAX = 60.0
@@ -35,7 +35,7 @@ class Site(abc.ABC):
     cookie_flags = "Path=/; HttpOnly; SameSite=Strict"
 
     def __init__(self, sessions: Sessions, with_token: Callable[[str], Connection]) -> None:
-        """`with_token` raises Failure for a text that is no token."""
+        """Creates the site. `with_token` must raise Failure for text that is not a token."""
         self._sessions, self._with_token = sessions, with_token
         self._bearers = Sessions(BEARER_S_MAX, BEARER_IDLE_S_MAX)
         self._signing_in = FairSlots(SIGN_INS_AT_ONCE_MAX)
@@ -44,18 +44,18 @@ class Site(abc.ABC):
 
     @abc.abstractmethod
     def origin(self, host: str) -> str:
-        """The page's own origin, given the header Host. Raises Failure if the site has no such name."""
+        """Returns the page's own origin for a Host header. Raises Failure if the site has no such name."""
 
     @abc.abstractmethod
     def description(self) -> dict[str, str]:
-        """For /auth/session."""
+        """Returns the body of /auth/session."""
 
     @abc.abstractmethod
     async def sign_in(self, request: Request) -> bool:
-        """Whether the request was one of its own. Raises Failure."""
+        """Handles a sign-in request. Returns False for any other request. Raises Failure."""
 
     async def serve(self, request: Request) -> None:
-        """A request below /auth/. Raises Failure."""
+        """Serves a request below /auth/. Raises Failure."""
         if (request.method, request.path) == ("GET", "/auth/session"):
             await self.session_of(request)
             await request.respond_json(self.description())
@@ -69,7 +69,7 @@ class Site(abc.ABC):
             raise not_found("there is no such page")
 
     async def session_of(self, request: Request) -> Session:
-        """Raises Failure."""
+        """Returns the session for the request's bearer token or cookie. Raises Failure."""
         scheme, _, token = request.header("authorization").partition(" ")
         if scheme.lower() == "bearer":
             return await self._bearer(request, token.strip())
@@ -89,7 +89,7 @@ class Site(abc.ABC):
         self._bearers.close()
 
     def cookie(self, value: str, name: str = "") -> dict[str, str]:
-        """It lasts until the browser closes; an empty one is deleted."""
+        """Returns the header that sets a cookie until the browser closes. An empty value deletes the cookie."""
         return {"set-cookie": f"{name or self.cookie_name}={value or '; Max-Age=0'}; {self.cookie_flags}"}
 
     def client_of(self, request: Request) -> str:
@@ -115,7 +115,7 @@ class Site(abc.ABC):
 
     @contextlib.asynccontextmanager
     async def _turn(self, request: Request) -> AsyncIterator[None]:
-        """For what a stranger can make this process ask of the cluster. Raises Failure."""
+        """Waits for a sign-in slot, which limits the cluster calls that strangers can cause. Raises Failure."""
         client = self.client_of(request)
         if self._waiting.total() >= WAITING_MAX or self._waiting[client] >= CLIENT_WAITING_MAX:
             raise exhausted("too many sign-ins at once; try again")
@@ -127,7 +127,7 @@ class Site(abc.ABC):
             self._waiting -= Counter([client])
 
     async def _verified(self, request: Request, connection: Connection) -> Session:
-        """The cluster says who this is. Raises Failure."""
+        """Returns a session for the account that the cluster reports for the connection. Raises Failure."""
         session = Session(Upstream(connection))
 
         async def note(reply: bytes) -> None:

@@ -1,4 +1,4 @@
-"""The page behind a route. People sign in with a token or by OIDC; the process has no rights of its own."""
+"""Serves the page behind a route. People sign in with a token or by OIDC; the process has no rights of its own."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ from web.upstream import Connection, in_thread
 
 SESSION_S_MAX, IDLE_S_MAX = 12 * 3600.0, 2 * 3600.0
 FORM_BYTES_MAX = 32 << 10
-LOGINS_MAX = 1000  # that wait for their confirmation
+LOGINS_MAX = 1000  # logins that await confirmation
 LOGIN_S_MAX = 900.0
 _WAIT = "/auth/wait"
 _LOGIN_COOKIE = "__Host-fairway-login"
 
 
 class Login(Protocol):
-    """A device authorization (RFC 8628), as `fairway auth login` makes it. The methods block."""
+    """Represents a device authorization (RFC 8628), as in `fairway auth login`. The methods block."""
 
     url: str
     code: str
     interval_s: int
 
     def poll(self) -> Connection | None:
-        """None until it is confirmed. Raises Failure."""
+        """Returns a connection once the login is confirmed, and None before. Raises Failure."""
 
     def log_out(self) -> None: ...
 
@@ -45,10 +45,10 @@ class Credentials(Protocol):
     def providers(self) -> Sequence[str]: ...
 
     def with_token(self, text: str) -> Connection:
-        """Raises Failure."""
+        """Returns a connection that authenticates with the token. Raises Failure."""
 
     def begin_login(self, provider: str) -> Login:
-        """Blocks. Raises Failure."""
+        """Starts a login at the provider. Blocks. Raises Failure."""
 
 
 @dataclass
@@ -105,7 +105,8 @@ class TeamSite(Site):
             return
         provider, secret = form["provider"], request.cookie(_LOGIN_COOKIE)
         self._make_room()
-        if secret not in self._pending or self._pending[secret].provider != provider:  # else another tab has begun
+        # Otherwise another tab started it.
+        if secret not in self._pending or self._pending[secret].provider != provider:
             async with self._turn(request):
                 login = await in_thread(self._credentials.begin_login, provider)
             self._pending[secret := new_secret()] = _Pending(login, provider, self.client_of(request))
@@ -113,7 +114,7 @@ class TeamSite(Site):
         await request.respond(303, {"location": location, **self.cookie(secret, _LOGIN_COOKIE)})
 
     async def _wait(self, request: Request, then: str) -> None:
-        """The browser asks again and again; only that makes this process ask the provider."""
+        """Serves the waiting page, which reloads itself. The provider is polled only during these requests."""
         secret = request.cookie(_LOGIN_COOKIE)
         pending = self._pending.get(secret)
         if pending is None and self._sessions.find(request.cookie(self.cookie_name)) is not None:
@@ -141,7 +142,7 @@ class TeamSite(Site):
         await pages.show(request, pages.confirmation(login.url, login.code), headers={"refresh": str(wait_s)})
 
     def _make_room(self) -> None:
-        """At the cost of the address that has begun the most."""
+        """Drops expired logins. At the limit, also drops one from the address that has the most pending."""
         self._pending = {key: each for key, each in self._pending.items() if now_s() - each.began_s < LOGIN_S_MAX}
         if len(self._pending) >= LOGINS_MAX:
             counts = Counter(each.client for each in self._pending.values())

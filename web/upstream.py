@@ -1,4 +1,4 @@
-"""The calls of one identity to the cluster. They share a connection, which moves on when its voter fails."""
+"""Sends one identity's calls to the cluster, over a shared connection that fails over between voters."""
 
 from __future__ import annotations
 
@@ -19,33 +19,33 @@ from web.methods import Method
 
 T = TypeVar("T")
 
-CALLS_MAX = 100  # of one identity at once
+CALLS_MAX = 100  # concurrent calls of one identity
 THREADS_MAX = 2000  # each stream has one
 ATTEMPTS_MAX = 3
-RATE_LIMITED_S_MAX = 30.0  # for which a call is sent again while its caller is above the rate limit
-UNCHECKED_S_MAX = 2.0  # after which the voter is checked before a call
+RATE_LIMITED_S_MAX = 30.0  # how long a rate-limited call is retried
+UNCHECKED_S_MAX = 2.0  # after this long, the voter is checked before a call
 WATCH_INTERVAL_S = 5.0  # between checks while calls are open: a host without power closes no connection
-MISSED_CHECKS_MAX = 2  # then its streams are given up
+MISSED_CHECKS_MAX = 2  # after this many, its streams are closed
 CONNECTION_S_MAX = 120.0  # for new calls; connecting renews the certificate and the list of voters
 
 _threads = trio.CapacityLimiter(THREADS_MAX)
 
 
 class Connection(Protocol):
-    """To one voter. The methods block."""
+    """Represents a connection to one voter. The methods block."""
 
     @property
     def is_tunnel(self) -> bool:
-        """Whether connecting again would be another SSH login."""
+        """Returns whether reconnecting would take another SSH login."""
 
     def open(self) -> grpc.Channel:
-        """Raises Failure."""
+        """Connects to the voter. Raises Failure."""
 
     def has_leader(self) -> bool | None:
-        """None: the voter does not answer."""
+        """Returns whether the voter has a leader, or None if it does not answer."""
 
     def successor(self, *, failed: bool) -> Connection:
-        """Not yet open. After a failure it prefers the other voters."""
+        """Returns the next connection, not yet open. After a failure it prefers the other voters."""
 
     def close(self) -> None: ...
 
@@ -69,17 +69,17 @@ class _Opened:
 
 
 async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
-    """A cancellation leaves the thread to end by itself."""
+    """Runs a function in a thread. On cancellation, the thread is abandoned and ends by itself."""
     return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True, limiter=_threads)
 
 
 class Upstream:
     def __init__(self, connection: Connection, tenant: str = "") -> None:
-        """`tenant`: of the calls that name none."""
+        """Stores the connection without opening it. `tenant` is the default for calls that name none."""
         self._connection, self._tenant = connection, tenant
         self._opened: _Opened | None = None
         self._connecting = trio.Lock()
-        self._failure: tuple[float, Failure] | None = None  # the latest to connect
+        self._failure: tuple[float, Failure] | None = None  # the latest failure to connect
         self._calls: set[trio.CancelScope] = set()
         self._closed = False
 
@@ -88,7 +88,7 @@ class Upstream:
         return bool(self._calls)
 
     def close(self) -> None:
-        """Also ends the open calls."""
+        """Closes the connection, and cancels the open calls."""
         self._closed = True
         for scope in self._calls:
             scope.cancel()
@@ -97,8 +97,10 @@ class Upstream:
     async def call(
         self, call: Call, request: bytes | Iterator[bytes], deliver: Callable[[bytes], Awaitable[None]]
     ) -> None:
-        """Passes each reply to `deliver`. Repeats a call that did not begin, and a read that has had no reply yet.
-        Raises Failure."""
+        """Makes a call, and passes each reply to `deliver`. Raises Failure.
+
+        It retries a call that did not begin, and a read that has had no reply yet.
+        """
         delivered = False
 
         async def noted(reply: bytes) -> None:
@@ -195,7 +197,7 @@ class Upstream:
     async def _current(self) -> _Opened:
         asked_s = trio.current_time()
         async with self._connecting:
-            if self._failure is not None and self._failure[0] > asked_s:  # those who waited do not try in turn
+            if self._failure is not None and self._failure[0] > asked_s:  # waiting callers share one failure
                 raise self._failure[1]
             if (opened := self._opened) is not None and not opened.failed:
                 await self._check(opened, UNCHECKED_S_MAX)
@@ -211,7 +213,7 @@ class Upstream:
 
     async def _open(self) -> None:
         try:
-            with trio.CancelScope(shield=True):  # or the channel would be left open
+            with trio.CancelScope(shield=True):  # otherwise the channel would leak
                 channel = await in_thread(self._connection.open)
         except Failure as failure:
             self._failure = trio.current_time(), failure
@@ -222,7 +224,7 @@ class Upstream:
         return not opened.connection.is_tunnel and trio.current_time() - opened.opened_s > CONNECTION_S_MAX
 
     def _retire(self) -> None:
-        """Its open calls go on."""
+        """Stops using the connection for new calls. Its open calls continue."""
         opened, self._opened = self._opened, None
         if opened is not None:
             self._connection = opened.connection.successor(failed=opened.failed)

@@ -1,4 +1,4 @@
-"""Calls through a WebSocket, for methods that take a stream: browsers cannot send one by HTTP.
+"""Serves client-streaming calls through a WebSocket, because browsers cannot stream a request over HTTP.
 
 Each binary message is one serialized message of the call. A text message from the client ends its stream. The server's
 last message is text, the same JSON that ends a stream of the Connect protocol.
@@ -29,7 +29,7 @@ async def serve_websocket(request: Request, method: Method, upstream: Upstream) 
     token = trio.lowlevel.current_trio_token()
 
     def messages() -> Iterator[bytes]:
-        """In a thread of gRPC."""
+        """Yields the client's messages. It runs in a gRPC thread."""
         with contextlib.suppress(trio.EndOfChannel, trio.ClosedResourceError, trio.RunFinishedError, trio.Cancelled):
             while True:
                 yield trio.from_thread.run(receiving.receive, trio_token=token)
@@ -59,7 +59,7 @@ async def serve_websocket(request: Request, method: Method, upstream: Upstream) 
 
 
 async def refuse_websocket(request: Request, failure: Failure) -> None:
-    """After the handshake, since a page cannot read the status of one that failed."""
+    """Sends a failure after the handshake, because a page cannot read the status of a failed handshake."""
     if not request.has_begun:
         await _accept(request)
     await _end(request, failure)
