@@ -1,1 +1,1 @@
-"""Benchmarks against named peers, printing ratios."""
+"""Benchmarks Fairway against named peers, and prints the ratios."""

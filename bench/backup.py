@@ -1,4 +1,4 @@
-"""`fairway volume backup` beside bare restic, each into a new repository on the same disk."""
+"""Compares `fairway volume backup` with plain restic. Each writes a new repository on the same disk."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PASSWORD = "the password of a benchmark"
 
 
 def _fill(folder: Path) -> None:
-    """Half of each file can be compressed."""
+    """Writes the test files. Half of each is compressible."""
     for number in range(FILES):
         (folder / str(number)).write_bytes(os.urandom(FILE_BYTES // 2) + os.urandom(FILE_BYTES // 4).hex().encode())
 
@@ -36,7 +36,7 @@ def _seconds(run: Callable[[], object]) -> float:
 
 
 def measure(_sides: Sequence[str]) -> Report:
-    """Needs 1 GB on the disk of the lab, and as much in the temporary folder."""
+    """Times a first and a repeated backup. Needs 1 GB on the lab's disk, and as much in the temporary folder."""
     first: dict[str, list[float]] = {"fairway": [], "restic": []}
     again: dict[str, list[float]] = {"fairway": [], "restic": []}
     with tempfile.TemporaryDirectory(prefix="fairway-bench-") as folder, FairwaySide(base_root()) as side:

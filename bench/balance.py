@@ -1,4 +1,4 @@
-"""Through a service's VIP, beside straight from container to container, and beside HAProxy in TCP mode."""
+"""Compares connections through a service's VIP with direct ones between containers, and with HAProxy in TCP mode."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from lab.layout import LabError
 
 PORT = 9000
 RUNS = sized(5, 1)
-SECONDS = sized(1.8, 0.12)  # for each way in each measurement
+SECONDS = sized(1.8, 0.12)  # per path and measurement
 DIRECT_SHARE_MIN = 0.9
 PATHS = ("direct", "vip", "haproxy")
 _ROWS = ("vip", "direct", "haproxy")
@@ -41,7 +41,7 @@ Found = dict[tuple[str, str, str, str], list[float]]  # (place, measure, figure,
 
 
 def measure(sides: Sequence[str], measures: Sequence[str] = tuple(FIGURES), seconds: float = SECONDS) -> Report:
-    """The three ways in short turns, RUNS times, for a backend on the client's host and for one on another."""
+    """Measures the three paths in short turns, RUNS times, with a local and with a remote backend."""
     found: Found = {}
     paths = [path for path in PATHS if path != "haproxy" or "haproxy" in sides]
     with FairwaySide(base_root(), host_count=2) as side, contextlib.ExitStack() as stack:
@@ -58,7 +58,7 @@ def measure(sides: Sequence[str], measures: Sequence[str] = tuple(FIGURES), seco
 
 
 class _Bench:
-    """Three tasks: a client and a server on host-1, another server on host-2."""
+    """Runs three tasks: a client and a server on host-1, and another server on host-2."""
 
     def __init__(self, side: FairwaySide, stack: contextlib.ExitStack) -> None:
         self._lab = side.lab
@@ -85,15 +85,15 @@ class _Bench:
             self._proxies[name] = (tunnel, PORT + 1 + number)
 
     def ask(self, name: str, service: str, paths: Sequence[str], seconds: float) -> dict[str, dict[str, float]]:
-        """One measurement by the client; figures by path."""
+        """Runs one measurement in the client, and returns the figures by path."""
         places = {
             "direct": (self._addresses[service], PORT),
             "vip": (self._vips[service], PORT),
             "haproxy": self._proxies[service],
         }
         words = [f"{path}={places[path][0]}:{places[path][1]}" for path in paths]
-        # A round trip between two cores takes twice as long as on one, whatever the path, and the scheduler changes
-        # between both. On one core the path's own cost shows most.
+        # A round trip between two cores takes twice as long as on one, on any path, and the scheduler switches between
+        # both cases. Pinning to one core shows the path's own cost best.
         cores = sorted(os.sched_getaffinity(0))[: None if name == "throughput" else 1]
         for thread in (thread for pid in self._pids for thread in Path(f"/proc/{pid}/task").iterdir()):
             with contextlib.suppress(ProcessLookupError):
@@ -104,7 +104,7 @@ class _Bench:
         return result
 
     def _network(self, host: str, task_id: str) -> str:
-        """The network of a task, as this machine can enter it."""
+        """Returns the path by which this machine can enter a task's network namespace."""
         pid = self._lab.process_ids(host)["fairwayd"]
         return f"/proc/{pid}/root/run/fairway/netns/{task_id}"
 
@@ -153,7 +153,7 @@ def _report(found: Found, measures: Sequence[str] = tuple(FIGURES)) -> Report:
 
 
 def _better(ours: list[float], theirs: list[float], more_is_better: bool) -> float | None:
-    """Of pairs of one run, since the machine's mood changes between runs: the median of their ratios."""
+    """Returns the median of the ratios within each run, since the machine's speed drifts between runs."""
     if len(ours) != len(theirs) or not ours:
         return quotient(ours, theirs) if more_is_better else quotient(theirs, ours)
     pairs = zip(ours, theirs, strict=True)

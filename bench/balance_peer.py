@@ -1,7 +1,7 @@
-"""Server and client of `bench balance`, as programs: `server PORT`, `MEASURE SECONDS NAME=ADDRESS:PORT ...`.
+"""Runs the server or the client of `bench balance`: `server PORT`, or `MEASURE SECONDS NAME=ADDRESS:PORT ...`.
 
-What the client sends first says what it wants: D(ata) as fast as it goes, or else its own words back. It goes to the
-places in turns of a few hundredths of a second, so that whatever else the machine does meets all alike. Prints JSON.
+If the client's first byte is D, the server streams data at full speed; otherwise it echoes. The client switches between
+the addresses every few hundredths of a second, so that other load affects all alike. It prints JSON.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ CONNECT_SECONDS_MAX = 5.0
 
 
 def serve(port: int) -> None:
-    """Until killed. Echoes share one thread; each stream of data has its own, which the kernel works for."""
+    """Serves until it is killed. Echoes share one thread, and each data stream gets its own for sendfile."""
     waiting = selectors.EpollSelector()
     listener = socket.create_server(("0.0.0.0", port), backlog=4096)
     waiting.register(listener, selectors.EVENT_READ)
@@ -75,14 +75,14 @@ def _connect(place: Place) -> socket.socket:
 
 
 def turns(places: dict[str, Place], seconds: float) -> Iterator[tuple[str, float]]:
-    """(place, when its turn ends), until each had its `seconds`."""
+    """Yields each address's name and the end of its turn, until each has had `seconds`."""
     for _ in range(max(round(seconds / TURN_SECONDS), 1)):
         for name in places:
             yield name, time.perf_counter() + TURN_SECONDS
 
 
 def latency(places: dict[str, Place], seconds: float) -> dict[str, dict[str, float]]:
-    """Round trips of 64 bytes on one connection: a second in the middle turn, and microseconds each."""
+    """Measures 64-byte round trips on one connection: the median turn's rate, and the p99 in microseconds."""
     taken: dict[str, list[float]] = {name: [] for name in places}
     rates: dict[str, list[float]] = {name: [] for name in places}
     open_connections = {name: _connect(place) for name, place in places.items()}
@@ -107,7 +107,7 @@ def latency(places: dict[str, Place], seconds: float) -> dict[str, dict[str, flo
 
 
 def throughput(places: dict[str, Place], seconds: float) -> dict[str, dict[str, float]]:
-    """Of one stream, in Gbit/s in the middle turn."""
+    """Measures one stream's throughput in Gbit/s, as the median of the turns."""
     buffer = bytearray(CHUNK_BYTES)
     rates: dict[str, list[float]] = {name: [] for name in places}
     streams = {name: _connect(place) for name, place in places.items()}
@@ -115,7 +115,7 @@ def throughput(places: dict[str, Place], seconds: float) -> dict[str, dict[str, 
         stream.send(b"D")
     for name, end in turns(places, seconds):
         stream = streams[name]
-        # What piled up while others had their turn came for nothing.
+        # Skip the data that was buffered during the other turns, which would inflate the rate.
         warm = time.perf_counter() + (end - time.perf_counter()) / 3
         while time.perf_counter() < warm:
             stream.recv_into(buffer)
@@ -134,7 +134,7 @@ def throughput(places: dict[str, Place], seconds: float) -> dict[str, dict[str, 
 
 
 def connections(places: dict[str, Place], seconds: float) -> dict[str, dict[str, float]]:
-    """One after the other, each with one message there and back: a second in the middle turn."""
+    """Measures sequential connections per second, each with one round trip, as the median of the turns."""
     rates: dict[str, list[float]] = {name: [] for name in places}
     for name, end in turns(places, seconds):
         count = 0

@@ -1,7 +1,7 @@
-"""containerd with nothing around it: containers made and started by gRPC, the least that a program can do for one.
+"""Creates and starts containers directly through containerd's gRPC API, as a baseline without an orchestrator.
 
-The same containerd package, root file system and OCI specification as Fairway's; each container has a shim of its own,
-as containerd makes it, an empty network namespace, and no output that anybody reads.
+It uses the same containerd package, root file system and OCI spec as Fairway. Each container has its own shim, as is
+containerd's default, an empty network namespace, and no reader for its output.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ Reply = TypeVar("Reply", bound=Message)
 
 
 class BareContainerd:
-    """A containerd of its own with the image in it; leaving the `with` block removes all of it."""
+    """Runs a private containerd with the image loaded. Leaving the `with` block removes everything."""
 
     def __init__(self, root: RootFilesystem) -> None:
         self._root = root
@@ -73,7 +73,7 @@ class BareContainerd:
         self._stop()
 
     def start_seconds(self, count: int, command: list[str], at_a_time: int) -> float:
-        """Seconds until `count` containers run, made by so many callers; all are removed again."""
+        """Returns the seconds that `at_a_time` callers take to start `count` containers, and then removes them."""
         ids = [f"c{next(self._numbers)}" for _ in range(count)]
         try:
             with ThreadPoolExecutor(at_a_time) as callers:
@@ -118,7 +118,7 @@ class BareContainerd:
         self._call("tasks.v1.Tasks/Start", api.StartRequest(container_id=identity))
 
     def _remove(self, identity: str) -> None:
-        with suppress(grpc.RpcError):  # what was not made need not be removed
+        with suppress(grpc.RpcError):  # it may never have been created
             self._call("tasks.v1.Tasks/Kill", api.KillRequest(container_id=identity, signal=9))
             self._call("tasks.v1.Tasks/Wait", api.WaitRequest(container_id=identity))
             self._call("tasks.v1.Tasks/Delete", api.DeleteTaskRequest(container_id=identity))
@@ -148,7 +148,7 @@ class BareContainerd:
 
     def _stop(self) -> None:
         self._running.close()
-        left = cgroups.remove(f"/{self._folder.name}")  # ends what still runs, and by that its shims
+        left = cgroups.remove(f"/{self._folder.name}")  # kills the remaining containers, and so their shims
         shutil.rmtree(self._folder, ignore_errors=True)
         if left:
             raise LabError(f"these control groups could not be removed: {', '.join(left)}")

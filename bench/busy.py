@@ -1,7 +1,7 @@
-"""CPU and memory of daemon and containerd for 50 tasks with health checks and logs, beside Docker with the same tasks.
+"""Compares the CPU and memory of the daemon and containerd with Docker's, for 50 tasks with health checks and logs.
 
-Idle, the tasks write a line now and then; under load, 100 lines a second each. Both sides run the checks by `runc
-exec`, whose own CPU time counts for neither.
+When idle, the tasks write an occasional line. Under load, each writes 100 lines a second. Both sides run the checks
+with `runc exec`, whose own CPU time counts for neither.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ MOMENTS = {"idle": (1, sized(5.0, 0.1)), "under load": (10, 0.1)}
 
 @dataclass(frozen=True)
 class Cost:
-    """Of one side at one moment."""
+    """Holds one side's cost under one kind of load."""
 
-    percent: float  # of a core, of daemon and containerd
+    percent: float  # of one core, for the daemon and containerd
     mb: float
     percent_with_shims: float
     mb_with_shims: float
@@ -47,7 +47,7 @@ class Cost:
 
 
 def measure(sides: Sequence[str]) -> Report:
-    """One side after the other, on a fresh host for each moment."""
+    """Measures one side after the other, on a fresh host for each kind of load."""
     costs: dict[tuple[str, str], Cost] = {}
     for moment, (lines, pause_seconds) in MOMENTS.items():
         # `read -t` waits without starting a process.

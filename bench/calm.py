@@ -1,4 +1,4 @@
-"""Which windows of a measurement were disturbed by others on the machine: the fewer the better the numbers."""
+"""Detects other load on the machine, so that benchmarks can wait for it to end or discard disturbed rounds."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 def wait_quiet() -> None:
-    """Before a side's turn, until the other has finished cleaning up. On a machine that stays busy it gives up."""
+    """Waits for the machine to be idle, so that one side's cleanup misses the other's turn. Gives up eventually."""
     if not QUIET_WAIT_SECONDS_MAX:
         return  # a sync would stall the tests that run beside a tiny run
     os.sync()
@@ -35,8 +35,11 @@ def wait_quiet() -> None:
 
 
 def calmest(rounds: int, pids: Callable[[], Sequence[int]], run: Callable[[], T]) -> tuple[list[T], float]:
-    """Runs rounds until `rounds` were calm, or ROUNDS_FACTOR_MAX times as many; the calmest, and the median share of
-    the machine that others used during those. `pids`: the processes measured, besides this one."""
+    """Repeats `run` until `rounds` rounds were undisturbed, or ROUNDS_FACTOR_MAX times as many have run.
+
+    Returns the results of the calmest rounds, and the median share of the machine that other processes used in them.
+    `pids` lists the measured processes besides this one.
+    """
     found: list[tuple[float, int, T]] = []
     for number in range(rounds * ROUNDS_FACTOR_MAX):
         before, began = _foreign_seconds(pids()), time.monotonic()
@@ -50,11 +53,11 @@ def calmest(rounds: int, pids: Callable[[], Sequence[int]], run: Callable[[], T]
 
 
 def _foreign_seconds(pids: Sequence[int]) -> float:
-    """Processor time of everything else until now."""
+    """Returns the CPU time that all other processes have used so far."""
     return _busy_seconds() - cpu_seconds([*pids, os.getpid()])
 
 
 def _busy_seconds() -> float:
-    """Of all processors (proc(5): user, nice, system, idle, iowait, irq, softirq, steal)."""
+    """Returns the busy time of all processors (proc(5): user, nice, system, idle, iowait, irq, softirq, steal)."""
     ticks = [int(field) for field in Path("/proc/stat").read_text().splitlines()[0].split()[1:9]]
     return (sum(ticks) - ticks[3] - ticks[4]) / os.sysconf("SC_CLK_TCK")

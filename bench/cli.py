@@ -1,4 +1,4 @@
-"""How long `fairway ps` takes, beside importing gRPC and protobuf, and beside `docker ps`."""
+"""Compares the run time of `fairway ps` with importing gRPC and protobuf, and with `docker ps`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _IMPORTS, _SOCKET, _CONTEXT, _DOCKER = "imports", "by the socket", "by a context
 
 
 def measure(sides: Sequence[str]) -> Report:
-    """The commands take turns. The first round compiles Python's modules, as an installation does, and is left out."""
+    """Runs the commands in turn. The first round is discarded: it compiles the modules, as an installation would."""
     with contextlib.ExitStack() as stack:
         side = stack.enter_context(FairwaySide(base_root()))
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fairway-bench-"))

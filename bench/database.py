@@ -1,4 +1,4 @@
-"""`examples/postgres-ha` on three hosts: how long writes stop, and pgbench beside the same Patroni on the bare hosts.
+"""Measures write outages and pgbench for `examples/postgres-ha` on three hosts, against Patroni on the bare hosts.
 
 The bare members run from the tasks' image and on the same disks, but in the hosts' own network and control groups.
 """
@@ -29,7 +29,7 @@ BARE_PORT = 5433
 
 
 def measure(_sides: Sequence[str]) -> Report:
-    """Takes about ten minutes."""
+    """Runs the benchmark, which takes about ten minutes."""
     from tests.volumes.postgres_ha import Shop, four_hosts  # it loads pytest, which the other benchmarks do not need
 
     report = Report("database", "PostgreSQL with Patroni in strict synchronous mode: medians and ranges")

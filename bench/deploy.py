@@ -1,4 +1,4 @@
-"""From `deploy` returning control to N tasks running on one host, beside Docker Swarm and bare runc."""
+"""Measures the time from `deploy` returning until N tasks run on one host, against Docker Swarm and bare runc."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ LIMIT_SHARE_MIN = 0.22  # Fairway's rate / the limit's
 
 
 class Orchestrator(Protocol):
-    """The two sides, as this benchmark uses them."""
+    """Declares what this benchmark needs from each side."""
 
     def create(self, name: str, count: int, command: list[str]) -> None: ...
     def running_count(self, name: str) -> int: ...
@@ -39,7 +39,7 @@ class Orchestrator(Protocol):
 
 
 class WithCrun:
-    """Fairway's side with `runtime: crun`."""
+    """Runs Fairway's side with `runtime: crun`."""
 
     def __init__(self, side: FairwaySide) -> None:
         self._side = side
@@ -55,7 +55,7 @@ class WithCrun:
 
 
 def time_one(side: Orchestrator, name: str, count: int) -> tuple[float, float]:
-    """Seconds to `count` running tasks: since the command returned, and since it was started."""
+    """Returns the seconds until `count` tasks run, from the command's return and from its start."""
     wait_quiet()
     started = time.monotonic()
     side.create(name, count, COMMAND)
@@ -72,7 +72,7 @@ def time_one(side: Orchestrator, name: str, count: int) -> tuple[float, float]:
 
 
 def measure(sides: Sequence[str], counts: Sequence[int] = COUNTS) -> Report:
-    """Alternates the sides, RUNS times for each count, and quotes medians."""
+    """Alternates the sides, RUNS times for each count, and reports medians."""
     root = base_root()
     since_return: dict[tuple[str, int], list[float]] = {}
     since_start: dict[tuple[str, int], list[float]] = {}

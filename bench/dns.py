@@ -1,8 +1,8 @@
-"""Queries a second and their latency for local names, beside dnsmasq and unbound.
+"""Compares the query rate and latency for local names with dnsmasq and unbound.
 
-The same light client (dnsperf from Debian), eight of them at a time, asks all sides the same questions in turn. First
-as fast as answers come, ten questions each under way; then at a fixed rate, where the latency is that of the server
-and not of its queue.
+Eight instances of Debian's dnsperf, a light client, send the same queries to each side in turn. They first run at full
+speed, with ten queries in flight each. They then run at a fixed rate, so that the latency is the server's and not its
+queue's.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from net.addresses import GATEWAY_ADDRESS
 PEERS = ("dnsmasq", "unbound")
 ROUNDS = sized(3, 1)
 SECONDS = sized(4, 1)
-UNDER_WAY = 10  # questions of each client
-RATE = 4000  # a second, of all clients together
+UNDER_WAY = 10  # queries in flight per client
+RATE = 4000  # per second, for all clients together
 CLIENT_SECONDS_MAX = 60.0
 DNSMASQ_SHARE_MIN = 1.0  # of its rate
 LOST_SHARE_MAX = 0.01
@@ -36,7 +36,7 @@ LOST_SHARE_MAX = 0.01
 
 @dataclass
 class Found:
-    """Of one side, a value for each round."""
+    """Holds one side's results, with a value for each round."""
 
     rate: list[float] = field(default_factory=list)
     cost_us: list[float] = field(default_factory=list)  # of the server's CPU, for each query
@@ -54,7 +54,7 @@ class Load:
 
 
 def measure(sides: Sequence[str], seconds: int = SECONDS) -> Report:
-    """One side after the other, in turn, so that what else the machine does hits all of them."""
+    """Alternates the sides, so that other load on the machine affects all of them."""
     found = {side: Found() for side in ("fairway", *PEERS)}
     with tempfile.TemporaryDirectory(prefix="fairway-dns-") as folder, closing(Wire()) as wire:
         questions = Path(folder) / "questions"
@@ -83,7 +83,7 @@ def _one_round(found: Found, server: Server, wire: Wire, questions: Path, second
 
 
 def _ask(wire: Wire, questions: Path, options: list[str]) -> Load:
-    """All clients at once; the first tells the latency of each query."""
+    """Runs all clients at once. The first also reports the latency of each query."""
     tree = debian_packages.unpacked("dnsperf", ["dnsperf"])
     environment = dict(os.environ, LD_LIBRARY_PATH=libraries_of(tree))
     program = [str(tree / "usr/bin/dnsperf"), "-s", GATEWAY_ADDRESS, "-d", str(questions), "-c1", "-T1", *options]

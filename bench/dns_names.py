@@ -1,4 +1,4 @@
-"""The names of the DNS benchmark: 1,000 services of 10 tasks, in IPv4 and IPv6; some that are asked for are missing."""
+"""Generates the DNS benchmark's records and queries: 1,000 services of 10 tasks, in IPv4 and IPv6."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def vip(number: int) -> str:
 
 
 def backend(number: int, slot: int) -> str:
-    """Slots begin with 1."""
+    """Returns a task's address. Slots begin at 1."""
     return str(ipaddress.IPv4Address(_FIRST_TASK + number * BACKENDS + slot))
 
 
@@ -44,7 +44,7 @@ def task(number: int, slot: int) -> str:
 
 
 def records() -> Iterator[tuple[str, str]]:
-    """(name, address) of all that exists."""
+    """Yields the name and address of every record."""
     for number in range(SERVICES):
         for name, address in (
             (complete(number), vip(number)),
@@ -55,7 +55,7 @@ def records() -> Iterator[tuple[str, str]]:
 
 
 def questions(seed: int = 1) -> Iterator[tuple[str, str]]:
-    """(name, type): 45 % A and 30 % AAAA of services, 15 % A of tasks, 5 % PTR, 5 % names that are missing."""
+    """Yields names and types: 45 % A and 30 % AAAA for services, 15 % A for tasks, 5 % PTR, and 5 % missing names."""
     chance = random.Random(seed)
     for _ in range(QUESTIONS):
         number, slot, kind = chance.randrange(SERVICES), chance.randrange(1, BACKENDS + 1), chance.random()

@@ -1,6 +1,6 @@
-"""Fairway's name server with the names of the benchmark, in the network namespace that it was started in.
+"""Runs Fairway's name server with the benchmark's names, in the current network namespace.
 
-Says "ready" on standard output when it has been given its names. With `--busy`, another thread computes all the time.
+It prints "ready" once it has the names. With `--busy`, another thread computes all the time.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from net.model import Counters, DesiredNetwork, Endpoint, Frontend, Host, Networ
 
 
 def desired() -> DesiredNetwork:
-    """The names of the benchmark, as the daemon would have them."""
+    """Returns the desired network that the daemon would have for the benchmark's names."""
     config = NetworkConfig("10.112.0.0/13", "10.120.0.0/16", dns_domain=DOMAIN, ipv6_prefix=IPV6_PREFIX)
     host = Host("node1", "host-1", "198.51.100.1", "10.112.0.0/16", "10.112.0.1", tunnel_mac("node1"), 1)
     frontends = tuple(
@@ -64,7 +64,7 @@ def compute() -> None:
 
 
 def watch_heartbeats() -> None:
-    """Prints, once a second, by how much a thread that wakes every 20 ms was late at most."""
+    """Prints, once a second, the worst delay of a thread that wakes every 20 ms."""
     worst, until = 0.0, time.monotonic() + 1.0
     while True:
         due = time.monotonic() + 0.02

@@ -1,4 +1,4 @@
-"""The name servers that are compared, each with the same names and one thread: Fairway's, dnsmasq, unbound."""
+"""Starts the compared name servers, each with the same names and one thread: Fairway's, dnsmasq and unbound."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _ROOT = Path(__file__).resolve().parents[1]
 
 
 class Wire:
-    """Two network namespaces and a veth between them: the server's, and that of the clients."""
+    """Connects two network namespaces, the server's and the clients', with a veth pair."""
 
     def __init__(self) -> None:
         self._holders = [subprocess.Popen(["unshare", "--net", "sleep", "infinity"]) for _ in range(2)]
@@ -53,7 +53,7 @@ class Wire:
 
 
 class Server:
-    """A running server; `cpu_seconds` is what it has used."""
+    """Reads the CPU time and the log of a running server."""
 
     def __init__(self, process: subprocess.Popen[str], log: Path) -> None:
         self.process = process
@@ -64,7 +64,7 @@ class Server:
         return cpu_seconds([self.process.pid])
 
     def lateness_ms(self) -> list[float]:
-        """What a server of ours has said since the last call: by how much another thread of it woke late."""
+        """Returns the wake-up delays that Fairway's server has logged for another thread since the last call."""
         lines = [line.split() for line in self._log.read_text().splitlines() if line.startswith("late ")]
         fresh, self._said = lines[self._said :], len(lines)
         return [float(words[1]) for words in fresh]
@@ -72,7 +72,7 @@ class Server:
 
 @contextlib.contextmanager
 def running(side: str, wire: Wire) -> Iterator[Server]:
-    """The server of a side, ready, and ended afterwards."""
+    """Starts a side's server, yields it once it answers, and kills it afterwards."""
     folder = Path(tempfile.mkdtemp(prefix="fairway-dns-"))
     command, libraries = {"fairway": _fairway, "dnsmasq": _dnsmasq, "unbound": _unbound}[side](folder)
     environment = dict(os.environ, **({"LD_LIBRARY_PATH": libraries} if libraries else {}))
@@ -113,7 +113,7 @@ def _dnsmasq(folder: Path) -> tuple[list[str], str]:
         f"local=/{names.DOMAIN}/",
         "local=/in-addr.arpa/",
         f"addn-hosts={folder}/hosts",
-        "cache-size=10000",  # the greatest that its manual allows
+        "cache-size=10000",  # the maximum that its manual allows
         "user=root",
         "group=root",
         f"pid-file={folder}/pid",
@@ -150,7 +150,7 @@ def _unbound(folder: Path) -> tuple[list[str], str]:
 
 
 def libraries_of(tree: Path) -> str:
-    """For LD_LIBRARY_PATH: the libraries of unpacked packages, but not their C library."""
+    """Returns the LD_LIBRARY_PATH for unpacked packages, without their C library."""
     return ":".join(str(folder) for folder in debian_packages.library_folders(tree))
 
 

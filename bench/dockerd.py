@@ -1,4 +1,4 @@
-"""A Docker host from Debian's docker.io in namespaces of its own; nothing is installed, no other Docker is asked."""
+"""Runs Debian's docker.io in its own namespaces, without installing it or using any other Docker."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from lab.processes import ProcessMark, mark
 START_SECONDS_MAX = 60.0
 POLL_SECONDS = 0.05
 API = "/v1.41"
-# What dockerd calls by these names, all served by one program of the iptables package.
+# dockerd calls these names, and one program of the iptables package serves them all.
 _IPTABLES = (
     "iptables",
     "ip6tables",
@@ -47,8 +47,7 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 class Dockerd:
-    """A running dockerd; leaving the `with` block ends all of it. Its host has a loopback and no other network until
-    `connect` gives it one."""
+    """Runs a dockerd until the `with` block ends. Its host has only loopback until `connect` is called."""
 
     def __init__(self, name: str = "bench") -> None:
         self.name = name
@@ -74,7 +73,7 @@ class Dockerd:
 
     @property
     def environment(self) -> dict[str, str]:
-        """For programs that speak with it, Docker's command line first."""
+        """Returns the environment for programs that talk to this dockerd, such as Docker's command line."""
         libraries = f"{self._tree}/usr/lib/{platform.machine()}-linux-gnu"
         return {
             "PATH": f"{self.folder}/bin:{self._tree}/usr/sbin:{self._tree}/usr/bin:{os.environ['PATH']}",
@@ -122,13 +121,13 @@ class Dockerd:
 
     @property
     def first_process(self) -> ProcessMark:
-        """That of the host's namespaces."""
+        """Returns the init process of the host's namespaces."""
         assert self._process is not None
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children").read_text().split()
         return mark(int(children[0]))
 
     def connect(self, other: Dockerd | None, addresses: tuple[str, str]) -> None:
-        """A cable to another host; without one, the second end stays here and loose."""
+        """Links this host to another with a veth pair. Without `other`, the second end stays here, unused."""
         mine = self.first_process.pid
         theirs = other.first_process.pid if other is not None else mine
         names = ("under0", "under0" if other is not None else "under1")
@@ -141,7 +140,7 @@ class Dockerd:
             output_of([*inside, "link", "set", name, "up"], "`ip link set`")
 
     def get(self, path: str, plain: bool = False) -> Any:
-        """What Docker's API answers."""
+        """Returns the response of Docker's API to a GET request."""
         connection = _UnixConnection(self.socket)
         try:
             connection.request("GET", API + path)
@@ -151,25 +150,25 @@ class Dockerd:
         return body if plain else json.loads(body)
 
     def docker(self, *words: str) -> str:
-        """Runs Docker's command line; LabError with its words where it fails."""
+        """Runs Docker's command line. Raises LabError with its output if it fails."""
         argv = [str(self._tree / "usr/bin/docker"), *words]
         return output_of(argv, f"`docker {' '.join(words)}`", self.environment)
 
     def reboot(self) -> None:
-        """Cuts the power, and starts the host again without its cables."""
+        """Cuts the power, and restarts the host without its network links."""
         self._power_off()
         self._start()
 
     def _power_off(self) -> list[str]:
-        """Returns the control groups that could not be removed."""
+        """Kills the host, and returns the control groups that could not be removed."""
         if self._process is not None:
-            # --kill-child: the first process of the PID namespace goes with it, and so do all others.
+            # With --kill-child, this kills the init of the PID namespace, and so all its processes.
             self._process.send_signal(signal.SIGKILL)
             self._process.wait()
         return cgroups.remove(self._cgroup)
 
     def stop(self) -> None:
-        """Ends all that runs there, and removes its files. LabError where something stays."""
+        """Kills everything on the host, and removes its files. Raises LabError if anything remains."""
         left = self._power_off()
         shutil.rmtree(self.folder, ignore_errors=True)
         if left or self.folder.exists():

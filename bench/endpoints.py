@@ -1,4 +1,4 @@
-"""How soon a killed container is gone from every host's balancer, and what 1,000 services of 10 tasks cost a host."""
+"""Measures how soon a killed container leaves every balancer, and what 1,000 services of 10 tasks cost a host."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from proto import objects_pb2
 
 HOSTS = 3
 REPLICAS = 9
-KILLS = sized(34, 1)  # of 3 hosts each: the 99th percentile is not the worst of them
+KILLS = sized(34, 1)  # 3 samples each, so that the 99th percentile is not the maximum
 GONE_MS_MAX = 500.0
 CHANGE_MS_MAX = 10.0
 SCALE_RUNS = sized(3, 1)
 WAIT_SECONDS_MAX = 60.0
-SETTLE_SECONDS = 0.2  # with nothing heard, a transaction is over
+SETTLE_SECONDS = 0.2  # a transaction is over after this much silence
 _APP = """name: endpoints
 services:
   web:
@@ -44,12 +44,12 @@ _LISTED = re.compile(r"([\d.]+ \. 0x[0-9a-f]+|[\d.]+ \. \d+) : ([\d.]+)")
 
 
 class Watch:
-    """One host's map of backends, followed by `nft monitor`."""
+    """Follows one host's backend map with `nft monitor`."""
 
     def __init__(self, side: FairwaySide, host: str) -> None:
         self._lock = threading.Lock()
         self._slots: dict[str, str] = {}
-        self._gone_s: dict[str, float] = {}  # backend -> when its last slot went
+        self._gone_s: dict[str, float] = {}  # backend -> when its last slot was removed
         self._process = side.lab.popen(
             host,
             ["stdbuf", "-oL", "nft", "monitor", "elements"],
@@ -79,7 +79,7 @@ class Watch:
                     self._gone_s[found["backend"]] = now_s
 
     def gone_s(self, backend: str) -> float | None:
-        """When the backend's last slot went; None while it has one."""
+        """Returns when the backend's last slot was removed, or None while it has one."""
         with self._lock:
             return None if backend in self._slots.values() else self._gone_s.get(backend)
 
@@ -93,13 +93,13 @@ class Watch:
 
 
 def _slot(key: str) -> str:
-    """ "10.120.0.1 . 0x00000002" and "10.120.0.1 . 2" are the same."""
+    """Normalises a key, so that "10.120.0.1 . 0x00000002" equals "10.120.0.1 . 2"."""
     vip, _, number = key.strip().partition(" . ")
     return f"{vip} {int(number, 0)}"
 
 
 def measure(sides: Sequence[str]) -> Report:
-    """`sides` is of no meaning here: there is only one."""
+    """Runs the benchmark. It has no peer, so `sides` is ignored."""
     gone_ms = _kills()
     scales = [_scale() for _ in range(SCALE_RUNS)]
     report = Report(
@@ -141,7 +141,7 @@ def _kills() -> list[float]:
 
 
 def _next(side: FairwaySide, watches: list[Watch], counts: dict[int, int]) -> objects_pb2.Task:
-    """One of the tasks once all are in every balancer, of the slot killed least often: failures make starts wait."""
+    """Waits until all tasks are balanced, and picks the slot killed least often, since failures delay restarts."""
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while True:
         known = [
@@ -149,7 +149,7 @@ def _next(side: FairwaySide, watches: list[Watch], counts: dict[int, int]) -> ob
             for task in side.tasks("endpoints")
             if task.status.ready and all(watch.has(task.address) for watch in watches)
         ]
-        if len(known) == REPLICAS:  # else the start of the one before would be measured as well
+        if len(known) == REPLICAS:  # otherwise the previous restart would be measured too
             chosen = min(known, key=lambda task: (counts.get(task.slot, 0), task.slot))
             counts[chosen.slot] = counts.get(chosen.slot, 0) + 1
             return chosen
@@ -159,14 +159,14 @@ def _next(side: FairwaySide, watches: list[Watch], counts: dict[int, int]) -> ob
 
 
 def _kill(side: FairwaySide, watches: list[Watch], task: objects_pb2.Task, host: str) -> list[float]:
-    """Milliseconds until each host's balancer has let go of it."""
+    """Kills a task, and returns the milliseconds until each host's balancer has removed it."""
     process = subprocess.Popen(
         side.lab.command_in(host, ["sh", "-c", f"read go; kill -9 {task.status.pid}"]),
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         text=True,
     )
-    time.sleep(SETTLE_SECONDS)  # the shell is there: what follows is the kill alone
+    time.sleep(SETTLE_SECONDS)  # lets the shell start, so that only the kill is timed
     began_s = time.monotonic()
     process.communicate("go\n", timeout=WAIT_SECONDS_MAX)
     while any(watch.gone_s(task.address) is None for watch in watches):
@@ -177,7 +177,7 @@ def _kill(side: FairwaySide, watches: list[Watch], task: objects_pb2.Task, host:
 
 
 def _scale() -> dict[str, Any]:
-    """The program in a network namespace of its own, with an underlay that leads nowhere."""
+    """Runs bench.endpoints_scale in its own network namespace, with an unconnected underlay."""
     underlay = (
         "ip link set lo up; ip link add under type veth peer name other; ip addr add 198.51.100.1/24 dev under; "
         "ip link set under up; ip link set other up; "

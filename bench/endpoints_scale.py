@@ -1,7 +1,8 @@
-"""One host's balancers with 1,000 services of 10 tasks: from nothing, and one change. Run it in a network of its own.
+"""Measures a full load and a single change of one host's balancers, with 1,000 services of 10 tasks.
 
-Goes the whole way that a change goes on a host: the leader's delta into the view, the desired network, names, the plan,
-and the kernel. Prints JSON, seconds of CPU time each, the kernel's included: another program's turn does not count.
+Run it in its own network namespace. It covers a change's whole path on a host: from the leader's delta to the view, the
+desired network, names, the plan and the kernel. It prints JSON with seconds of CPU time, including the kernel's, so
+other programs do not affect the result.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ SERVICES, BACKENDS, CHANGES = 1_000, 10, 20
 
 
 def items() -> list[HostItem]:
-    """What the leader would tell the host; a tenth of the services publish a port."""
+    """Returns the items that the leader would send the host. A tenth of the services publish a port."""
     settings = objects.NetworkSettings(
         host_pool="10.64.0.0/11", vip_pool="10.120.0.0/16", dns_domain="fairway.internal"
     )
@@ -77,7 +78,7 @@ def endpoint(service: int, backend: int, ready: bool = True) -> HostItem:
 
 
 class Host:
-    """All parts of one host that a change of an endpoint goes through."""
+    """Holds the parts of a host that an endpoint change passes through."""
 
     def __init__(self, folder: Path) -> None:
         self.view, self.network_view = HostView(), NetworkView("n1")
@@ -85,7 +86,7 @@ class Host:
         self.kernel = Kernel("fw", folder / "network.json")
 
     def apply(self, state: HostState) -> dict[str, float]:
-        """Seconds of each step."""
+        """Applies a state, and returns the CPU seconds of each step."""
         began = time.thread_time()
         self.view.apply(state)
         desired = self.network_view.desired(self.view)

@@ -1,4 +1,4 @@
-"""Fairway under measurement: a lab of one host, driven by the `fairway` command as Swarm is by `docker`."""
+"""Runs Fairway's side of a benchmark: a lab driven by the `fairway` command, as Swarm is by `docker`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def make_lab(host_count: int, **options: Any) -> Lab:
 
 
 class FairwaySide:
-    """A cluster with the image on it, of one host unless said otherwise; leaving the `with` block removes all of it."""
+    """Runs a cluster with the image loaded, on one host by default. Leaving the `with` block removes it."""
 
     def __init__(self, root: RootFilesystem, host_count: int = 1) -> None:
         self._root = root
@@ -70,7 +70,7 @@ class FairwaySide:
             self._lab.down()
 
     def fairway(self, *words: str) -> str:
-        """Runs the command line against the host; LabError with its words where it fails."""
+        """Runs the command line against the host. Raises LabError with its output if it fails."""
         assert self._lab is not None
         return output_of(
             [str(program_folder() / "fairway"), *words],
@@ -90,7 +90,7 @@ class FairwaySide:
         self.fairway("deploy", str(file))
 
     def create(self, name: str, count: int, command: list[str], runtime: str = "") -> None:
-        """`fairway deploy --detach` of a file with one service, which returns as soon as it is accepted."""
+        """Deploys an app of one service with `--detach`, which returns as soon as it is accepted."""
         file = Path(self._folder.name) / f"{name}.yaml"
         words = ", ".join(f'"{word}"' for word in command)
         file.write_text(
@@ -101,7 +101,7 @@ class FairwaySide:
         self.fairway("deploy", str(file), "--detach")
 
     def roll(self, name: str, count: int, command: list[str], round: str, parallelism: int, order: str) -> None:
-        """As `create`, of a service whose tasks have `round` in their environment and are updated as said."""
+        """Deploys like `create`, with `round` in the tasks' environment and the given update settings."""
         file = Path(self._folder.name) / f"{name}.yaml"
         words = ", ".join(f'"{word}"' for word in command)
         file.write_text(
@@ -112,16 +112,16 @@ class FairwaySide:
         self.fairway("deploy", str(file), "--detach")
 
     def rounds_running(self, name: str) -> dict[str, int]:
-        """How many tasks of the app run, by their round."""
+        """Counts the app's running tasks by round."""
         running = (task for task in self.tasks(name) if task.status.state == objects_pb2.TASK_STATE_RUNNING)
         return dict(Counter(task.spec.container.environment["ROUND"] for task in running))
 
     def running_count(self, name: str) -> int:
-        """Tasks of the app that run, as the cluster knows."""
+        """Counts the app's tasks that the cluster reports as running."""
         return sum(task.status.state == objects_pb2.TASK_STATE_RUNNING for task in self.tasks(name))
 
     def tasks(self, name: str) -> list[objects_pb2.Task]:
-        """Of an app; none where there is no such app."""
+        """Returns the app's tasks, or an empty list if there is no such app."""
         try:
             request = control_pb2.ListTasksRequest(app=name)
             return list(self._control.ListTasks(request, timeout=10).tasks)
@@ -131,7 +131,7 @@ class FairwaySide:
             raise LabError(f"the tasks of {name} could not be listed: {error}") from error
 
     def nodes(self) -> list[objects_pb2.Node]:
-        """Hosts of the cluster."""
+        """Returns the cluster's hosts."""
         return [view.node for view in self._control.ListNodes(control_pb2.ListNodesRequest(), timeout=10).nodes]
 
     def remove(self, name: str) -> None:
@@ -144,16 +144,16 @@ class FairwaySide:
             time.sleep(POLL_SECONDS)
 
     def scale(self, name: str, count: int) -> None:
-        """Asks the API for so many tasks of an app that `create` made, and returns when it has answered."""
+        """Scales an app from `create` through the API, without waiting for its tasks."""
         self._control.ScaleService(control_pb2.ScaleServiceRequest(service=f"{name}/tasks", replicas=count), timeout=10)
 
     def ready_count(self, name: str) -> int:
-        """Tasks of the app that run and that others reach, as the cluster knows."""
+        """Counts the app's tasks that the cluster reports as ready."""
         request = control_pb2.ListServicesRequest(app=name)
         return sum(view.ready for view in self._control.ListServices(request, timeout=10).services)
 
     def allow_starts(self, at_once: int) -> None:
-        """How many containers the host makes at the same time: its setting, and its fairwayd anew."""
+        """Sets how many containers the host starts in parallel, and restarts fairwayd."""
         assert self._lab is not None
         file = self._lab.paths.host_state("host-1") / "etc/fairwayd.toml"
         setting = "parallel_starts_max = "
@@ -163,7 +163,7 @@ class FairwaySide:
         self.restart_daemons()
 
     def restart_daemons(self) -> None:
-        """Of all hosts, so that they read their settings again."""
+        """Restarts fairwayd on all hosts, so that it reads its settings again."""
         before = {host: self.lab.restart_daemon(host) for host in self.lab.hosts()}
 
         def are_back() -> bool:
@@ -179,7 +179,7 @@ class FairwaySide:
             return False
 
     def daemon_pids(self) -> dict[str, list[int]]:
-        """ "fairwayd", "containerd" and "shims" -> process ids on the machine."""
+        """Returns this machine's process ids for "fairwayd", "containerd" and "shims"."""
         assert self._lab is not None
         daemons = self._lab.process_ids("host-1")
         return {**{name: [pid] for name, pid in daemons.items()}, "shims": shims_beside(daemons["containerd"])}

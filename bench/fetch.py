@@ -1,8 +1,8 @@
-"""An image of 200 MB to all three hosts of a cluster at the same time, out of Debian's docker-registry, beside `ctr
-content fetch` on each host at the same time.
+"""Compares fetching a 200 MB image to three hosts at once with a parallel `ctr content fetch` on each.
 
-All hosts share this machine's CPUs and disk. The registry's log says how much of the image was read there: with
-Fairway each blob once, whatever the number of hosts; the hosts have the rest from each other, over mutual TLS.
+The source is Debian's docker-registry, and all hosts share this machine's CPUs and disk. The registry's log shows how
+much was read from it. Fairway reads each blob once for any number of hosts, which get the rest from each other over
+mutual TLS.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ RUNS = sized(3, 1)
 HOSTS = 3
 PORT = 5000
 SECONDS_MAX = 120.0
-POLL_SECONDS = 0.1  # each look costs the leader CPU
+POLL_SECONDS = 0.1  # each poll costs the leader CPU
 RATIO_MIN = 1.5  # ctr's time / Fairway's
-READ_MAX = 1.01  # of the image's size: each blob once, and HTTP's share
+READ_MAX = 1.01  # of the image's size: each blob once, plus HTTP's overhead
 
 
 def measure(_sides: Sequence[str]) -> Report:
-    """Alternates the sides; each begins with nothing of the image on any host."""
+    """Alternates the sides. Each run begins without the image on any host."""
     require_skopeo()
     seconds: dict[str, list[float]] = {"fairway": [], "ctr": []}
     read: dict[str, list[float]] = {"fairway": [], "ctr": []}
@@ -117,7 +117,7 @@ class _Cluster:
             time.sleep(POLL_SECONDS)
         taken = time.monotonic() - began
         self._control.RemoveImage(control_pb2.RemoveImageRequest(image=self._image))
-        for host in self._lab.hosts():  # not a minute later, as by itself
+        for host in self._lab.hosts():  # the hosts would otherwise remove it a minute later
             output_of(self._ctr(host, "fairway", "image", "rm", "--sync", self._image), "ctr image rm")
         return taken
 

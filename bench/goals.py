@@ -1,4 +1,4 @@
-"""`./run bench --all`: the goals of several benchmarks in one table, each measured beside its peer."""
+"""Runs `./run bench --all`, which reports the goals of several benchmarks in one table."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from bench.table import Report, Row
 
 @dataclass(frozen=True)
 class Part:
-    """A benchmark, cut down to what its goals need."""
+    """Describes a benchmark, reduced to what its goals need."""
 
     name: str
     measure: Callable[[], Report]
-    peer_names: tuple[str, ...] = ()  # only the bars beside these peers are goals; none: all bars are
+    peer_names: tuple[str, ...] = ()  # only the bars against these peers are goals; empty means all
 
 
 SCALE_ROWS = ("restart", "deploy", "join", "loss", "idle", "memory")
@@ -43,7 +43,7 @@ PARTS = (
 
 
 def measure(parts: Sequence[Part] = PARTS) -> Report:
-    """A part that fails counts as not measured, and the others go on."""
+    """Runs all parts. A part that fails counts as not measured, and the others continue."""
     report = Report("all", "Goals, and what was measured")
     for part in parts:
         began = time.monotonic()

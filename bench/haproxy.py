@@ -1,4 +1,4 @@
-"""HAProxy from Debian in TCP mode, in a lab host's network; nothing is installed."""
+"""Runs Debian's HAProxy in TCP mode in a lab host's network, without installing it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ listen bench
 
 
 class HaProxy:
-    """Spreads connections to `address`:`port` over `backends`; leaving the `with` block ends it."""
+    """Balances connections to `address`:`port` over `backends`, until the `with` block ends."""
 
     def __init__(self, lab: Lab, host: str, address: str, port: int, backends: Sequence[str]) -> None:
         self._lab, self._host, self._port = lab, host, port
@@ -44,7 +44,7 @@ class HaProxy:
         libraries = ":".join(str(folder) for folder in debian_packages.library_folders(self._tree))
         program = str(self._tree / "usr/sbin/haproxy")
         command = ["env", f"LD_LIBRARY_PATH={libraries}", program, "-db", "-f", str(self._folder / "haproxy.cfg")]
-        # In the host's network only: its file system is not this machine's.
+        # Enter only the host's network, since its file system differs from this machine's.
         pid = self._lab.process_ids(self._host)["fairwayd"]
         self._process = subprocess.Popen(
             ["nsenter", f"--net=/proc/{pid}/ns/net", *command],

@@ -1,4 +1,4 @@
-"""What clients of a route and of a published port see when a host with some of the tasks loses power."""
+"""Measures what clients of a route and a published port see when a host with some of the tasks loses power."""
 
 from __future__ import annotations
 

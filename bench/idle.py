@@ -1,4 +1,4 @@
-"""Memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd and its containerd."""
+"""Compares the memory and CPU of fairwayd, idle and with 50 tasks, with dockerd and its containerd."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ PSS_MB_MAX = 130.0
 CPU_PERCENT_MAX = 1.3
 LEADER_CPU_PERCENT_MAX = 2.5
 WORKER_CPU_PERCENT_MAX = 1.3
-CLUSTER_HOSTS = 4  # of which the first leads and the last gets no vote
+CLUSTER_HOSTS = 4  # the first leads, and the last is a worker
 POLL_SECONDS = 0.1
 APP = "idle"
 OWN_DAEMON = {"fairway": "fairwayd", "swarm": "dockerd"}
 
 
 class Measured(Protocol):
-    """The two sides, as this benchmark uses them."""
+    """Declares what this benchmark needs from each side."""
 
     def create(self, name: str, count: int, command: list[str]) -> None: ...
     def running_count(self, name: str) -> int: ...
@@ -40,7 +40,7 @@ class Measured(Protocol):
 
 
 def measure(sides: Sequence[str]) -> Report:
-    """One side after the other, so that neither uses the CPU while the other is watched."""
+    """Measures one side after the other, so that neither uses the CPU during the other's turn."""
     costs: dict[tuple[str, str, str], tuple[float, float]] = {}  # side, moment, process -> MB, per cent
     makers: dict[str, type[FairwaySide] | type[Swarm]] = {"fairway": FairwaySide, "swarm": Swarm}
     for name, make in makers.items():
@@ -61,7 +61,7 @@ def measure(sides: Sequence[str]) -> Report:
 
 
 def _of_cluster() -> list[Row]:
-    """CPU only: the hosts of a lab share their libraries, so each one's memory would look smaller than it is."""
+    """Measures a leader's and a worker's CPU. Their memory would look too small, as lab hosts share libraries."""
     hosts = (
         ("leader of three voters", "host-1", LEADER_CPU_PERCENT_MAX),
         ("worker", f"host-{CLUSTER_HOSTS}", WORKER_CPU_PERCENT_MAX),

@@ -1,7 +1,9 @@
-"""Every line that tasks write while fairwayd is killed: 1,000 a second from each of 50 tasks on three hosts, with
-every host's fairwayd killed twice. All must be there, in order, once, and the daemons' memory flat.
+"""Checks that no log line is lost while fairwayd is killed.
 
-There is no peer: Docker's and Podman's logs stop with the daemon or have none.
+On three hosts, 50 tasks write 1,000 lines a second each, and every host's fairwayd is killed twice. All lines must
+arrive once and in order, and the daemons' memory must stay flat.
+
+There is no peer: Docker's logs stop with its daemon, and Podman has no daemon.
 """
 
 from __future__ import annotations
@@ -34,13 +36,13 @@ LINES_A_SECOND = 1_000  # of each task
 SECONDS = sized(60, 15)
 KILLS = sized(2, 1)  # of each host's fairwayd
 HOSTS = 3
-KILL_PAUSE_SECONDS = 3.0  # with all away at once on few cores, a host would count as down and its tasks be replaced
+KILL_PAUSE_SECONDS = 3.0  # if all restarted at once on few cores, a host would count as down and lose its tasks
 WAIT_SECONDS_MAX = 120.0
 POLL_SECONDS = 0.5
-SETTLE_SECONDS = sized(10.0, 1.0)  # from a daemon's start until its memory is looked at
+SETTLE_SECONDS = sized(10.0, 1.0)  # from a daemon's start until its memory is sampled
 GROWTH_MB_MAX = 25.0
-IMAGE = "shop-web"  # it has a Python
-# Writes as many lines as the time asks for, ten milliseconds' at once, and then stays.
+IMAGE = "shop-web"  # it includes Python
+# Writes lines at the given rate, in batches of ten milliseconds, and then keeps running.
 _WRITER = """
 import os, signal, time
 rate, total = {rate}, {total}
@@ -58,22 +60,22 @@ signal.pause()
 
 @dataclass
 class Found:
-    """What was read of the tasks' logs."""
+    """Counts the lines that were read from the tasks' logs."""
 
     expected: int
     read: int = 0
     lost: int = 0
-    repeated: int = 0  # or behind a later one
-    seconds: float = 0.0  # that reading took
+    repeated: int = 0  # or out of order
+    seconds: float = 0.0  # time spent reading
 
 
 @dataclass
 class Cost:
-    """Of all hosts' fairwayd while the tasks wrote."""
+    """Holds the CPU and memory that all hosts' fairwayd used while the tasks wrote."""
 
     cpu_seconds: float = 0.0
     seconds: float = 0.0
-    memory_mb: dict[tuple[str, int], list[float]] = field(default_factory=dict)  # host, process -> each second
+    memory_mb: dict[tuple[str, int], list[float]] = field(default_factory=dict)  # host, process -> one sample a second
 
 
 def measure(_sides: Sequence[str]) -> Report:
@@ -112,7 +114,7 @@ def measure(_sides: Sequence[str]) -> Report:
 
 
 def run(lab: Lab, tasks: int, rate: int, seconds: int, kills: int) -> tuple[Found, Cost]:
-    """Writes, kills and reads on a lab whose hosts are up; the app is removed at the end."""
+    """Runs the writers, kills the daemons and reads the logs, on a running lab. Removes the app at the end."""
     socket = str(lab.socket(lab.hosts()[0]))
     app = f"logs-{secrets.token_hex(3)}"
     fairway(socket, "image", "load", str(images.build(IMAGE)))
@@ -143,7 +145,7 @@ def _compose(app: str, tasks: int, script: str) -> str:
 
 
 def _watch(lab: Lab, tasks: int, seconds: int, kills: int) -> Cost:
-    """Until every task has had its time, with the kills in between, one host after the other."""
+    """Samples the daemons until the tasks have finished writing, and meanwhile kills them one after the other."""
     wait(lambda: _running(lab) >= tasks, f"{tasks} tasks run", WAIT_SECONDS_MAX, POLL_SECONDS)
     cost = Cost()
     began = time.monotonic()
@@ -166,7 +168,7 @@ def _watch(lab: Lab, tasks: int, seconds: int, kills: int) -> Cost:
 
 
 def _running(lab: Lab) -> int:
-    """Writers on this machine."""
+    """Counts the writer processes on this machine."""
     count = 0
     for entry in Path("/proc").iterdir():
         with contextlib.suppress(OSError):
@@ -176,7 +178,7 @@ def _running(lab: Lab) -> int:
 
 
 def _sample(lab: Lab, cost: Cost, stop: threading.Event) -> None:
-    """Each process's own numbers: CPU since the first look at it, memory from a while after its start."""
+    """Samples each daemon process: its CPU since it was first seen, and its memory once it has settled."""
     first: dict[int, tuple[float, float]] = {}  # process -> when it was first seen, and its CPU then
     last: dict[int, float] = {}
     while not stop.wait(1.0):
@@ -192,7 +194,7 @@ def _sample(lab: Lab, cost: Cost, stop: threading.Event) -> None:
 
 
 def _rss_mb(pid: int) -> float:
-    """Raises OSError where it has ended."""
+    """Returns a process's resident memory. Raises OSError if it has ended."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     kilobytes = [int(line.split()[1]) for line in lines if line.startswith("VmRSS:")]
     if not kilobytes:
@@ -201,7 +203,7 @@ def _rss_mb(pid: int) -> float:
 
 
 def _read(socket: str, app: str, tasks: int, each: int) -> Found:
-    """By `fairway logs`, once every task has written its last line."""
+    """Waits for every task's last line, and then checks the output of `fairway logs`."""
     found = Found(tasks * each)
     last = f"line {each - 1:08d} "
 

@@ -1,4 +1,4 @@
-"""Maintenance of three hosts with 30 services, beside Docker Swarm with a script around `docker node update`."""
+"""Compares maintenance of three hosts with 30 services against Docker Swarm with scripted `docker node update`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ WAIT_SECONDS_MAX = 300.0
 
 @dataclass(frozen=True)
 class Side:
-    """`answers`: "ok" or "failed" for each request so far."""
+    """Controls one side. `answers` returns "ok" or "failed" for each request so far."""
 
     maintain: Callable[[], None]
     answers: Callable[[], list[str]]
@@ -93,7 +93,7 @@ def swarm(root: RootFilesystem) -> Iterator[Side]:
 
 
 def _swarm_hosts(stack: contextlib.ExitStack, root: RootFilesystem) -> dict[str, Dockerd]:
-    """Three managers and a worker."""
+    """Starts three managers and a worker."""
     hub, hosts = switch.make_switch(), dict[str, Dockerd]()
     stack.callback(kill_and_wait, hub)
     for number, name in enumerate((*HOSTS, CLIENT_HOST), 1):
@@ -118,7 +118,7 @@ def _wait(condition: Callable[[], bool], what: str) -> None:
 
 
 def _one_run(side: Side) -> tuple[float, list[str]]:
-    """Its seconds, and the answers from its start until all services answer again."""
+    """Returns one run's seconds, and the answers from its start until all services answer again."""
 
     def wait_served() -> None:
         since, rounds = len(side.answers()), ["ok"] * 2 * len(SERVICES)
@@ -133,7 +133,7 @@ def _one_run(side: Side) -> tuple[float, list[str]]:
 
 
 def measure(sides: Sequence[str]) -> Report:
-    """One side after the other: each needs the whole machine."""
+    """Measures one side after the other, because each needs the whole machine."""
     root = base_root()
     root.add_text("www/index.html", "ok\n")
     seconds: dict[str, list[float]] = {"fairway": [], "swarm": []}

@@ -1,8 +1,8 @@
-"""From a task on one host to a task on another: in the clear, encrypted, and the bare path that both go over.
+"""Compares traffic between tasks on two hosts, plain and encrypted, with the bare path between the hosts.
 
-Two lab hosts; the bare path is that between the hosts themselves (veth, bridge, veth). Throughput by Debian's iperf3,
-round trips by `overlay_peer.py`. Both ends share the machine's CPUs, as do the two wireguard-go where the kernel has no
-WireGuard.
+The bare path between the two lab hosts is veth, bridge, veth. Debian's iperf3 measures throughput, and
+`overlay_peer.py` measures round trips. Both ends share the machine's CPUs, as do the two wireguard-go processes if the
+kernel has no WireGuard.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ services:
 
 @dataclass
 class Measured:
-    """What was measured of one way."""
+    """Holds the results for one path."""
 
     one_gbit: list[float] = field(default_factory=list)
     many_gbit: list[float] = field(default_factory=list)
@@ -54,7 +54,7 @@ class Measured:
 
 @dataclass(frozen=True)
 class End:
-    """Where a program runs: a host itself, or the network of the task on it."""
+    """Says where a program runs: on a host itself, or in the network of its task."""
 
     host: str
     address: str
@@ -91,7 +91,7 @@ def measure(_sides: Sequence[str]) -> Report:
 
 
 def _ends(side: FairwaySide) -> tuple[End, End]:
-    """The tasks on the two hosts."""
+    """Returns the ends in the two hosts' tasks."""
     names = {
         view["node"]["meta"]["id"]: view["node"]["meta"]["name"]
         for view in json.loads(side.fairway("node", "ls", "-o", "json"))
@@ -115,7 +115,7 @@ def _peer(*words: str) -> list[str]:
 
 
 def _serve(lab: Lab, end: End) -> None:
-    """Both servers; they end with the lab."""
+    """Starts both servers, which end with the lab."""
     for argv in (
         [*_iperf(), "--server", "--bind", end.address, "--port", str(IPERF_PORT)],
         _peer("serve", end.address, str(PEER_PORT)),
@@ -144,7 +144,7 @@ def _throughput(lab: Lab, asking: End, serving: End, streams: int, seconds: int)
     options = ["--port", str(IPERF_PORT), "--time", str(seconds), "--parallel", str(streams), "--json"]
     done = lab.run_in(asking.host, asking.command([*_iperf(), "--client", serving.address, *options]))
     found = json.loads(done.stdout)
-    if "error" in found or "sum_received" not in found["end"]:  # with exit status 0 all the same
+    if "error" in found or "sum_received" not in found["end"]:  # iperf3 exits with 0 even then
         raise LabError(f"iperf3 to {serving.address}: {found.get('error', 'nothing was received')}")
     bits: float = found["end"]["sum_received"]["bits_per_second"]
     return bits / 1e9

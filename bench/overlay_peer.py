@@ -1,4 +1,4 @@
-"""Two ends of a conversation of 64 bytes each way over TCP: `serve ADDRESS PORT`, `ask ADDRESS PORT SECONDS`."""
+"""Exchanges 64-byte messages over TCP: `serve ADDRESS PORT`, or `ask ADDRESS PORT SECONDS`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ MESSAGE = b"x" * 64
 
 
 def serve(address: str, port: int) -> None:
-    """Sends everything back, one connection after the other, until killed."""
+    """Echoes on one connection at a time, until it is killed."""
     with socket.create_server((address, port)) as listener:
         while True:
             connection, _ = listener.accept()
@@ -22,7 +22,7 @@ def serve(address: str, port: int) -> None:
 
 
 def ask(address: str, port: int, seconds: float) -> dict[str, float]:
-    """Median and 99th percentile of a round trip, in microseconds."""
+    """Returns the median and the 99th percentile of the round-trip time, in microseconds."""
     taken: list[float] = []
     with socket.create_connection((address, port), 5) as connection:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

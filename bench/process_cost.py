@@ -1,4 +1,4 @@
-"""What processes cost: proportional memory and CPU, as the kernel counts them."""
+"""Reads the memory and CPU use of processes from the kernel."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from lab.processes import mark, namespace_pids
 
 
 def pss_mb(pids: Sequence[int]) -> float:
-    """Sum of the proportional set sizes in megabytes (smaps_rollup, proc(5)); gone processes count 0."""
+    """Sums the proportional set sizes in megabytes (smaps_rollup, proc(5)). Ended processes count as 0."""
     total_kib = 0
     for pid in pids:
         try:
@@ -24,12 +24,12 @@ def pss_mb(pids: Sequence[int]) -> float:
 
 
 def shims_beside(pid: int) -> list[int]:
-    """Shims of containerd in the same PID namespace as a process."""
+    """Returns the containerd shims in the same PID namespace as `pid`."""
     return programs_beside(pid, "containerd-shim")
 
 
 def programs_beside(pid: int, name: str) -> list[int]:
-    """Processes whose names begin with `name`, in the same PID namespace as a process."""
+    """Returns the processes in the same PID namespace as `pid` whose names begin with `name`."""
     found = []
     for inner in namespace_pids(mark(pid)).values():
         with contextlib.suppress(OSError):
@@ -39,24 +39,24 @@ def programs_beside(pid: int, name: str) -> list[int]:
 
 
 def kernel_mb() -> float:
-    """What the kernel of this machine keeps for itself: slabs, stacks, page tables, per-CPU data (proc(5), meminfo)."""
+    """Returns the kernel's own memory: slabs, stacks, page tables and per-CPU data (proc(5), meminfo)."""
     kinds = ("Slab:", "KernelStack:", "PageTables:", "Percpu:")
     lines = Path("/proc/meminfo").read_text().splitlines()
     return sum(int(line.split()[1]) for line in lines if line.startswith(kinds)) * 1024 / 1e6
 
 
 def cpu_seconds(pids: Sequence[int]) -> float:
-    """User and system time of the processes until now, without their children's."""
+    """Returns the user and system time of the processes so far, without their children's."""
     return sum(user_and_kernel_seconds(pids))
 
 
 def exact_cpu_seconds(pid: int) -> float:
-    """As `cpu_seconds`, to the nanosecond: by the process's CPU clock (clock_getcpuclockid(3))."""
+    """Returns a process's CPU time to the nanosecond, from its CPU clock (clock_getcpuclockid(3))."""
     return time.clock_gettime(~pid << 3 | 2)
 
 
 def peak_mb(pid: int) -> float:
-    """The largest resident size that the process has had."""
+    """Returns the process's peak resident size."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) * 1024 / 1e6
 
@@ -73,7 +73,7 @@ def user_and_kernel_seconds(pids: Sequence[int]) -> tuple[float, float]:
 
 
 def cpu_percent(groups: Sequence[Sequence[int]], seconds: float) -> list[float]:
-    """Per group of processes, per cent of one core over the next `seconds`."""
+    """Returns each group's CPU use over the next `seconds`, in per cent of one core."""
     before = [cpu_seconds(group) for group in groups]
     began = time.monotonic()
     time.sleep(seconds)

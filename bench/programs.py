@@ -1,4 +1,4 @@
-"""Runs a program of one side, to its end or while something else does, and says in words why where it fails."""
+"""Runs a benchmark's programs, to completion or in the background, and reports their failures."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ROOT = Path(__file__).parent.parent
 PROGRAM_SECONDS_MAX = 120.0
 WAIT_SECONDS_MAX = 20.0
 POLL_SECONDS = 0.02
-_WORDS_MAX = 500  # characters of a failed program's own
+_WORDS_MAX = 500  # characters quoted from a failed program's output
 _CONTAINERD = """version = 2
 root = "{folder}/root"
 state = "{folder}/state"
@@ -27,7 +27,7 @@ path = "{folder}/opt"
 
 
 def output_of(argv: Sequence[str], name: str, environment: Mapping[str, str] | None = None) -> str:
-    """What it prints, run in the source tree; `name`: as an error calls it. Raises LabError."""
+    """Runs a program in the source tree, and returns its output. Raises LabError, which calls it `name`."""
     try:
         done = subprocess.run(
             argv,
@@ -48,7 +48,7 @@ def output_of(argv: Sequence[str], name: str, environment: Mapping[str, str] | N
 def wait(
     condition: Callable[[], bool], what: str, seconds_max: float = WAIT_SECONDS_MAX, poll_seconds: float = POLL_SECONDS
 ) -> None:
-    """Until `condition` holds. Raises LabError, which names `what` was waited for."""
+    """Waits until `condition` holds. On a timeout, raises LabError that names `what`."""
     deadline = time.monotonic() + seconds_max
     while not condition():
         if time.monotonic() > deadline:
@@ -58,7 +58,7 @@ def wait(
 
 @contextlib.contextmanager
 def running(argv: Sequence[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """A program that runs until the block is left; `log` gets what it prints."""
+    """Runs a program until the block ends, with its output in `log`."""
     with log.open("wb") as output:
         process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     try:
@@ -70,7 +70,7 @@ def running(argv: Sequence[str], log: Path) -> Iterator[subprocess.Popen[bytes]]
 
 @contextlib.contextmanager
 def containerd(folder: Path) -> Iterator[Path]:
-    """The socket of a containerd that keeps all it has in `folder`. Raises LabError with its words."""
+    """Runs a containerd with all its state in `folder`, and yields its socket. Raises LabError with its log."""
     folder.mkdir(exist_ok=True)
     (folder / "config.toml").write_text(_CONTAINERD.format(folder=folder))
     socket, log = folder / "c.sock", folder / "log"

@@ -1,9 +1,8 @@
-"""An image of 200 MB in 10 layers out of Debian's docker-registry into containerd, ready to run, beside `ctr image
-pull`; and read by skopeo, which stores it as it comes.
+"""Compares pulling and unpacking a 200 MB image of 10 layers into containerd with `ctr image pull` and skopeo.
 
-Registry, containerd and all sides are on this machine and share its CPUs, so that what is compared is the work that
-each side does for the same bytes, not a network. Fairway's side is the code that its leader runs, in a process of its
-own.
+The source is Debian's docker-registry, and skopeo stores the image without unpacking it. The registry, containerd and
+all sides share this machine's CPUs, so the benchmark compares each side's work for the same bytes, not a network.
+Fairway's side is the code that its leader runs, in a separate process.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ _MEDIA = "application/vnd.oci.image."
 
 
 def measure(_sides: Sequence[str]) -> Report:
-    """Alternates the sides; each begins with nothing of the image in containerd."""
+    """Alternates the sides. Each run begins without the image in containerd."""
     found: dict[str, list[float]] = {"fairway": [], "ctr": [], "skopeo": []}
     require_skopeo()
     with tempfile.TemporaryDirectory(prefix="fairway-bench-") as name:
@@ -93,27 +92,27 @@ def measure(_sides: Sequence[str]) -> Report:
 
 
 def require_skopeo() -> None:
-    """Raises LabError."""
+    """Raises LabError unless skopeo is installed."""
     if shutil.which("skopeo") is None:
         raise LabError("skopeo fills the registry and is a peer: apt-get install skopeo")
 
 
 @dataclass(frozen=True)
 class Registry:
-    """docker-registry, and the file that it logs requests in."""
+    """Holds the address and the access log of a docker-registry."""
 
     address: str
     log: Path
 
     def blob_bytes(self) -> int:
-        """How much it has sent of blobs so far."""
+        """Returns how many bytes of blobs it has sent so far."""
         sent = re.findall(r'"GET /v2/\S+/blobs/\S+ HTTP/1.1" 20\d (\d+)', self.log.read_text(errors="replace"))
         return sum(map(int, sent))
 
 
 @contextlib.contextmanager
 def registry(folder: Path, address: str, within: Within = list) -> Iterator[Registry]:
-    """Debian's, by plain HTTP; `within` makes the command line that runs another in its network."""
+    """Runs Debian's registry over plain HTTP. `within` wraps a command to run in the registry's network."""
     folder.mkdir()
     config = {
         "version": "0.1",
@@ -132,7 +131,7 @@ def registry(folder: Path, address: str, within: Within = list) -> Iterator[Regi
 
 
 def fill(address: str, folder: Path, within: Within = list) -> str:
-    """Gives the registry the image; the image's name."""
+    """Pushes the image to the registry, and returns its name."""
     image = f"{address}/bench/pull:1"
     archive = _archive(folder / "image.tar")
     argv = _skopeo(f"oci-archive:{archive}", f"docker://{image}", "--dest-tls-verify=false")
@@ -166,7 +165,7 @@ def _ctr(to: Path, image: str) -> float:
 
 
 def _archive(path: Path) -> Path:
-    """An OCI archive; half of what is in its layers does not compress."""
+    """Writes an OCI archive. Half of the data in its layers is incompressible."""
     layers = [_layer(number) for number in range(LAYERS)]
     config = json.dumps(
         {
@@ -196,7 +195,7 @@ def _archive(path: Path) -> Path:
 
 
 def _layer(number: int) -> bytes:
-    """Files of 1 MiB; of LAYER_BYTES when compressed, about."""
+    """Returns a layer that compresses to about LAYER_BYTES. Each file has 1 MiB of random bytes and 1 MiB of zeros."""
     source = random.Random(number)
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:

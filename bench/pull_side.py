@@ -1,4 +1,4 @@
-"""Fairway's side of `./run bench pull`: `python -m bench.pull_side SOCKET IMAGE` prints the seconds of one pull."""
+"""Prints the seconds of one pull by Fairway, for `./run bench pull`: `python -m bench.pull_side SOCKET IMAGE`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How long a client's requests fail after a power cut, a change of address, or damage to a host's network."""
+"""Measures how long requests fail after a power cut, a change of address, or damage to a host's network."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ Fault = Callable[[FairwaySide, str], contextlib.AbstractContextManager[None]]
 
 @dataclass(frozen=True)
 class Case:
-    """`role`: of the host with the fault. `entry`: the client asks that "host", an "other" or "floating"."""
+    """Describes a fault on a host with `role`. The client's `entry` is that "host", an "other" one, or "floating"."""
 
     what: str
     fault: Fault

@@ -1,4 +1,4 @@
-"""A call to another region beside the bare link, and the time to fail over."""
+"""Compares a call to another region with the bare link, and measures the time to fail over."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def _serving(namespace: Path, port: int, region: str) -> Iterator[None]:
 
 
 class _Regions:
-    """api has tasks in us and ap, and none in eu, where web calls it."""
+    """Sets up three regions. The service api has tasks in us and ap, and none in eu, where web calls it."""
 
     def __init__(self, lab: Lab, folder: Path, stack: contextlib.ExitStack) -> None:
         self.lab = lab
@@ -80,7 +80,7 @@ class _Regions:
         return output_of([str(program_folder() / "fairway"), *words], f"`fairway {words[0]}`", environment)
 
     def namespace(self, region: str, service: str = "") -> Path:
-        """Of the service's task, or of the host."""
+        """Returns the network namespace of the service's task or, without a service, of the host."""
         daemon = Path(f"/proc/{self.lab.process_ids(HOSTS[region])['fairwayd']}")
         if not service:
             return daemon / "ns/net"
@@ -110,7 +110,7 @@ def _ask(connection: http.client.HTTPConnection) -> str:
 
 
 def _answerer(namespace: Path, address: str, port: int) -> str:
-    """The region that answers on a new connection; empty if none does."""
+    """Returns the region that answers on a new connection, or "" if none does."""
     failures = contextlib.suppress(OSError, http.client.HTTPException)
     with failures, contextlib.closing(_connect(namespace, address, port)) as connection:
         return found if (found := _ask(connection)) in HOSTS else ""
@@ -135,7 +135,7 @@ def _latencies(namespace: Path, address: str, port: int) -> dict[str, list[float
 
 
 def _until_served_elsewhere(regions: _Regions, vip: str) -> float:
-    """From the cut of the region that serves until HTTP and TCP are both answered by the other."""
+    """Cuts off the serving region, and returns the seconds until the other answers both HTTP and TCP."""
 
     answerers: dict[int, str] = {}
 

@@ -1,4 +1,4 @@
-"""A rolling update of ten tasks on one host, two at a time, beside Docker Swarm: until every task is the new one."""
+"""Compares a rolling update of ten tasks on one host, two at a time, with Docker Swarm."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SWARM_RATIO_MIN = 2.0  # Swarm's time / Fairway's
 
 
 class Orchestrator(Protocol):
-    """The two sides, as this benchmark uses them."""
+    """Declares what this benchmark needs from each side."""
 
     def roll(self, name: str, count: int, command: list[str], round: str, parallelism: int, order: str) -> None: ...
     def rounds_running(self, name: str) -> dict[str, int]: ...
@@ -40,7 +40,7 @@ class Orchestrator(Protocol):
 
 
 def time_one(side: Orchestrator, name: str, round: str, order: str) -> tuple[float, float]:
-    """Seconds until all tasks that run are of the round: since the command returned, and since it was started."""
+    """Returns the seconds until only tasks of the new round run, from the command's return and from its start."""
     started = time.monotonic()
     side.roll(name, REPLICAS, COMMAND, round, PARALLELISM, order)
     returned = time.monotonic()
@@ -53,7 +53,7 @@ def time_one(side: Orchestrator, name: str, round: str, order: str) -> tuple[flo
 
 
 def measure(sides: Sequence[str]) -> Report:
-    """Alternates the sides, RUNS times for each order, and quotes medians."""
+    """Alternates the sides, RUNS times for each order, and reports medians."""
     root = base_root()
     since_return: dict[tuple[str, str], list[float]] = {}
     since_start: dict[tuple[str, str], list[float]] = {}

@@ -1,4 +1,4 @@
-"""The machine's own limit: `runc run -d` some at a time, with nothing around it."""
+"""Measures the machine's own limit for container starts, with plain `runc run -d`, a few at a time."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ COMMAND_SECONDS_MAX = 30.0
 
 
 def start_seconds(root: RootFilesystem, count: int, command: list[str], at_a_time: int = 4) -> float:
-    """Seconds until `count` containers of one read-only root file system run; all are removed again."""
+    """Returns the seconds to start `count` containers on one read-only root file system, and then removes them."""
     folder = Path(tempfile.mkdtemp(prefix="fairway-runc-", dir="/var/tmp"))
     try:
         (folder / "rootfs").mkdir()
@@ -51,12 +51,12 @@ def _bundle(folder: Path, number: int, command: list[str]) -> Path:
 
 
 def _run_all(commands: list[list[str]], at_a_time: int) -> None:
-    """Runs the commands, never more than `at_a_time` at once; LabError where one fails."""
+    """Runs the commands, at most `at_a_time` at once. Raises LabError if one fails."""
     waiting, running = list(reversed(commands)), list[subprocess.Popen[bytes]]()
     failed = 0
     while waiting or running:
         while waiting and len(running) < at_a_time:
-            # A container inherits its input and output: no pipes, whose end would never come.
+            # A container inherits these streams, so a pipe would never close.
             running.append(
                 subprocess.Popen(
                     waiting.pop(),

@@ -1,10 +1,12 @@
-"""The scheduler alone, in simulation: 10,000 tasks on 1,000 hosts and 50,000 on 5,000, and how good the result is.
+"""Measures the scheduler's speed and quality in simulation: 10,000 tasks on 1,000 hosts, and 50,000 on 5,000.
 
-Hosts of three sizes in ten zones; services of 50 tasks with demands of four shapes. A quarter each is bound to hosts
-with a label, is spread over racks, keeps its tasks off each other's hosts, or likes to be near another service. What is
-timed is a whole pass over an empty cluster, in CPU time of its one thread: making the columns, and a place for every
-task. The peers' numbers are those that they published of their own schedulers, on other machines: SwarmKit (1,000
-nodes), Nomad (five servers).
+The hosts have three sizes and lie in ten zones. Each service has 50 tasks, with one of four resource demands. The
+services fall into four equal groups: constrained by a label, spread over racks, anti-affine to themselves, and affine
+to another service.
+
+The benchmark times a whole pass over an empty cluster, in CPU time of its one thread: building the columns, and placing
+every task. The peers' figures are those that they published for their own schedulers, on other machines: SwarmKit
+(1,000 nodes) and Nomad (five servers).
 """
 
 from __future__ import annotations
@@ -38,9 +40,12 @@ IMAGE = objects.Image(manifest_digest="sha256:a", architecture="amd64")
 
 @dataclass(frozen=True)
 class Outcome:
-    """`load`: by host, the reserved part of the scarcer of CPU and memory; `stranded`: the part of what is free that
-    lies on hosts where the other of the two has no room for a median task; `zone_gap_max`: between the zones with most
-    and fewest tasks of one service that is not bound to a label."""
+    """Holds the speed and the quality of one pass.
+
+    `load` is each host's reserved share of CPU or memory, whichever is higher. `stranded` is the share of free
+    resources on hosts where the other resource has no room for a median task. `zone_gap_max` is the largest difference
+    between two zones' task counts for one service that is not constrained by a label.
+    """
 
     seconds: float
     placed: int
@@ -51,7 +56,7 @@ class Outcome:
 
 
 def measure(_sides: Sequence[str]) -> Report:
-    """Prints nothing; takes some ten seconds."""
+    """Runs the benchmark silently, in about ten seconds."""
     report = Report("schedule", "Placements in simulation: constraints, spread, affinity")
     for hosts, tasks in SIZES:
         outcomes = [run(hosts, tasks) for _ in range(RUNS)]
@@ -87,7 +92,7 @@ def measure(_sides: Sequence[str]) -> Report:
 
 
 def run(host_count: int, task_count: int) -> Outcome:
-    """One pass; the same placements each time."""
+    """Runs one pass. The placements are deterministic."""
     chance = random.Random(1)
     nodes = [_node(number, chance) for number in range(host_count)]
     tasks = [_task(number) for number in range(task_count)]
@@ -129,7 +134,7 @@ def run(host_count: int, task_count: int) -> Outcome:
 def _zone_gap_max(placed: Sequence[tuple[objects.Task, objects.Node]]) -> int:
     counts: dict[str, dict[str, int]] = {}
     for task, node in placed:
-        if int(task.service_id) % 4 in (1, 2):  # spread over racks, or kept off each other: nothing else pulls
+        if int(task.service_id) % 4 in (1, 2):  # spread or anti-affine, so nothing else affects the zones
             zones = counts.setdefault(task.service_id, dict.fromkeys(map(str, range(ZONES)), 0))
             zones[node.meta.labels["zone"]] += 1
     return max((max(zones.values()) - min(zones.values()) for zones in counts.values()), default=0)

@@ -1,4 +1,4 @@
-"""With FAIRWAY_BENCH_SHORT=1 each benchmark runs at a tiny size, which only shows that it works."""
+"""Shrinks each benchmark to a smoke test if FAIRWAY_BENCH_SHORT=1."""
 
 from __future__ import annotations
 

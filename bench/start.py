@@ -1,8 +1,7 @@
-"""Containers a second on one host through the whole system, from the request to the API until each is ready and others
-reach it, beside bare containerd and runc; and what a container costs in memory, beside Docker's.
+"""Compares one host's container starts per second with bare containerd and runc, and their memory with Docker.
 
-The sides take turns. "At a time" is how many the host itself makes at once (Fairway's `parallel_starts_max`), and how
-many callers the peers have.
+A start counts from the API request until the container is ready and reachable. The sides take turns. "At a time" is how
+many containers the host starts in parallel (Fairway's `parallel_starts_max`), and how many callers the peers have.
 """
 
 from __future__ import annotations
@@ -38,11 +37,11 @@ RUNC = "runc run -d"
 DOCKER_CALLERS = 4
 APP = "start"
 Rates = dict[tuple[str, int], list[float]]
-Memory = dict[str, tuple[float, float]]  # side -> MB of processes, of the kernel; of one container
+Memory = dict[str, tuple[float, float]]  # side -> MB per container, in processes and in the kernel
 
 
 def measure(sides: Sequence[str], widths: Sequence[int] = AT_A_TIME) -> Report:
-    """Memory first, one side alone; then the rates, alternating, with each of `widths` at a time."""
+    """Measures memory with one side at a time, and then alternates the sides' rates for each of `widths`."""
     rates: Rates = {}
     memory: Memory = {}
     root = base_root()
@@ -82,7 +81,7 @@ def measure(sides: Sequence[str], widths: Sequence[int] = AT_A_TIME) -> Report:
 
 
 def _fairway_seconds(side: FairwaySide) -> float:
-    """From the request until all are ready; they are removed again."""
+    """Returns the seconds from the request until all tasks are ready, and then removes them."""
     began = time.monotonic()
     _scale(side, COUNT)
     taken = time.monotonic() - began
@@ -97,7 +96,7 @@ def _scale(side: FairwaySide, count: int) -> None:
 
 
 def _wait(side: FairwaySide, count: int) -> None:
-    """Until so many are ready; none: until nothing of them is left."""
+    """Waits until `count` tasks are ready or, for 0, until none is left."""
     deadline = time.monotonic() + READY_SECONDS_MAX
     while (side.ready_count(APP) if count else len(side.tasks(APP))) != count:
         if time.monotonic() > deadline:
@@ -106,13 +105,13 @@ def _wait(side: FairwaySide, count: int) -> None:
 
 
 def _docker_run(docker: Swarm) -> None:
-    """Plain containers on Docker's own bridge, of no service."""
+    """Starts plain containers on Docker's default bridge, without a service."""
     with ThreadPoolExecutor(DOCKER_CALLERS) as callers:
         list(callers.map(lambda _: docker.docker("run", "--detach", DOCKER_IMAGE, *COMMAND), range(COUNT)))
 
 
 def _memory(pids: Callable[[], dict[str, list[int]]], start: Callable[[], None]) -> tuple[float, float]:
-    """What COUNT containers add to daemons and shims, and to the kernel: MB of one."""
+    """Returns the MB per container that COUNT containers add to the daemons and shims, and to the kernel."""
     time.sleep(SETTLE_SECONDS)
     processes, kernel = pss_mb(_all(pids())), kernel_mb()
     start()
@@ -121,7 +120,7 @@ def _memory(pids: Callable[[], dict[str, list[int]]], start: Callable[[], None])
 
 
 def _all(pids: dict[str, list[int]]) -> list[int]:
-    """Of the daemons and shims, not of the containers themselves, which are the same everywhere."""
+    """Returns the ids of the daemons and shims. It omits the containers, which are the same on every side."""
     kinds = ("fairwayd", "dockerd", "containerd", "shims", "docker-proxy")
     return [pid for kind in kinds for pid in pids.get(kind, [])]
 

@@ -1,4 +1,4 @@
-"""Docker Swarm from Debian's docker.io, a single node, in namespaces of its own; nothing is installed.
+"""Runs a single-node Docker Swarm from Debian's docker.io in its own namespaces, without installing it.
 
 The peer gets fair conditions: images are local and no registry is asked (--no-resolve-image, and
 DOCKER_SERVICE_PREFER_OFFLINE_IMAGE), tasks have no published ports, and tasks are counted through its API.
@@ -23,7 +23,7 @@ REMOVAL_SECONDS_MAX = 120.0
 
 
 class Swarm(Dockerd):
-    """A running dockerd with a swarm of one node; leaving the `with` block ends all of it."""
+    """Runs a dockerd with a swarm of one node, until the `with` block ends."""
 
     def __init__(self, root: RootFilesystem) -> None:
         super().__init__()
@@ -38,7 +38,7 @@ class Swarm(Dockerd):
         self.docker("import", str(layer), IMAGE)
 
     def create(self, name: str, count: int, command: list[str], more: Sequence[str] = ()) -> None:
-        """`docker service create` with `more` options, which returns as soon as the service is known."""
+        """Runs `docker service create` with `more` options, and returns as soon as the service exists."""
         options = ["--detach", "--no-resolve-image", "--stop-grace-period", "0s", "--replicas", str(count)]
         self.docker("service", "create", "--name", name, *options, *more, IMAGE, *command)
 
@@ -52,13 +52,13 @@ class Swarm(Dockerd):
         self.docker("service", "create", "--name", name, *options, IMAGE, *command)
 
     def rounds_running(self, name: str) -> dict[str, int]:
-        """How many tasks of the service run, by their round, as the manager knows."""
+        """Counts the service's running tasks by round, as the manager reports them."""
         tasks = self.get(f"/tasks?filters={urllib.parse.quote(json.dumps({'service': {name: True}}))}")
         running = [task["Spec"]["ContainerSpec"]["Env"] for task in tasks if task["Status"]["State"] == "running"]
         return dict(Counter(environment[0].removeprefix("ROUND=") for environment in running))
 
     def running_count(self, name: str) -> int:
-        """Tasks of the service that run, as the manager knows."""
+        """Counts the service's tasks that the manager reports as running."""
         wanted = urllib.parse.quote(json.dumps({"service": {name: True}, "desired-state": {"running": True}}))
         return sum(task["Status"]["State"] == "running" for task in self.get(f"/tasks?filters={wanted}"))
 
@@ -72,12 +72,12 @@ class Swarm(Dockerd):
             time.sleep(POLL_SECONDS)
 
     def daemon_pids(self) -> dict[str, list[int]]:
-        """ "dockerd", "containerd" and "shims" -> process ids on the machine."""
+        """Returns this machine's process ids for "dockerd", "containerd" and "shims"."""
         found: dict[str, list[int]] = {"dockerd": [], "containerd": [], "shims": []}
         for pid in namespace_pids(self.first_process).values():
             try:
                 name = Path(f"/proc/{pid}/comm").read_text().strip()
-            except OSError:  # that of a health check has ended
+            except OSError:  # a health check's process has ended
                 continue
             kind = "shims" if name.startswith("containerd-shim") else name
             found.setdefault(kind, []).append(pid)

@@ -1,4 +1,4 @@
-"""What a benchmark found: a table with ratios for a person, JSON for a machine, and whether the bars held."""
+"""Formats a benchmark's results as a table or as JSON, and says whether they met their bars (targets)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pathlib import Path
 
 @dataclass(frozen=True)
 class Row:
-    """One quantity, of us and of the peer, each the median of its runs."""
+    """Holds the runs of one quantity for Fairway and for a peer. The table shows their medians."""
 
     what: str  # "10 tasks running"
     unit: str  # "s", "tasks/s", "MB"
@@ -23,13 +23,13 @@ class Row:
     peer: list[float]
     ratio_name: str  # "Swarm's time / Fairway's"
     ratio: float | None
-    bar: str = ""  # in words; empty: only for information
+    bar: str = ""  # the target, as text; empty if the row is only informative
     met: bool | None = None  # None: there is no bar, or one side was not measured
 
 
 @dataclass
 class Report:
-    """A benchmark's result."""
+    """Holds a benchmark's result."""
 
     name: str
     title: str
@@ -37,7 +37,7 @@ class Report:
     notes: list[str] = field(default_factory=list)
 
     def bars_met(self) -> bool:
-        """False also where a row with a bar could not be measured."""
+        """Returns whether all bars were met. One that could not be measured counts as missed."""
         return all(row.met is True for row in self.rows if row.bar)
 
     def to_json(self) -> str:
@@ -53,7 +53,7 @@ class Report:
         return json.dumps(value, indent=2) + "\n"
 
     def text(self) -> str:
-        """For a person."""
+        """Formats the report as a table."""
         heading = ["", "unit", "fairway", "", "peer", "ratio", "bar", ""]
         lines = [heading]
         for row in self.rows:
@@ -66,13 +66,13 @@ class Report:
 
 
 def aligned(lines: Sequence[Sequence[str]]) -> list[str]:
-    """The cells of each line, in columns."""
+    """Aligns the cells of the lines in columns."""
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     return ["  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip() for line in lines]
 
 
 def shown(values: Sequence[float]) -> str:
-    """The median, and the range where there is one."""
+    """Formats the median, with the range if there are several values."""
     if not values:
         return "-"
     middle = statistics.median(values)
@@ -81,7 +81,7 @@ def shown(values: Sequence[float]) -> str:
 
 
 def quotient(above: Sequence[float], below: Sequence[float]) -> float | None:
-    """Ratio of the medians; None where a side was not measured."""
+    """Returns the ratio of the medians, or None if a side was not measured."""
     if not above or not below or statistics.median(below) == 0:
         return None
     return statistics.median(above) / statistics.median(below)

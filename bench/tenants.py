@@ -1,4 +1,4 @@
-"""One tenant's deploy, alone and while another floods the API with calls, deploys and log streams."""
+"""Times one tenant's deploy, alone and while another floods the API with calls, deploys and log streams."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _WRITES_LINES = "while :; do seq 1 10; sleep 0.1; done"
 
 
 class _Tenants:
-    """Both on one host; their commands come from a client of the lab, each with a token."""
+    """Runs two tenants on one host. Their commands come from a client of the lab, each with a token."""
 
     def __init__(self, side: FairwaySide, folder: Path) -> None:
         self._side, self._folder, self._client = side, folder, side.lab.client()
@@ -54,7 +54,7 @@ class _Tenants:
         self._calm = self._token("calm", "--role", "deployer", "--tenant", CALM)
 
     def deploy_seconds(self, what: str) -> list[float]:
-        """Of `fairway deploy` of a new app, from its start until it has reported success."""
+        """Times `fairway deploy` of a new app, from its start until it reports success."""
         found, fairway = [], str(program_folder() / "fairway")
         for _ in range(RUNS):
             began = time.monotonic()
@@ -67,7 +67,7 @@ class _Tenants:
 
     @contextlib.contextmanager
     def flooded(self) -> Iterator[dict[str, float]]:
-        """Each kind of flood has a token of its own. Afterwards the value has the answers a second of each."""
+        """Floods the API during the block, with a token for each kind. Then fills the yielded dict with their rates."""
         rates: dict[str, float] = {}
         with contextlib.ExitStack() as stack:
             floods = {}
@@ -104,7 +104,7 @@ class _Tenants:
 
 
 def measure(_sides: Sequence[str]) -> Report:
-    """The peer is the same deploy without the flood, before and after it."""
+    """Compares the flooded deploy with the same deploy before and after the flood."""
     with FairwaySide(base_root()) as side, tempfile.TemporaryDirectory(prefix="fairway-bench-") as folder:
         tenants = _Tenants(side, Path(folder))
         alone = tenants.deploy_seconds("alone")

@@ -45,7 +45,7 @@ def logs(cluster: Cluster, _number: int) -> Iterator[object]:
     return cluster.stream("logs", lambda stub: stub.Logs(request))
 
 
-# Each with the number of threads, which call again as soon as they have an answer.
+# Each kind has its number of threads, which call again as soon as they have an answer.
 KINDS: dict[str, tuple[Callable[[Cluster, int], Iterator[object]], int]] = {
     "calls": (calls, 32),
     "deploys": (deploys, 4),

@@ -1,1 +1,1 @@
-"""`./run bench ingress`: routes and the mesh under load, and how soon a change is in effect."""
+"""Measures routes and the mesh under load, and how soon a change takes effect: `./run bench ingress`."""

@@ -1,4 +1,4 @@
-"""From the change of one route among many to its effect on every host."""
+"""Measures how long a change to one of many routes takes to reach every host."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from lab.layout import LabError
 from proto import control_pb2, control_pb2_grpc
 
 ROUTES = sized(200, 5)
-SECONDS_MAX = 60.0  # of all changes; the report says how many there were
+SECONDS_MAX = 60.0  # for all changes; the report says how many were made
 POLL_SECONDS = 0.005
 _HEADER = "x-change"
 
@@ -25,9 +25,10 @@ _HEADER = "x-change"
 def change_times(
     side: FairwaySide, app: control_pb2.AppSpec, hosts: Sequence[Way], count: int
 ) -> dict[str, list[float]]:
-    """Milliseconds until the last host answers by the new route: from the "commit" and from the start of the "call".
+    """Returns the milliseconds until the last host serves each change, from the "commit" and from the "call".
 
-    The commit counts from the leader's proposal, so it includes replication."""
+    The call counts from its start. The commit counts from the leader's proposal, so it includes replication.
+    """
     routes = app.services["near"].http.routes
     while len(routes) < ROUTES:
         routes.add(hosts=[f"site-{len(routes)}.test"])
@@ -47,7 +48,7 @@ def change_times(
                 reply = control.DeployApp(control_pb2.DeployAppRequest(app=app), timeout=WAIT_SECONDS_MAX)
             except grpc.RpcError as error:
                 raise LabError(f"change {number} failed: {error}") from error
-            # Asking during the call would take the leader's processor.
+            # Polling during the call would take CPU from the leader.
             watching = [threads.submit(_seen_at, each, route.hosts[0], str(number)) for each in hosts]
             seen, proposed = max(each.result() for each in watching), reply.app.meta.updated_unix_ms / 1000
             if not called - 0.001 <= proposed <= seen:

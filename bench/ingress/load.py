@@ -1,4 +1,4 @@
-"""Load from h2load on one way to the backend, what it costs the proxies, and where their time goes."""
+"""Loads one path to the backend with h2load, and measures and profiles the proxies on it."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class Way:
 
 
 def figures(name: str, way: Way, seconds: float, cores: str) -> dict[str, float]:
-    """Raises LabError where a request fails: errors are quick, and would look good."""
+    """Runs the load, and returns its figures. Raises LabError if a request fails, since fast errors would look good."""
     with tempfile.NamedTemporaryFile("r") as log:
         before = user_and_kernel_seconds(way.pids)
         said = output_of(way.load(seconds, cores, f"--log-file={log.name}"), f"h2load through {name}")
@@ -80,9 +80,10 @@ def figures(name: str, way: Way, seconds: float, cores: str) -> dict[str, float]
 
 
 def profile(way: Way, seconds: float, cores: str, file: Path) -> str:
-    """Shares of the proxy's CPU time by binary, or why there are none.
+    """Returns the shares of the proxy's CPU time by binary, or the reason why there is no profile.
 
-    `file` gets them by function; Envoy's program is stripped, so there only by address."""
+    The profile by function is written to `file`. Envoy's binary is stripped, so it shows only addresses.
+    """
     if not shutil.which("perf"):
         return "none; it needs perf (Debian: linux-perf)"
     data = file.with_suffix(".data")

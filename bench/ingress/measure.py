@@ -1,4 +1,4 @@
-"""One lab of three hosts; all proxies in host-1's network, before the same backend, in short turns."""
+"""Compares proxies in short turns, on a lab of three hosts. All run in host-1's network, with the same backend."""
 
 from __future__ import annotations
 
@@ -162,7 +162,7 @@ def _proxies(side: FairwaySide, host: Way, peers: Sequence[str], folder: Path) -
                 add(name, [process.pid], {PLAIN: port, **secure})
             except LabError as error:
                 raise LabError(f"{error}: {log.read_text(errors='replace')[-500:]}") from None
-        yield dict(sorted(ways.items(), key=lambda each: each[0][0]))  # those that are compared follow each other
+        yield dict(sorted(ways.items(), key=lambda each: each[0][0]))  # keeps compared proxies adjacent
 
 
 def _between_tasks(side: FairwaySide) -> Ways:
@@ -201,7 +201,10 @@ def _upload_row(rates: Mapping[str, list[float]]) -> Row:
 
 
 def _row(what: str, unit: str, ours: list[float], peer: str, theirs: list[float], ratio_min: float) -> Row:
-    """`ratio_min` 0: it has no bar. The machine's speed drifts, so each turn is compared with the peer's next to it."""
+    """Returns a row, which has no bar if `ratio_min` is 0.
+
+    Each turn is compared with the peer's adjacent turn, because the machine's speed drifts.
+    """
     ratios = [own / other for own, other in zip(ours, theirs, strict=False) if other]
     ratio = statistics.median(ratios) if ratios else None
     met = ratio >= ratio_min if ratio_min and ratio is not None else None

@@ -1,9 +1,9 @@
-"""Other proxies with one thread, each doing the job of one route; nothing is installed.
+"""Configures other proxies to do the job of one route, each with one thread. Nothing is installed.
 
-The job: match the host name, tell the backend about the client in four headers, keep connections open, log nothing.
-A route also counts requests with their times, tries again after a failed connection, and times out. Envoy, Traefik and
-Caddy run both without that and with it (+).
-The bare Envoy only forwards: it shows what Envoy costs without Fairway's configuration.
+Each matches the host name, describes the client to the backend in four headers, keeps connections open, and logs
+nothing. A route also counts and times requests, retries failed connections, and has timeouts. Envoy, Traefik and Caddy
+run both without these features and with them (+). The bare Envoy only forwards, which shows what Envoy costs without
+Fairway's configuration.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ NAMES = {
     "nginx": "nginx",
 }
 WITH_TLS = ("envoy", "traefik", "caddy", "envoy+", "traefik+", "caddy+")
-_ONLY_WITH_PLUS = "#+ "  # a comment in the others
+_ONLY_WITH_PLUS = "#+ "  # the other variants read such lines as comments
 _NGINX = """daemon off; master_process off; user root root; pid @folder/nginx.pid;
 events { worker_connections 1000; }
 http {
@@ -44,7 +44,7 @@ http {
     %s
 }
 """
-# nginx reads a body before it answers only where it is a proxy.
+# nginx reads a request's body before it answers only when it proxies.
 _SITE = f"""server {{
     listen {BACKEND_PORT};
     location / {{ return 200 {"x" * 1024}; }}
@@ -145,7 +145,7 @@ tls: {certificates: [{certFile: "@folder/chain.pem", keyFile: "@folder/key.pem"}
 
 @cache
 def from_debian(program: str, package: str = "") -> list[str]:
-    """The command for usr/bin/NAME or usr/sbin/NAME of `package`, by default NAME."""
+    """Returns the command for usr/bin/NAME or usr/sbin/NAME from `package`, which defaults to NAME."""
     tree = debian_packages.unpacked(Path(program).name, [package or Path(program).name])
     libraries = ":".join(map(str, debian_packages.library_folders(tree)))
     return ["env", f"LD_LIBRARY_PATH={libraries}", str(tree / program)]
@@ -159,7 +159,7 @@ def backend_image() -> RootFilesystem:
 
 
 def write_certificate(folder: Path) -> None:
-    """With the same kind of key as a route's."""
+    """Writes a certificate with the same kind of key as a route's."""
     now = clock.unix_ms()
     chain, key = server_certificate(CertificateAuthority.create("bench", now), SECURE_NAME, now)
     (folder / "chain.pem").write_bytes(chain)
@@ -167,7 +167,7 @@ def write_certificate(folder: Path) -> None:
 
 
 def peer_command(name: str, port: int, backend: str, folder: Path) -> list[str]:
-    """Writes its settings into `folder`. `backend`: an address."""
+    """Writes a peer's configuration into `folder`, and returns its command. `backend` is an IP address."""
     name, plus, _ = name.partition("+")
     file = folder / (f"{port}.yaml" if name == "traefik" else f"{port}.conf")
     if name == "envoy":

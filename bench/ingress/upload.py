@@ -1,4 +1,4 @@
-"""Uploads from far away. The packets themselves are delayed, so TCP's windows count as well as those of HTTP/2."""
+"""Measures uploads over a high-latency link. It delays packets, so the windows of both TCP and HTTP/2 count."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _TUNSETIFF, _TUN_WITHOUT_HEADER = 0x400454CA, 0x1001  # linux/if_tun.h
 
 
 def upload_rates(client: Path, host: Path, runs: int, folder: Path) -> dict[str, list[float]]:
-    """MB/s by version of HTTP. `client`, `host`: network namespaces."""
+    """Returns the upload rates in MB/s by HTTP version. `client` and `host` are network namespaces."""
     with (file := folder / "upload").open("wb") as opened:
         opened.truncate(UPLOAD_BYTES)
     curl = ["nsenter", f"--net={client}", "curl", "-fsSk", "--noproxy", "*", "--connect-to", f"::{_NEAR}:"]
@@ -43,7 +43,7 @@ def upload_rates(client: Path, host: Path, runs: int, folder: Path) -> dict[str,
 
 @contextlib.contextmanager
 def _slow_link(client: Path, host: Path) -> Iterator[None]:
-    """Not every kernel has netem."""
+    """Links two namespaces through TUN devices and a thread that delays packets, since not every kernel has netem."""
     with _device(client, _FAR, _NEAR) as far, _device(host, _NEAR, _FAR) as near:
         done = threading.Event()
         carrier = threading.Thread(target=_carry, args=[{far: near, near: far}, done])

@@ -1,1 +1,1 @@
-"""Benchmarks of monitoring: one module for each part."""
+"""Benchmarks monitoring, with one module for each part."""

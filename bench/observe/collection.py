@@ -1,6 +1,6 @@
-"""What collecting, recording and serving the usage of 50 tasks costs a host, beside Debian's node exporter.
+"""Measures what collecting, recording and serving the usage of 50 tasks costs, against Debian's node exporter.
 
-Two hosts run the same tasks at the same time. One runs no loop of metrics or history; the cost is the difference.
+Two hosts run the same tasks at the same time, one without the metrics and history loops. The cost is the difference.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def measure() -> Report:
             side.create(APP, TASK_COUNT, COMMAND)
         for side, build in ((whole, ROOT), (bare, _bare_build(folder / "build"))):
             wait_running(side)
-            _restart(side, build)  # both, so that their heaps compare
+            _restart(side, build)  # restarts both, so that their heaps are comparable
         pids = [side.lab.process_ids(HOST)["fairwayd"] for side in sides]
         query = stack.enter_context(_scraped(whole, folder))
         time.sleep(SETTLE_SECONDS)
@@ -108,7 +108,7 @@ def _bare_build(build: Path) -> Path:
 
 @contextlib.contextmanager
 def _scraped(side: FairwaySide, folder: Path) -> Iterator[list[str]]:
-    """Runs Prometheus and the node exporter on the host; yields the command for a query."""
+    """Runs Prometheus and the node exporter on the host, and yields the command for a query."""
     programs = unpacked("prometheus", ["prometheus", "prometheus-node-exporter"], with_libraries=False) / "usr/bin"
     (folder / "token").write_text(side.fairway("auth", "token", "create", "prometheus", "--role", "viewer", "-q"))
     (folder / "ca.pem").write_text(side.fairway("metrics", "--print", "ca"))

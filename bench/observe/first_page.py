@@ -1,4 +1,4 @@
-"""The first page of a large cluster in Chromium, through `fairway ui`, beside the whole list of tasks."""
+"""Measures a large cluster's first page in Chromium, through `fairway ui`, against listing all tasks."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ RUNS = sized(5, 1)
 SECONDS_MAX = 1.0
 KILOBYTES_MAX = 300
 LATE_MS = 500  # what arrives this long after the page is shown still counts
-# When the counts and the first problems are on the screen, by the page's own clock.
+# Returns the page's own time once the counts and the first problems are visible.
 SHOWN = "() => /19,900 of 20,000[^]*Host down/.test(document.body.innerText) && performance.now()"
 
 
@@ -79,7 +79,7 @@ def _loads(gateway: Any) -> Iterator[tuple[float, float]]:
 
 
 def _load(context: Any, link: str) -> tuple[float, float]:
-    """Seconds, and kilobytes on the wire with their headers."""
+    """Loads the page, and returns the seconds and the kilobytes transferred, including headers."""
     page = context.new_page()
     session = context.new_cdp_session(page)
     sizes: dict[str, int] = {}
@@ -87,7 +87,7 @@ def _load(context: Any, link: str) -> tuple[float, float]:
     def received(event: dict[str, Any]) -> None:
         sizes[event["requestId"]] = sizes.get(event["requestId"], 0) + event["dataLength"]
 
-    session.on("Network.dataReceived", received)  # of a stream that stays open; counted as if it were not compressed
+    session.on("Network.dataReceived", received)  # for streams that stay open; counts uncompressed bytes
     session.on("Network.loadingFinished", lambda event: sizes.update({event["requestId"]: event["encodedDataLength"]}))
     session.send("Network.enable")
     page.goto(link, wait_until="commit")

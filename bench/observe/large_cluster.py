@@ -1,6 +1,7 @@
-"""A made-up large cluster behind the real store, handlers and gRPC server: `python -m bench.observe.large_cluster DIR`.
+"""Serves a synthetic large cluster from the real store and handlers: `python -m bench.observe.large_cluster DIR`.
 
-No host runs, and consensus is left out. Ten tasks a second change, so that a watch has something to send.
+It uses the real gRPC server, but no hosts and no consensus. Ten tasks a second change, so that a watch has something to
+send.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ from raft.store import Change, Store
 HOSTS, APPS, SERVICES_PER_APP, REPLICAS = 1_000, 400, 5, 10
 TASKS = APPS * SERVICES_PER_APP * REPLICAS
 HOSTS_DOWN = 10
-FAILING_EVERY = 20  # one of so many services lacks a task
+FAILING_EVERY = 20  # one in this many services lacks a task
 SOCKET = "fairwayd.sock"
 
 
@@ -114,7 +115,7 @@ def _commit(store: Store, found: list[Any], actor: str = "leader") -> None:
 
 
 async def _populate(store: Store) -> list[str]:
-    """Gives the ids of the tasks."""
+    """Fills the store, and returns the ids of the tasks."""
     nodes, draw, tasks = _nodes(), random.Random(1), []
     cluster = objects.Cluster(meta=_meta("large", "cluster", ""), feature_level=FEATURE_LEVEL)
     _commit(store, [cluster, objects.Tenant(meta=_meta("default", "tenant")), *nodes])

@@ -1,4 +1,4 @@
-"""`fairway logs --grep` through 1 GB of logs on three hosts, beside `grep` on the same files.
+"""Compares `fairway logs --grep` on 1 GB of logs on three hosts with `grep` on the same files.
 
 The logs are written as the rotated files of six running tasks, and both sides read them from the page cache.
 """
@@ -30,7 +30,7 @@ HOSTS = 3
 TASKS = 6
 FILES = sized(17, 1)  # of each task
 FILE_BYTES = 10_000_000
-LINES_AT_ONCE = 100  # with one time
+LINES_AT_ONCE = 100  # lines that share a timestamp
 RUNS = sized(5, 1)
 FIRST_S_MAX = 1.0
 RATIO_MAX = 3.0
@@ -91,7 +91,7 @@ def _rows(name: str, ours: Times, grep: Times) -> list[Row]:
 
 
 def _prepare(lab: Lab, socket: str) -> list[Path]:
-    """The log files."""
+    """Deploys the tasks, fills their logs, and returns the paths of the files."""
     fairway(socket, "image", "load", str(images.build(IMAGE)))
     with tempfile.TemporaryDirectory() as project:
         (file := Path(project) / "compose.yaml").write_text(COMPOSE)
@@ -104,12 +104,12 @@ def _prepare(lab: Lab, socket: str) -> list[Path]:
     begun_ns = time.time_ns() - 86_400 * 10**9
     for folder in folders:
         _fill(folder, begun_ns, chance)
-    os.sync()  # or writing back competes with the search
+    os.sync()  # otherwise writeback would compete with the search
     return [path for folder in folders for path in folder.glob("*.log")]
 
 
 def _fill(folder: Path, unix_ns: int, chance: random.Random) -> None:
-    """One line in 100,000 is a hit."""
+    """Writes a task's log files. One line in 100,000 is a match."""
     usual = [
         b"".join(b"@ out " + USUAL % (chance.randrange(10**7), chance.randrange(900)) for _ in range(LINES_AT_ONCE))
         for _ in range(100)
@@ -123,7 +123,7 @@ def _fill(folder: Path, unix_ns: int, chance: random.Random) -> None:
 
 
 def _run(command: Sequence[str], socket: str, times: Times) -> int:
-    """How many lines it printed. Into a pipe: grep stops at the first hit where it writes to /dev/null."""
+    """Times a command, and counts its lines. It writes to a pipe, since grep stops at the first match for /dev/null."""
     began = time.monotonic()
     environment = {**os.environ, "FAIRWAY_SOCKET": socket, "LC_ALL": "C.UTF-8"}
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as process:

@@ -1,4 +1,4 @@
-"""`./run bench observe [PART]`: all parts in one table."""
+"""Runs `./run bench observe [PART]`, which reports all parts in one table."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Consensus beside etcd: latency, throughput, failover, memory and start of three members on one machine."""
+"""Compares consensus with etcd: latency, throughput, failover, memory and start of three members on one machine."""

@@ -1,4 +1,4 @@
-"""Certificates of a cluster that lives as long as a benchmark: node ids are common names."""
+"""Creates certificates for a benchmark's short-lived cluster, with node ids as common names."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ VALID_HOURS = 24
 
 
 def write_certificates(folder: Path, node_ids: list[str]) -> None:
-    """Makes an authority and, for every node, NODE.pem with its key and certificate."""
+    """Creates a CA and, for every node, NODE.pem with its key and certificate."""
     authority_key = ec.generate_private_key(ec.SECP256R1())
     authority = _signed("bench", authority_key, "bench", authority_key, is_authority=True)
     (folder / "authority.pem").write_bytes(authority.public_bytes(serialization.Encoding.PEM))
@@ -54,7 +54,7 @@ def _named(text: str) -> x509.Name:
 
 
 class BenchTls:
-    """A raft.link.TlsSource over the files of `write_certificates`."""
+    """Implements raft.link.TlsSource with the files from `write_certificates`."""
 
     def __init__(self, folder: Path, node_id: str) -> None:
         self._folder, self._node_id = folder, node_id

@@ -1,4 +1,4 @@
-"""Three etcd members from Debian's etcd-server package, on loopback; nothing is installed."""
+"""Runs three members from Debian's etcd-server package on loopback, without installing it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ELECTION_MS = 1000
 
 
 class EtcdMembers:
-    """A cluster of three; leaving the `with` block ends and removes it."""
+    """Runs a cluster of three. Leaving the `with` block stops and removes it."""
 
     name = "etcd"
 
@@ -96,7 +96,7 @@ class EtcdMembers:
                 return
 
     def _leader(self, among: tuple[str, ...] = NAMES) -> str:
-        """The member that leads; clients speak to it, which spares etcd the forwarding."""
+        """Returns the leader's name. Clients talk to it directly, which spares etcd the forwarding."""
         deadline = time.monotonic() + READY_SECONDS_MAX
         while time.monotonic() < deadline:
             for name in among:
@@ -122,7 +122,10 @@ class EtcdMembers:
         EtcdClient([self._client_ports[self._leader()]]).fill(count)
 
     def failover_seconds(self, end: signal.Signals = signal.SIGKILL) -> float:
-        """Ends the leader; seconds until a put is acknowledged by another. The dead one starts again."""
+        """Signals the leader, and returns the seconds until another member acknowledges a put.
+
+        Restarts the old leader.
+        """
         leader = self._leader()
         ports = [self._client_ports[name] for name in NAMES if name != leader]
         killed = time.monotonic()
@@ -135,7 +138,7 @@ class EtcdMembers:
         return moment - killed
 
     def restart_seconds(self) -> float:
-        """Ends a follower and starts it again; seconds from its exec until it answers."""
+        """Restarts a follower, and returns the seconds from its exec until it answers."""
         leader = self._leader()
         follower = next(name for name in NAMES if name != leader)
         self._processes[follower].kill()

@@ -1,4 +1,4 @@
-"""Puts and linearizable reads through etcd's own API, by grpcio; only the few fields that are used.
+"""Sends puts and linearizable reads to etcd's API with grpcio, encoding only the few fields that it needs.
 
 The messages are etcd's public etcdserverpb v3: PutRequest(key=1, value=2), RangeRequest(key=1; linearizable
 unless `serializable` is set), StatusResponse(header=1 with member_id=2, leader=4).
@@ -28,11 +28,11 @@ FIRST_TRY_SECONDS_MAX = 0.25
 
 
 class EtcdError(Exception):
-    """etcd did not answer as wanted."""
+    """etcd did not answer as expected."""
 
 
 def field(number: int, content: bytes) -> bytes:
-    """A length-delimited protobuf field; numbers below 16 only."""
+    """Encodes a length-delimited protobuf field, whose number must be below 16."""
     return bytes([number << 3 | 2]) + _varint(len(content)) + content
 
 
@@ -45,7 +45,7 @@ def _varint(value: int) -> bytes:
 
 
 def fields(content: bytes) -> dict[int, int | bytes]:
-    """The fields of a message of varints and length-delimited ones; the last of each number."""
+    """Decodes a message of varint and length-delimited fields. The last value of each number wins."""
     found: dict[int, int | bytes] = {}
     position = 0
 
@@ -72,7 +72,7 @@ def fields(content: bytes) -> dict[int, int | bytes]:
 
 
 def etcd_leader(port: int) -> tuple[int, int]:
-    """(own member id, leader's member id) of the member at this port; EtcdError where there is none."""
+    """Returns the ids of the member at this port and of its leader. Raises EtcdError if there is none."""
     with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
         try:
             status_of: Callable[..., bytes] = channel.unary_unary(STATUS)
@@ -89,7 +89,7 @@ def etcd_leader(port: int) -> tuple[int, int]:
 
 
 class EtcdClient:
-    """Runs clients as tasks of one asyncio loop over one connection a member, as etcd's own client has."""
+    """Runs clients as tasks of one asyncio loop, with one connection per member, like etcd's own client."""
 
     def __init__(self, ports: Sequence[int]) -> None:
         self._ports = ports
@@ -107,7 +107,7 @@ class EtcdClient:
         asyncio.run(self._fill(count))
 
     def first_write(self, seconds_max: float) -> float:
-        """Tries until a put is acknowledged; its moment on the monotonic clock."""
+        """Retries until a put is acknowledged, and returns that time on the monotonic clock."""
         return asyncio.run(self._first_write(seconds_max))
 
     def _new_put(self) -> bytes:

@@ -1,4 +1,4 @@
-"""Three members of ours, each a process with a folder on the disk, speaking mutual TLS over loopback."""
+"""Runs three of Fairway's members as processes, each with a folder on disk, over mutual TLS on loopback."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ NAMES = ("a", "b", "c")
 ANSWER_SECONDS_MAX = 300.0
 LEADER_SECONDS_MAX = 15.0
 POLL_SECONDS = 0.02
-PORTS = range(10_000, 32_000)  # below those that the kernel gives to connections
+PORTS = range(10_000, 32_000)  # below the kernel's ephemeral range
 
 
 def free_ports(count: int) -> list[int]:
-    """TCP ports of loopback that nobody has, and that no connection is given before they are listened on."""
+    """Returns unused loopback TCP ports. They are not ephemeral, so no connection can take them meanwhile."""
     found: set[int] = set()
     while len(found) < count:
         port = random.SystemRandom().choice(PORTS)
@@ -41,7 +41,7 @@ def free_ports(count: int) -> list[int]:
 
 
 class MemberProcess:
-    """A running bench.raft.member_process."""
+    """Controls a running bench.raft.member_process."""
 
     def __init__(self, arguments: dict[str, Any]) -> None:
         self._process = subprocess.Popen(
@@ -53,13 +53,13 @@ class MemberProcess:
         self.pid = self._process.pid
 
     def tell(self, do: str, **arguments: Any) -> None:
-        """Sends a command; `answer` gets what comes of it."""
+        """Sends a command. `answer` reads its result."""
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps({"do": do, **arguments}).encode() + b"\n")
         self._process.stdin.flush()
 
     def answer(self, seconds_max: float = ANSWER_SECONDS_MAX) -> dict[str, Any]:
-        """The next answer; LabError where none comes, or where the member could not do it."""
+        """Returns the next answer. Raises LabError if none comes, or if the member refused the command."""
         assert self._process.stdout is not None
         ready, _, _ = select.select([self._process.stdout], [], [], seconds_max)
         line = self._process.stdout.readline() if ready else b""
@@ -75,7 +75,7 @@ class MemberProcess:
         return self.answer()
 
     def kill(self) -> None:
-        """As a power cut ends it; safe to repeat."""
+        """Kills the process without warning, as a power cut would. It is safe to repeat."""
         self._process.kill()
         self._process.wait()
         for pipe in (self._process.stdin, self._process.stdout):
@@ -84,12 +84,12 @@ class MemberProcess:
 
 
 class FairwayMembers:
-    """A cluster of three; leaving the `with` block ends and removes it."""
+    """Runs a cluster of three. Leaving the `with` block stops and removes it."""
 
     name = "fairway"
 
     def __init__(self, folder_above: Path, **timing_ms: int) -> None:
-        """`timing_ms`: fields of RaftSettings."""
+        """Chooses the folder and the ports. `timing_ms` sets fields of RaftSettings."""
         self._timing_ms = timing_ms
         self._folder = Path(tempfile.mkdtemp(prefix="fairway-members-", dir=folder_above))
         self._ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
@@ -118,7 +118,7 @@ class FairwayMembers:
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def start(self, name: str) -> float:
-        """Starts a member from its folder; seconds until its state is loaded."""
+        """Starts a member from its folder, and returns the seconds until its state is loaded."""
         began = time.monotonic()
         arguments = {
             "folder": str(self._folder),
@@ -152,11 +152,11 @@ class FairwayMembers:
 
     @property
     def leader(self) -> MemberProcess:
-        """The process of the member that leads."""
+        """Waits for a leader, and returns its process."""
         return self._processes[self._wait_leader("".join(NAMES))]
 
     def term(self) -> int:
-        """The leader's term."""
+        """Returns the leader's term."""
         return int(self.leader.ask("status")["term"])
 
     def pids(self) -> list[int]:
@@ -172,7 +172,10 @@ class FairwayMembers:
         self.leader.ask("fill", count=count)
 
     def failover_seconds(self, end: signal.Signals = signal.SIGKILL) -> float:
-        """Ends the leader; seconds until a write is acknowledged by another. The dead one starts again."""
+        """Signals the leader, and returns the seconds until another member acknowledges a write.
+
+        Restarts the old leader.
+        """
         leader = self._wait_leader("".join(NAMES))
         others = [self._processes[name] for name in NAMES if name != leader]
         for process in others:
@@ -188,14 +191,14 @@ class FairwayMembers:
         return min(moments) - killed
 
     def restart_seconds(self) -> float:
-        """Ends a follower and starts it again; seconds from its exec until its state is loaded."""
+        """Restarts a follower, and returns the seconds from its exec until its state is loaded."""
         leader = self._wait_leader("".join(NAMES))
         follower = next(name for name in NAMES if name != leader)
         self._processes[follower].kill()
         return self.start(follower)
 
     def term_after_burning(self, seconds: float) -> tuple[int, int]:
-        """The term before and after the leader's main thread was busy for so long."""
+        """Keeps the leader's main thread busy for `seconds`, and returns the term before and after."""
         before = self.term()
         self.leader.ask("burn", seconds=seconds)
         return before, self.term()

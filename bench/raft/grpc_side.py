@@ -1,7 +1,7 @@
 """Writes through the public gRPC API of a lab of three hosts: configs, and deploys of apps with many services.
 
-A deploy is one call and one transaction; what it writes is its services, each with a value of 200 bytes in its
-environment, and the app. Replicas are 0, so that nothing but the cluster's state changes.
+A deploy is one call and one transaction. It writes the app and its services, each with a 200-byte value in its
+environment. The services have no replicas, so only the cluster's state changes.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ CALL_SECONDS_MAX = 30.0
 
 
 class GrpcSide:
-    """A lab whose leader is asked over its Unix socket; leaving the `with` block removes it."""
+    """Runs a lab, and calls its leader over the Unix socket. Leaving the `with` block removes it."""
 
     def __init__(self) -> None:
         self._side = FairwaySide(base_root(), 3)  # with the image, or the leader would look for it in a registry
@@ -43,11 +43,11 @@ class GrpcSide:
         self._side.__exit__(kind, error, traceback)
 
     def write(self, clients: int, seconds: float) -> Load:
-        """Each client deploys its app again and again; what counts is objects written."""
+        """Lets each client deploy its app repeatedly, and counts the objects written."""
         return asyncio.run(self._write(clients, seconds, SERVICES))
 
     def write_singly(self, clients: int, seconds: float) -> Load:
-        """Each call creates one config, which no service uses: nothing is planned, and no host is told."""
+        """Creates one config per call. No service uses it, so nothing is planned and no host is notified."""
         return asyncio.run(self._write(clients, seconds, 0))
 
     async def _write(self, clients: int, seconds: float, services: int) -> Load:

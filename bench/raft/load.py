@@ -1,4 +1,4 @@
-"""What both sides measure in the same way: how many operations ended in a window, and how long each took."""
+"""Measures both sides in the same way: how many operations end in a window, and how long each takes."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from dataclasses import dataclass
 from typing import Any
 
 VALUE_BYTES = 200
-WARM_UP_SHARE = 0.2  # of the window, before which nothing counts
+WARM_UP_SHARE = 0.2  # the part of the window that does not count
 
 
 class Measurement:
-    """Operations of any number of clients over `seconds`, of which the first part only warms up.
+    """Records the operations of any number of clients over `seconds`, of which the first part is a warm-up.
 
     The window lasts until an operation has counted, so that a slow side has a rate too.
     """
 
     def __init__(self, seconds: float, operations_each: int = 1) -> None:
-        """`operations_each`: what one call of a client counts as."""
+        """Starts the window. Each call of a client counts as `operations_each` operations."""
         self._operations_each = operations_each
         self._counts_from = time.perf_counter() + seconds * WARM_UP_SHARE
         self._until = time.perf_counter() + seconds
@@ -28,7 +28,7 @@ class Measurement:
         return not self._took or time.perf_counter() < self._until
 
     def took(self, seconds: float) -> None:
-        """One operation ended now."""
+        """Records an operation that has just ended."""
         now = time.perf_counter()
         if not self._took:
             self._until = max(self._until, now)
@@ -36,7 +36,7 @@ class Measurement:
             self._took.append(seconds)
 
     def result(self) -> dict[str, Any]:
-        """As JSON: see `Load`."""
+        """Returns the fields of a `Load`, ready for JSON."""
         ordered = sorted(self._took)
         return {
             "per_second": self._operations_each * len(self._took) / (self._until - self._counts_from),
@@ -47,7 +47,7 @@ class Measurement:
 
 @dataclass(frozen=True)
 class Load:
-    """What came of one window."""
+    """Holds the result of one window."""
 
     per_second: float
     p50_ms: float

@@ -1,4 +1,4 @@
-"""`./run bench raft`: consensus beside etcd, both with three members on this machine, alternating."""
+"""Runs `./run bench raft`, which alternates between Fairway's consensus and etcd, each with three local members."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from bench.raft.load import VALUE_BYTES, Load
 from bench.size import sized
 from bench.table import Report, Row, quotient
 
-FOLDER = Path("/var/tmp")  # a real disk, where /tmp may be memory
+FOLDER = Path("/var/tmp")  # a real disk, whereas /tmp may be in memory
 ROUNDS = sized(5, 1)
 BRIEF_ROUNDS = sized(3, 1)
 WINDOW_SECONDS = sized(2.0, 0.3)
@@ -40,7 +40,7 @@ GRPC_RATIO_MIN = 0.13
 
 @dataclass
 class Found:
-    """Measurements of one side, by what was measured."""
+    """Holds one side's measurements."""
 
     loads: dict[tuple[str, int], list[Load]] = field(default_factory=dict)
     failover_seconds: list[float] = field(default_factory=list)
@@ -54,7 +54,7 @@ class Found:
 
 
 def measure(sides: Sequence[str], *, brief: bool = False) -> Report:
-    """Runs everything for the sides named ("fairway", "etcd"); `brief`: only what has a bar, in fewer rounds."""
+    """Measures the named sides ("fairway", "etcd"). `brief` measures only what has a bar, in fewer rounds."""
     rounds = BRIEF_ROUNDS if brief else ROUNDS
     loads = [load for load in LOADS if load[0] == "write" or not brief]
     found = {"fairway": Found(), "etcd": Found()}
@@ -105,7 +105,7 @@ def _idle(members: FairwayMembers | EtcdMembers, found: Found) -> None:
 def _alternate(
     members: Sequence[FairwayMembers | EtcdMembers], found: dict[str, Found], what: str, clients: int, count: int
 ) -> float:
-    """One kind of load on both sides in turn, the calmest rounds; the share of the machine that others used."""
+    """Alternates one load between the sides, keeps the calmest rounds, and returns other processes' CPU share."""
 
     def one_round() -> list[Load]:
         return [_load(one, what, clients) for one in members]

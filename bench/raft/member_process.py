@@ -1,9 +1,9 @@
-"""One member in a process of its own, told by JSON lines on standard input what to do.
+"""Runs one member in its own process, and takes commands as JSON lines on standard input.
 
     python -m bench.raft.member_process '{"folder": ..., "node_id": ..., "peers": {...}, "bootstrap": true}'
 
-Each line is {"do": NAME, ...}; the answer is one line. Clients are tasks of this process's main loop: that
-is the proposal interface as fairwayd's own parts use it.
+Each line is {"do": NAME, ...}, and gets a one-line answer. Clients are tasks of this process's main loop, so they use
+the proposal interface as fairwayd's own parts do.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ BURN_CHUNK = 100_000
 
 
 class Process:
-    """The member and what may be asked of it."""
+    """Holds the member, and has a method for each command."""
 
     def __init__(self, arguments: dict[str, Any]) -> None:
         folder = Path(arguments["folder"])
@@ -66,11 +66,11 @@ class Process:
         return {}
 
     async def write(self, clients: int, seconds: float) -> dict[str, Any]:
-        """Each client writes a new object and waits for it, again and again."""
+        """Lets each client write new objects, one at a time."""
         return await self._repeat(self._write_one, clients, seconds)
 
     async def read(self, clients: int, seconds: float) -> dict[str, Any]:
-        """Each client reads an object that is certain to be current, again and again."""
+        """Lets each client make linearizable reads, one at a time."""
 
         async def one() -> None:
             await self.member.read_barrier()
@@ -94,8 +94,10 @@ class Process:
         return {}
 
     async def first_write(self, seconds_max: float) -> dict[str, Any]:
-        """Tries until a write is acknowledged here, or another member leads in a later term; its moment on the
-        machine's monotonic clock."""
+        """Retries until a write is acknowledged here, and returns that time on the machine's monotonic clock.
+
+        The time is None if another member leads in a later term, or after `seconds_max`.
+        """
         term = self.member.status().term
         with trio.move_on_after(seconds_max):
             while True:
@@ -114,7 +116,7 @@ class Process:
         return {"objects": len(list(self.member.store.table(objects.JoinToken)))}
 
     async def burn(self, seconds: float) -> dict[str, Any]:
-        """Holds the main thread with computing, as a scheduling pass would."""
+        """Keeps the main thread busy, as a scheduling pass would."""
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             sum(range(BURN_CHUNK))

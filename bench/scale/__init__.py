@@ -1,1 +1,1 @@
-"""The cost of a change for the leader, by the size of the cluster."""
+"""Measures what a change costs the leader, by the size of the cluster."""

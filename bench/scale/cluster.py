@@ -1,4 +1,4 @@
-"""The cluster under measurement: three real voters and a real worker, all cordoned, and simulated hosts."""
+"""Runs the measured cluster: three real voters and a real worker, all cordoned, and simulated hosts."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Cluster:
         self._token = self.control().CreateToken(request, timeout=CALL_SECONDS_MAX).text
 
     def leader(self, without: str = "") -> str:
-        """The host that leads, as the first voter says that knows; empty where none does. `without` is not asked."""
+        """Returns the leader according to the first voter that knows one, or "". It does not ask `without`."""
         for voter in VOTERS:
             with contextlib.suppress(grpc.RpcError):
                 if voter != without and (leader_id := self._status(voter).leader_id):
@@ -78,7 +78,7 @@ class Cluster:
         return control_grpc.ControlStub(self._channels[host])
 
     def pid(self, host: str) -> int:
-        """Of its fairwayd; 0 while none runs."""
+        """Returns the process id of the host's fairwayd, or 0 while none runs."""
         return self.lab.process_ids(host).get("fairwayd", 0)
 
     def fleet(self, *command: object) -> Counters:
@@ -101,12 +101,12 @@ class Cluster:
         self.tasks -= sum(replicas)
 
     def ready_hosts(self) -> int:
-        """Of the simulated ones, as the leader says."""
+        """Counts the simulated hosts that the leader reports as ready."""
         nodes = self._ask("ListNodes", control.ListNodesRequest()).nodes
         return sum(view.node.state == objects.NODE_STATE_READY for view in nodes) - len(self._channels)
 
     def _ask(self, method: str, request: object) -> Any:
-        """Asks the leader; again while it is busy or there is none, as the command line does."""
+        """Calls the leader. Like the command line, it retries while the leader is busy or missing."""
         deadline = time.monotonic() + CALL_SECONDS_MAX
         while True:
             try:
@@ -117,8 +117,10 @@ class Cluster:
             time.sleep(QUIET_SECONDS)
 
     def settle(self, also: Callable[[Counters], bool] = lambda _: True, wholly: bool = True) -> None:
-        """Until all hosts are in session, all tasks are ready, and no host was told of a change for a moment.
-        `wholly`: for so long that the leader holds none back."""
+        """Waits until all hosts are in session, all tasks are ready, and no host has had a change for a moment.
+
+        With `wholly`, the quiet lasts long enough that the leader cannot be holding a change back.
+        """
         held_s = hold_s_for(self.fleet()["hosts"]) + QUIET_SECONDS if wholly else 0
         self.wait(
             lambda now: (

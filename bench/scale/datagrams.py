@@ -1,4 +1,4 @@
-"""The UDP sockets that all simulated hosts share, for their pulses and for their answers to probes."""
+"""Provides the UDP sockets that all simulated hosts share, for their pulses and their answers to probes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class _Waiting:
 
 
 class Datagrams:
-    """Make it on the thread of the asyncio loop."""
+    """Owns the shared sockets. Create it on the thread of the asyncio loop."""
 
     def __init__(self) -> None:
         self._open: dict[bytes, _Waiting] = {}
@@ -39,7 +39,7 @@ class Datagrams:
         self._tunnel = _listen(VXLAN_PORT, self._tunnelled)
 
     async def tell(self, own: str, address: str, content: bytes, seconds_max: float) -> bytes | None:
-        """As `ProbeSocket.tell`, from the address `own`."""
+        """Does what `ProbeSocket.tell` does, from the address `own`."""
         nonce = os.urandom(frame.NONCE_BYTES)
         waiting = self._open[nonce] = _Waiting()
         try:
@@ -60,7 +60,7 @@ class Datagrams:
             _send(self._probes, frame.answer(asked.nonce), own, peer)
 
     def _tunnelled(self, data: bytes, own: bytes, peer: Peer) -> None:
-        """A probe inside VXLAN is answered with the addresses and ports of each layer swapped."""
+        """Answers a probe inside VXLAN, by swapping the addresses and ports of each layer."""
         vxlan, ethernet, ip, udp = data[:8], data[8:22], data[22:42], data[42:50]
         if ethernet[12:] != b"\x08\x00" or not (asked := frame.read(data[50:])) or asked.kind != frame.REQUEST:
             return
@@ -73,7 +73,7 @@ class Datagrams:
 
 
 def _listen(port: int, take: Callable[[bytes, bytes, Peer], None]) -> socket.socket:
-    """`take` gets a datagram, the address that it was sent to, and its sender."""
+    """Binds a UDP port, and passes each datagram to `take` with its destination address and its sender."""
     made = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     made.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
     made.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)

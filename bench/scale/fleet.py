@@ -1,4 +1,4 @@
-"""Many simulated workers in one process, in the network of a lab's client: `python -m bench.scale.fleet`.
+"""Simulates many workers in one process, in the network of a lab's client: `python -m bench.scale.fleet`.
 
 It reads one command a line, as a JSON list, and answers each with its counters:
 
@@ -58,7 +58,7 @@ class _LabMachine:
 
 
 class Fleet:
-    """`new_machine` gets the number of a new host, and `cut_off` the addresses of those that lose power."""
+    """Runs the hosts. `new_machine` gets a new host's number, and `cut_off` the addresses of hosts that lose power."""
 
     def __init__(
         self, nursery: trio.Nursery, new_machine: Callable[[int], Machine], cut_off: Callable[[list[str]], None]
@@ -85,7 +85,7 @@ class Fleet:
                 nursery.start_soon(join_in_turn)
         if count > 1:
             print(f"{count} hosts joined in {trio.current_time() - began_s:.0f} s", file=sys.stderr)
-        # Only now: every host in session would be told of each further join.
+        # Sessions open only after all joins, since every host in session would be told of each further join.
         opening: list[Host] = []
         for host in new:
             while len(opening := [each for each in opening if not each.connection.connected]) >= OPENING_MAX:  # noqa: ASYNC110
@@ -128,7 +128,7 @@ class Fleet:
 
 
 async def _join(host: Host, voter: str, token: str) -> None:
-    """Tries again where the cluster says so, as a script that provisions hosts would."""
+    """Joins a host, and retries after a refusal, as a provisioning script would."""
     for _ in range(JOIN_TRIES_MAX - 1):
         try:
             await host.join(voter, token)

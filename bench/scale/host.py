@@ -1,4 +1,4 @@
-"""A worker without containers or a network. Its join, session, pulses and reports are the daemon's own code."""
+"""Simulates a worker without containers or a network. Its join, session, pulses and reports use the daemon's code."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def spread_ticks() -> None:
 
 @dataclass
 class Shared:
-    """What all hosts of the process have in common."""
+    """Holds the state that all hosts of the process share."""
 
     counts: Counter[str] = field(default_factory=Counter)
     changed_s: float = 0.0  # when a host was last told of a change, on trio's clock
@@ -90,13 +90,13 @@ class _WatchedTransport(RemoteTransport):
 
 
 class Host:
-    """The `SessionHost` of a simulated worker."""
+    """Implements `SessionHost` for a simulated worker."""
 
     def __init__(self, name: str, machine: Machine, shared: Shared) -> None:
         self.name, self._machine, self._address, self._shared = name, machine, machine.address, shared
         self.power = trio.CancelScope()
         self.ready: dict[str, str] = {}  # task id -> app
-        self._apps: dict[str, str] = {}  # the same of all tasks
+        self._apps: dict[str, str] = {}  # the same for all tasks
         self._key = keys.new_private_key()
         self._reports = Reports()
         self._statuses: dict[str, objects.TaskStatus] = {}
@@ -121,7 +121,7 @@ class Host:
         self._reports.conditions("network", [])
 
     async def join(self, voter: str, token_text: str) -> None:
-        """Raises Refused."""
+        """Joins the cluster through a voter. Raises Refused."""
         key, token = self._key, tokens.parse(token_text)
         request = JoinRequest(
             token_id=token.token_id,
@@ -154,7 +154,7 @@ class Host:
         )
 
     async def run(self) -> None:
-        """Until `power` is cancelled."""
+        """Keeps the session open until `power` is cancelled."""
         _PHASE_S.set(random.uniform(0, 3600))
         with self.power:
             await self.connection.run()

@@ -1,7 +1,7 @@
-"""Reads an instruction as a host without a network needs it: of its items, only tasks and images.
+"""Decodes only the tasks and images among an instruction's items, which is all that a host without a network needs.
 
-Thousands of hosts in one process cannot each decode every node and endpoint. Declared as a single message, the repeated
-field of items is merged by protobuf's parser, so that Python never sees the others.
+Thousands of hosts in one process cannot each decode every node and endpoint. So the repeated field of items is declared
+as a single message. Protobuf's parser then merges the items, and Python never sees the others.
 """
 
 from __future__ import annotations

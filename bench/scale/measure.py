@@ -1,4 +1,4 @@
-"""`./run bench scale`: the leader's CPU for each kind of change, at several sizes, beside the targets."""
+"""Runs `./run bench scale`, which compares the leader's CPU for each kind of change and size with the targets."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class ScaleReport(Report):
     worker: dict[str, float] = field(default_factory=dict)
 
     def check(self, what: str, unit: str, value: float | None, limit: float) -> None:
-        """`value` None: it could not be measured."""
+        """Adds a row with an upper limit. A `value` of None means that it could not be measured."""
         values, met = ([], None) if value is None else ([value], value <= limit)
         self.rows.append(Row(what, unit, values, "", [], "", None, f"at most {limit:g}", met))
 
@@ -83,7 +83,7 @@ def shown(value: float | None = None) -> str:
 def measure(
     _sides: Sequence[str] = (), sizes: Sequence[int] = (), rows: Sequence[str] = (), profiles: Path | None = None
 ) -> Report:
-    """By default all rows at SIZES, and the leader is starved only from STARVED_SIZE on."""
+    """Measures all rows at SIZES by default, and then starves the leader only from STARVED_SIZE on."""
     report = ScaleReport("scale", f"CPU of the leader of three voters, with {TASKS_PER_HOST} tasks on each host")
     wanted = set(rows or ROWS)
     for size in sorted(sizes or SIZES) if wanted - {"services", "worker"} else ():
@@ -116,7 +116,7 @@ def _measure_size(report: ScaleReport, size: int, wanted: set[str], profiles: Pa
 
 
 def _check_size(report: ScaleReport, size: int, wanted: set[str]) -> None:
-    """A size is held to the targets of the next one that has some."""
+    """Checks a size against the targets of the next size that has some."""
     figures, costs = report.figures[size], report.costs[size]
     column = int(size > TARGET_SIZES[0])
     for name, quantity in QUANTITIES.items():
@@ -135,7 +135,7 @@ def _check_size(report: ScaleReport, size: int, wanted: set[str]) -> None:
 
 
 def _measure_services(report: ScaleReport, profiles: Path | None) -> None:
-    """Services of one task, five to an app."""
+    """Compares the cost of changes with few and with many services. Each has one task, and an app has five."""
     found = []
     with running_cluster(bool(profiles)) as cluster:
         rows = Rows(cluster, profiles)

@@ -16,7 +16,7 @@ MEASURED, TARGET, GRID = "#0b62a4", "#b3401c", "#dddddd"
 
 
 def picture(figures: Mapping[int, Mapping[str, float]]) -> str:
-    """`figures`: by hosts, then by key of QUANTITIES."""
+    """Returns the SVG. `figures` is keyed by the number of hosts, and then by the keys of QUANTITIES."""
     sizes = sorted({*figures, *TARGET_SIZES})
     panels = [
         "".join(_panel(quantity, sizes, {size: of[name] for size, of in sorted(figures.items()) if of.get(name)}))

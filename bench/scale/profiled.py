@@ -1,4 +1,4 @@
-"""fairwayd with a profiler of its event loop: SIGUSR1 starts it, and SIGUSR2 writes FILE."""
+"""Runs fairwayd with a profiler on its event loop. SIGUSR1 starts it, and SIGUSR2 writes FILE."""
 
 from __future__ import annotations
 

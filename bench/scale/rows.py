@@ -1,4 +1,4 @@
-"""What is done to the cluster for each row of the table, and how its cost is taken."""
+"""Performs the action for each row of the table, and measures its cost."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ PROFILE_LINES = 35
 
 @dataclass
 class Cost:
-    """Of doing something once. CPU seconds are without what the idle process takes in the same time."""
+    """Holds the cost of one action. CPU seconds exclude what the idle process uses in the same time."""
 
     leader_s: float = 0.0
     worker_s: float = 0.0
@@ -46,7 +46,7 @@ class Cost:
 
 
 class Rows:
-    """`profiles`: the folder for a profile of the leader for each row."""
+    """Measures the rows. If `profiles` is set, that folder gets a profile of the leader for each."""
 
     def __init__(self, cluster: Cluster, profiles: Path | None) -> None:
         self._cluster = cluster
@@ -76,7 +76,7 @@ class Rows:
         cluster.settle()
 
     def idle(self) -> Cost:
-        """Of a second. The other rows subtract it."""
+        """Measures one idle second, which the other rows subtract."""
         self._idle = Cost()
         with self._measured("idle", IDLE_SECONDS) as cost:
             time.sleep(IDLE_SECONDS)
@@ -92,7 +92,7 @@ class Rows:
         return cost
 
     def published(self) -> Cost:
-        """A restart that every host must be told of."""
+        """Measures a restart that every host must be told of."""
         self._cluster.deploy("public", PUBLIC_APP, published=8080)
         self._cluster.settle()
         with self._measured("published", PUBLISHED_RESTARTS) as cost:
@@ -128,7 +128,7 @@ class Rows:
         return cost
 
     def leader(self) -> Cost:
-        """The leader's daemon is killed, and starts again as systemd would have it."""
+        """Measures a change of leader. The leader's daemon is killed, and restarts as it would under systemd."""
         cluster = self._cluster
         with self._measured("leader") as cost:
             before = cluster.fleet()
@@ -139,7 +139,7 @@ class Rows:
         return cost
 
     def starved(self) -> Cost:
-        """Of the recovery. Whichever voter leads gets STARVED_SHARE of the time to run."""
+        """Measures the recovery after whichever voter leads could run for only STARVED_SHARE of the time."""
         cluster, before = self._cluster, self._cluster.fleet()
         end_s, victim = time.monotonic() + STARVED_SECONDS, cluster.leader()
         while time.monotonic() < end_s:
@@ -152,11 +152,11 @@ class Rows:
         return cost
 
     def memory_mb(self) -> float:
-        """The most that a voter has held."""
+        """Returns the highest peak memory of any voter."""
         return max(peak_mb(self._cluster.pid(voter)) for voter in VOTERS)
 
     def _wait_recovered(self) -> None:
-        """Until no session was opened for so long that no host can be declared down any more, and all are ready."""
+        """Waits until all hosts are ready, and sessions have been stable so long that none can be declared down."""
         sessions, since_s, hosts = -1, 0.0, self._cluster.fleet()["hosts"]
         idle_wait_s = SILENCE_HEARTBEATS_MAX * max(lengthened_heartbeat_ms(hosts) / 1000, 1) + VERDICT_SECONDS
 
@@ -170,7 +170,7 @@ class Rows:
 
     @contextlib.contextmanager
     def _measured(self, name: str, times: float = 1) -> Iterator[Cost]:
-        """The leader is the voter that leads at the end."""
+        """Measures the cost of the block. The voter that leads at its end counts as the leader."""
         cluster, cost = self._cluster, Cost()
         pids = [cluster.pid(host) for host in (*VOTERS, WORKER)]
         for pid in pids[:-1] if self._profiles else ():

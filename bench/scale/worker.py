@@ -1,7 +1,7 @@
-"""One worker that knows every host and endpoint of a large cluster: `python -m bench.scale.worker HOSTS`.
+"""Measures one worker that knows every host and endpoint of a large cluster: `python -m bench.scale.worker HOSTS`.
 
-Run it in a network namespace of its own. A made-up change goes the whole way from the leader's message into names and
-the kernel. Prints JSON: milliseconds of CPU of all threads, the kernel's included.
+Run it in its own network namespace. Each synthetic change takes the whole path from the leader's message to the names
+and the kernel. It prints JSON with the milliseconds of CPU of all threads, including the kernel's.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def node(number: int) -> HostItem:
 
 
 def endpoint(number: int, hosts: int, ready: bool = True, again: bool = False) -> HostItem:
-    """`again`: of the task that replaces it."""
+    """Returns a task's endpoint or, with `again`, that of its replacement."""
     host, service = number % hosts, number // REPLICAS
     made = objects.Endpoint(
         task_id=f"t{number}-{again:d}",
@@ -77,7 +77,7 @@ def frontend(number: int) -> HostItem:
 
 
 def items(hosts: int) -> Iterator[HostItem]:
-    """For the first host. A tenth of the services publish a port."""
+    """Yields the items for the first host. A tenth of the services publish a port."""
     settings = objects.NetworkSettings(
         host_pool=str(_BLOCKS), vip_pool=str(_VIPS), dns_domain="fairway.internal", vxlan_id=4077, vxlan_port=4789
     )

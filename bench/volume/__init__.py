@@ -1,1 +1,1 @@
-"""`./run bench volume`: what volumes cost at a start and in I/O."""
+"""Measures what volumes cost at a task's start and in I/O: `./run bench volume`."""

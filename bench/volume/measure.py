@@ -1,4 +1,4 @@
-"""All measurements of volumes, each on a new lab."""
+"""Runs all volume measurements, each on a new lab."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from bench.volume import starts, throughput
 
 
 def measure(_sides: Sequence[str]) -> Report:
-    """Needs about 8 GB on the disk of the lab."""
+    """Runs the benchmark. Needs about 8 GB on the lab's disk."""
     report = Report("volume", "Volumes: medians and ranges")
     for part in (starts.by_driver, starts.by_files, starts.by_volumes, throughput.by_workload, throughput.with_a_copy):
         for row in part():

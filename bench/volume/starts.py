@@ -1,4 +1,4 @@
-"""What a volume adds to the start of a task: by driver, by the number of its files, by the number of other volumes."""
+"""Measures what a volume adds to a task's start, by driver, number of files and number of other volumes."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def _raw_device() -> Iterator[str]:
 
 
 def by_files() -> Iterator[Row]:
-    """All files are in the top folder, where even a listing would show."""
+    """Times starts on a volume with many files. All are in the top folder, so even a listing would show."""
     for name, volume in OWNED.items():
         with FairwaySide(base_root()) as side:
             empty, full = VolumeTask(side, "empty", volume), VolumeTask(side, "full", volume)
@@ -115,7 +115,7 @@ def _add_volumes(side: FairwaySide) -> None:
 
 
 def _daemon_ms(side: FairwaySide, action: Callable[[], object]) -> list[float]:
-    """All that fairwayd uses meanwhile, as leader and as the task's host."""
+    """Returns the CPU milliseconds that fairwayd uses for each run of `action`, as leader and as the task's host."""
     pids, found = side.daemon_pids()["fairwayd"], []
     action()
     for _ in range(RUNS):
@@ -126,7 +126,7 @@ def _daemon_ms(side: FairwaySide, action: Callable[[], object]) -> list[float]:
 
 
 def _cycle(task: VolumeTask) -> float:
-    """Starts and stops it; returns the milliseconds of the start."""
+    """Starts and stops the task, and returns the milliseconds that the start took."""
     start_ms = task.start()
     task.stop()
     _rest()

@@ -1,4 +1,4 @@
-"""A task with one volume, which is started and stopped through the API."""
+"""Starts and stops a task with one volume through the API."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def image(file_system: str, size: str, **options: object) -> Definition:
 
 
 class VolumeTask:
-    """An app without tasks at first, so its volume gets a host and is created at the first start."""
+    """Deploys an app without tasks, so that its volume is placed and created at the first start."""
 
     def __init__(self, side: FairwaySide, app: str, volume: Definition | None) -> None:
         self._side, self._app = side, app
@@ -37,7 +37,7 @@ class VolumeTask:
         side.deploy(app, json.dumps({"name": app, "services": {"tasks": service}, "volumes": volumes}))
 
     def start(self) -> float:
-        """Milliseconds from the request until the container ran."""
+        """Starts the task, and returns the milliseconds from the request until the container ran."""
         asked_ms = time.time() * 1000
         self._side.scale(self._app, 1)
         wait(lambda: self._side.running_count(self._app) == 1, f"{self._app} runs", WAIT_SECONDS_MAX, POLL_SECONDS)
@@ -51,7 +51,7 @@ class VolumeTask:
         return self._side.fairway("exec", f"{self._app}/tasks", "--", *command)
 
     def remove(self) -> None:
-        """Returns when the volume is gone from the disk too, so that its deletion disturbs no later measurement."""
+        """Removes the app, and waits until the volume's data is deleted, so that this disturbs no later measurement."""
         pool = self._side.lab.paths.host_state("host-1") / "fairway/volumes"
         listed = json.loads(self._side.fairway("volume", "ls", "-o", "json"))
         ids = [row["meta"]["id"] for row in listed if row["app"] == self._app]

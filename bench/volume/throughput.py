@@ -1,4 +1,4 @@
-"""fio in a task, beside the same program on the file system that holds the volumes."""
+"""Compares fio in a task with fio on the file system that holds the volumes."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def by_workload() -> Iterator[Row]:
 
 
 def with_a_copy() -> Iterator[Row]:
-    """Each run lasts from one point to the next, so it includes a transfer."""
+    """Measures volumes that have a copy. Each run lasts from one point to the next, so it includes a transfer."""
     synced = Workload(WORKLOADS[-1].name, f"{WORKLOADS[-1].options} --runtime={POINT_SECONDS}")
     for name in ("ext4", "btrfs"):
         volume = image(name, "3g", copies=1, interval=f"{2 * POINT_SECONDS}s")
@@ -89,7 +89,7 @@ def _compare(runners: dict[str, Runner], workload: Workload) -> Iterator[Row]:
 
 
 def _fio(runner: Runner, options: str) -> float:
-    """Megabytes a second. The disk is flushed afterwards, so that the next side does not pay for this one."""
+    """Returns fio's rate in MB/s. It flushes the disk afterwards, so that the next side does not pay for this one."""
     fio = f"fio --name=file --directory={PATH} --size={FILE_MIB}m --disk_util=0 --output-format=json {options}"
     (job,) = json.loads(runner("sh", "-ec", f"{fio}; sync {PATH}/file.0.0"))["jobs"]
     return float(job["read"]["bw_bytes"] + job["write"]["bw_bytes"]) / 1e6
