@@ -1,4 +1,4 @@
-"""The network of one host: what the daemon calls. Everything is in the process's own network namespace."""
+"""Manages one host's network for the daemon. Everything happens in the process's own network namespace."""
 
 from __future__ import annotations
 
@@ -62,10 +62,11 @@ _LISTENERS_EVERY_SECONDS = 1.0
 
 
 class Network:
-    """Make one per process. `interface_prefix` begins the names of our interfaces and ends our table's.
+    """Applies the desired network, serves names, and repairs drift. Create one per process.
 
-    `upstream_servers` None: those of the host's /etc/resolv.conf. `ports`: at which fairwayd serves other hosts by TCP.
-    `on_note` answers their datagrams (net/probes/socket.py).
+    `interface_prefix` begins the names of our interfaces, and ends that of our nftables table. `upstream_servers`
+    defaults to the servers in the host's /etc/resolv.conf. `ports` are the TCP ports on which fairwayd serves other
+    hosts, and `on_note` answers their datagrams (net/probes/socket.py).
     """
 
     def __init__(
@@ -90,7 +91,7 @@ class Network:
         self._index = DesiredIndex()
         self._names = Answers()
         self.ipv6_needs_changed = Signal()  # the answer of `needs_ipv6` may differ, or `mend_count` does
-        self.mend_count = 0  # checks that made interfaces of tasks anew, which undoes `prefer_ipv6`
+        self.mend_count = 0  # checks that recreated task interfaces, which undoes `prefer_ipv6`
         self._upstream = Upstream(self.counters, upstream_servers)
         self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
         self.silent_hosts = SilentHosts(self._hosts, self._has_endpoints, self.probes.probe, self.counters)
@@ -105,7 +106,7 @@ class Network:
         self._kernel_lock = trio.Lock()
         self._pending: Change | None = None  # applied to the index, not yet to the kernel
         self._faults = FirewallFaults()
-        self._plan_is_spoiled = False  # the incremental plan of the table has taken a step that failed
+        self._plan_is_spoiled = False  # the table's incremental plan includes a step that failed
         self._lingering = Lingering()
         self._unanswered = UnansweredConnections(lambda: self._index.desired)
         self._held = HeldConnections(lambda: self._index.desired, self._tasks)
@@ -120,18 +121,18 @@ class Network:
         )
         self.wait_touched = self._check_loop.wait_touched
         self._tunnel_address = ""
-        self._without_ipv6 = ""  # why this host has no IPv6 although the cluster has, in words
+        self._without_ipv6 = ""  # why this host has no IPv6 although the cluster does
         self._tunnel_changed = Signal()
         self.listeners: frozenset[Listener] = frozenset()  # of the host itself
         self._listeners_changed = Signal()
 
     @property
     def drift_count(self) -> int:
-        """Differences between kernel and desired state that were found and repaired."""
+        """Returns how many differences between the kernel and the desired state were found and repaired."""
         return self.counters.drift_count
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serves names and keeps the kernel as it was applied, until cancelled."""
+        """Serves names and keeps the kernel in the applied state, until cancelled."""
         server = NameServer(self._names, self._upstream, self.counters, PORT_BEHIND_RULES)
         async with trio.open_nursery() as nursery:
             await nursery.start(self._upstream.run)
@@ -159,12 +160,12 @@ class Network:
         return self._names.faults
 
     async def apply(self, desired: DesiredNetwork, retry: bool = False) -> None:
-        """Returns when `desired` is in effect in the kernel and for names; raises NetworkError.
+        """Applies `desired` to the kernel and the name server, and returns once it is in effect.
 
         Objects that cannot be applied are left out, and named in `firewall_faults` and `name_faults`. They are tried
         again when they change, and with `retry`.
 
-        After an error call it again: nothing is forgotten, and the periodic check tries too.
+        Raises NetworkError. It is then safe to call again: no change is lost, and the periodic check also retries.
         """
         self._without_ipv6 = self._why_no_ipv6(desired)
         if self._without_ipv6:
@@ -182,11 +183,13 @@ class Network:
             self._applied.set()
 
     async def create_task_network(self, task_id: str, address: str, make: Callable[[Path], None] | None = None) -> Path:
-        """Makes a task's network namespace and interface; returns the namespace's file. Repeatable. `make`, in a
-        thread, mounts a namespace on a file, in place of one that belongs to the host's user namespace.
+        """Creates a task's network namespace and interface, and returns the namespace's file. It is idempotent.
 
-        Waits for the first `apply`. What the task may reach follows from `DesiredNetwork.tasks`; its names
-        come with `resolv_conf`. Raises NetworkError, and then nothing is left behind.
+        `make` runs in a thread, and mounts a namespace on a file, in place of one that belongs to the host's user
+        namespace.
+
+        Waits for the first `apply`. `DesiredNetwork.tasks` determines what the task may reach, and `resolv_conf`
+        provides its DNS settings. Raises NetworkError, and then leaves nothing behind.
         """
         with trio.move_on_after(FIRST_APPLY_SECONDS_MAX) as waiting:
             await self._applied.wait()
@@ -199,34 +202,37 @@ class Network:
         return await self._tasks.with_one(task_id, lambda tasks: tasks.create(task_id, address, around, make))
 
     async def admitted(self, task_id: str) -> None:
-        """Returns when what was applied lets others reach a task: `DesiredNetwork.tasks` has it."""
+        """Waits until the task is in the applied `DesiredNetwork.tasks`, so that others can reach it."""
         await self._tasks.admitted(task_id)
 
     def encryption(self) -> tuple[dict[int, bytes], str]:
-        """(public keys by epoch of the devices that receive, why one that is wanted does not, in words)."""
+        """Returns the receiving WireGuard devices' public keys by epoch, and why a wanted device cannot receive."""
         wireguard = self._kernel.wireguard if self._kernel is not None else None
         return (wireguard.public_keys(), wireguard.problem) if wireguard is not None else ({}, "")
 
     async def delete_task_network(self, task_id: str) -> None:
-        """Takes a task's namespace file and interface away. Repeatable."""
+        """Removes a task's namespace file and interface. It is idempotent."""
         await self._tasks.with_one(task_id, lambda tasks: tasks.delete(task_id))
 
     async def list_task_networks(self) -> dict[str, str]:
-        """Task id -> address of what is there, as the kernel says; "" where the interface is lost."""
+        """Returns each task's address by id, as the kernel reports it. The address is "" if the interface is lost."""
         return await self._tasks.with_all(lambda tasks: tasks.addresses())
 
     def resolv_conf(
         self, app: str, search: Sequence[str] = (), options: Sequence[str] = (), *, own_servers: bool = False
     ) -> str:
-        """The content of /etc/resolv.conf of a task of `app`: see `write_resolv_conf`. `own_servers`: the service names
-        servers for what is outside. Other hosts do not know them, and musl takes the first answer of any server."""
+        """Returns the /etc/resolv.conf for a task of `app`; see `write_resolv_conf`.
+
+        `own_servers` means that the service has its own servers for external names. Other hosts do not know them, and
+        musl takes the first answer from any server.
+        """
         domain = "" if self._index.desired is None else self._index.desired.config.dns_domain.strip(".")
         follows_host = self._upstream.follows_host and not search
         host_search = search_domains(read_resolv_conf()) if follows_host else ()
         return write_resolv_conf(app, domain, host_search, search, options, others_answer=not own_servers)
 
     async def check(self) -> list[str]:
-        """Compares the kernel with what was applied and repairs it; returns the differences, in words."""
+        """Compares the kernel with the applied state, repairs it, and returns a message for each difference."""
         async with self._kernel_lock:
             desired = self._index.desired
             if desired is None:
@@ -251,7 +257,7 @@ class Network:
             log.warning("the kernel differed from the desired network and was repaired: %s", words)
 
     async def policy_counts(self) -> ReadPolicyCountsReply:
-        """What policies denied on this host, or would have. Raises NetworkError."""
+        """Returns what policies denied on this host, or would have denied. Raises NetworkError."""
         async with self._kernel_lock:
             if self._kernel is None:
                 return ReadPolicyCountsReply()
@@ -259,7 +265,7 @@ class Network:
         return counts_reply(counts, self._policy_log.denials)
 
     def denied_packets(self) -> dict[str, int]:
-        """Policy id -> packets that it denied on this host, or would have; blocks for less than a millisecond."""
+        """Returns the packets that each policy denied here, or would have, by id. Blocks for under a millisecond."""
         with closing(Nftables(table_name(self._prefix))) as nftables:
             return {policy_of_counter(name): packets for name, (packets, _) in nftables.counts().items()}
 
@@ -270,7 +276,7 @@ class Network:
             log.warning("%s; policies deny and count all the same", error)
 
     async def observe_path(self, request: ObservePathRequest) -> PathObservation:
-        """What this host sees of a path, with live probes; takes a few seconds at most. Raises NetworkError."""
+        """Inspects a path from this host with live probes, within a few seconds. Raises NetworkError."""
         desired = self._index.desired
         if desired is None:
             raise NetworkError("look at a path: the settings of the cluster's network did not arrive yet")
@@ -284,16 +290,16 @@ class Network:
             return await trio.to_thread.run_sync(self._open_kernel().differences, desired)
 
     async def probe(self, address: str, packet_bytes: int) -> float | None:
-        """Round trip of a packet of this size that must not be cut on its way."""
+        """Measures the round trip of a packet of this size that must not be fragmented."""
         return await self.probes.probe(address, payload_bytes(address, packet_bytes), True)
 
     @property
     def desired(self) -> DesiredNetwork | None:
-        """What was applied last."""
+        """Returns the state that was applied last."""
         return self._index.desired
 
     def serves(self, service_id: str) -> bool:
-        """Whether a service has a ready endpoint."""
+        """Returns whether a service has a ready endpoint."""
         return any(each.ready for each in self._index.endpoints_of(service_id))
 
     def has_endpoints(self, service_id: str) -> bool:
@@ -325,7 +331,7 @@ class Network:
         await self.inside.reset_clients(process_id, members | {ipv6_of(prefix, each) for each in members if prefix})
 
     def mtu_bytes_to(self, node_id: str) -> int:
-        """What a packet of the overlay to a host may have at most; 0 before the first `apply`."""
+        """Returns the overlay's MTU towards a host, or 0 before the first `apply`."""
         if self._kernel is None:
             return 0
         return self._kernel.overlay.path_mtus.get(node_id) or self._kernel.overlay.mtu_bytes
@@ -351,14 +357,14 @@ class Network:
                 log.warning("set the MTU of paths to hosts: %s; the next check tries again", error)
 
     async def local_dns_answers(self) -> bool:
-        """Whether this host's name server answers this host's own question now."""
+        """Returns whether this host's name server answers a local query now."""
         desired = self._index.desired
         if desired is None or not desired.config.dns_domain:
             return True
         return bool((await path_attempts.resolve(None, desired.config.dns_domain)).code)
 
     def upstream_servers(self) -> tuple[str, ...]:
-        """The name servers that names from outside are asked of."""
+        """Returns the name servers to which queries for external names are forwarded."""
         return self._upstream.servers()
 
     def suspect_upstreams(self) -> list[str]:
@@ -372,11 +378,11 @@ class Network:
         return node_id in self._index.endpoint_hosts
 
     def _addresses_of_hosts(self) -> Collection[str]:
-        """Whose probes are answered: by underlay and by overlay."""
+        """Returns the underlay and overlay addresses whose probes are answered."""
         return self._index.host_addresses
 
     async def remove(self) -> None:
-        """Takes everything of ours away: for a host that leaves its cluster. Tasks must have ended."""
+        """Removes all of Fairway's network state from a host that leaves its cluster. Its tasks must have ended."""
         for task_id in await self.list_task_networks():
             await self.delete_task_network(task_id)
         async with self._kernel_lock:
@@ -401,7 +407,7 @@ class Network:
             raise NetworkError(f"the names cannot be updated: {self._names.failure}")
 
     def _advance(self, desired: DesiredNetwork, retry: bool) -> DesiredNetwork:
-        """Moves the index and the names on to what can be applied of `desired`, and returns that."""
+        """Advances the index and the names to the usable part of `desired`, and returns that part."""
         usable = self._faults.usable(desired)
         ipv6_only = self._ipv6_only_frontends()
         change = self._lingering.hold(self._names.advance(self._index, usable, retry), self._index)
@@ -423,7 +429,7 @@ class Network:
         if not self._pending:
             return
         kernel, change, index = self._open_kernel(), self._pending, self._index
-        # Memberships are counted, so they go to the plan once, even where the kernel then refuses.
+        # Memberships are counted, so the plan must get them only once, even if the kernel then refuses.
         self._pending = replace(change, memberships=[])
         try:
             words = await trio.to_thread.run_sync(kernel.apply, desired, index, change)
@@ -445,12 +451,12 @@ class Network:
             log.warning("%s", each)
 
     async def wait_listeners(self, known: frozenset[Listener]) -> None:
-        """Until programs of the host itself listen elsewhere than at `known`."""
+        """Waits until the host's own listening sockets differ from `known`."""
         while self.listeners == known:
             await self._listeners_changed.next.wait()
 
     def taken_ports(self) -> list[Listener]:
-        """Programs of the host itself that listen where a port is published, on the loopback alone left out."""
+        """Returns the host's own listeners on published ports, except those that are only on loopback."""
         frontends = self._index.frontends.values()
         ports = {(port.protocol, port.published) for each in frontends for port in each.ports if port.published}
         return sorted(
@@ -462,7 +468,7 @@ class Network:
         )
 
     async def _watch_listeners(self) -> None:
-        """The kernel does not tell when a program begins to listen."""
+        """Polls the host's listening sockets, because the kernel does not announce new ones."""
         await self._applied.wait()
         while True:
             counts, due = socket_counts(), ticker.next_tick(ticker.IDLE_INTERVAL_S)
@@ -472,7 +478,7 @@ class Network:
                 await ticker.sleep(_LISTENERS_EVERY_SECONDS)
 
     async def _look_at_listeners(self) -> bool:
-        """False where another look is needed soon."""
+        """Reads the host's listening sockets. Returns False if they must be read again soon."""
         async with self._kernel_lock:
             if self._index.desired is None:
                 return False
@@ -505,13 +511,13 @@ class Network:
                     log.warning("end connections to tasks that are gone: %s; the next check tries again", error)
 
     async def _check_tasks(self, desired: DesiredNetwork) -> list[str]:
-        """Removes what belongs to no task and makes lost interfaces of tasks anew."""
+        """Removes what belongs to no task, and recreates the lost interfaces of tasks."""
         around = self._surroundings()
 
         def work(tasks: TaskInterfaces) -> tuple[list[str], list[str]]:
             return tasks.clean(), tasks.mend(desired.tasks, around)
 
-        # In one go: what is deleted meanwhile must not be made again.
+        # Both steps run together, so that an interface that is deleted meanwhile is not recreated.
         cleaned, mended = await self._tasks.with_all(work)
         if mended:
             self.mend_count += 1
@@ -537,7 +543,7 @@ class Network:
 
     @property
     def lacking(self) -> list[str]:
-        """What the cluster's network has and this host cannot have, in words."""
+        """Lists the features of the cluster's network that this host cannot provide, as messages."""
         of_overlay = self._kernel.overlay.ipv6_lacking if self._kernel is not None else ""
         return list(filter(None, [self._without_ipv6 or of_overlay]))
 
