@@ -32,7 +32,7 @@ def authorities_of(source: Cluster | JoinGreeting) -> list[Authority]:
 
 def bundle_of(source: Cluster | JoinGreeting) -> bytes:
     """Returns the trusted CAs as PEM, oldest first: two during a rotation, otherwise one."""
-    return b"".join(each.certificate_pem for each in authorities_of(source) if each.trusted)
+    return b"".join(authority.certificate_pem for authority in authorities_of(source) if authority.trusted)
 
 
 def ca_fingerprint(ca: x509.Certificate) -> bytes:
@@ -42,12 +42,12 @@ def ca_fingerprint(ca: x509.Certificate) -> bytes:
 
 def fingerprints(bundle_pem: bytes) -> list[bytes]:
     """Returns the fingerprint of each CA in a bundle. Raises ValueError."""
-    return [ca_fingerprint(each) for each in x509.load_pem_x509_certificates(bundle_pem)]
+    return [ca_fingerprint(ca) for ca in x509.load_pem_x509_certificates(bundle_pem)]
 
 
 def all_fingerprints(source: Cluster | JoinGreeting) -> list[bytes]:
     """Returns the fingerprints of all listed CAs, including those that are no longer trusted. Raises ValueError."""
-    return fingerprints(b"".join(each.certificate_pem for each in authorities_of(source)))
+    return fingerprints(b"".join(authority.certificate_pem for authority in authorities_of(source)))
 
 
 def issuer_among(certificate: x509.Certificate, cas: Iterable[x509.Certificate]) -> x509.Certificate | None:
@@ -75,11 +75,11 @@ def verified(source: Cluster | JoinGreeting, known: Collection[bytes]) -> list[x
         raise ValueError(f"more than {AUTHORITIES_MAX} CAs are listed")
     found: list[x509.Certificate] = []
     previous: x509.Certificate | None = None
-    for each in listed:
-        certificate = x509.load_pem_x509_certificate(each.certificate_pem)
-        believed = ca_fingerprint(certificate) in known or _endorses(previous, certificate, each.endorsement)
+    for authority in listed:
+        certificate = x509.load_pem_x509_certificate(authority.certificate_pem)
+        believed = ca_fingerprint(certificate) in known or _endorses(previous, certificate, authority.endorsement)
         previous = certificate if believed else None
-        if believed and each.trusted:
+        if believed and authority.trusted:
             found.append(certificate)
     return found
 

@@ -114,9 +114,11 @@ def check_author(file: BinaryIO, header: BackupHeader, sealing_key: bytes) -> No
     if not passphrase.authenticates(header.seal):
         return
     file.seek(0)
-    end, digest_before = BackupEnd(), b""
+    end = BackupEnd()
+    digest_before = b""
     for record, before in _records(file, hashlib.sha256()):
-        end, digest_before = record.end, before
+        end = record.end
+        digest_before = before
     if not hmac.compare_digest(end.hmac_sha256, passphrase.authentication(sealing_key, digest_before)):
         raise BackupBroken("somebody who does not know its passphrase has changed it")
 
@@ -221,7 +223,8 @@ def _records(file: BinaryIO, digest: hashlib._Hash) -> Iterator[tuple[BackupReco
 
 
 def _inflated(records: Iterator[tuple[BackupRecord, bytes]], file: BinaryIO, digest: hashlib._Hash) -> Iterator[bytes]:
-    inflate, total = zlib.decompressobj(), 0
+    inflate = zlib.decompressobj()
+    total = 0
     for record, digest_before in records:
         which = record.WhichOneof("record")
         if which == "data":

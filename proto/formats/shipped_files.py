@@ -13,7 +13,8 @@ import tarfile
 
 REPOSITORY = "fairway.internal/project-files"  # these images belong to services, not to users
 TOP = "files"
-OPERATING_SYSTEM, ARCHITECTURE = "fairway-files", "any"
+OPERATING_SYSTEM = "fairway-files"
+ARCHITECTURE = "any"
 # Marks files that belong to the user who packed them. Hosts give them to the container's user. This is the largest
 # number that fits in a ustar header.
 OWNER_ID = 0o7777777
@@ -70,7 +71,8 @@ def archive_ends(manifest: bytes, config: bytes) -> tuple[bytes, bytes]:
     See https://github.com/opencontainers/image-spec/blob/main/image-layout.md.
     """
     document = json.loads(manifest)
-    layer_digest, layer_bytes = str(document["layers"][0]["digest"]), int(document["layers"][0]["size"])
+    layer_digest = str(document["layers"][0]["digest"])
+    layer_bytes = int(document["layers"][0]["size"])
     digest = digest_of(manifest)
     entry = {
         "mediaType": document["mediaType"],
@@ -80,8 +82,8 @@ def archive_ends(manifest: bytes, config: bytes) -> tuple[bytes, bytes]:
     }
     head = _member("oci-layout", b'{"imageLayoutVersion":"1.0.0"}')
     head += _member("index.json", _json({"schemaVersion": 2, "manifests": [entry]}))
-    for each in (manifest, config):
-        head += _member(_blob(digest_of(each)), each)
+    for content in (manifest, config):
+        head += _member(_blob(digest_of(content)), content)
     padding = -layer_bytes % tarfile.BLOCKSIZE
     return head + tar_header(_blob(layer_digest), layer_bytes), bytes(padding + 2 * tarfile.BLOCKSIZE)
 

@@ -16,7 +16,9 @@ _LEFT_OUT = ("security.selinux", "trusted.SGI_ACL_FILE", "trusted.SGI_ACL_DEFAUL
 _PREFIX = "SCHILY.xattr."
 _ACLS = {"SCHILY.acl.access": "system.posix_acl_access", "SCHILY.acl.default": "system.posix_acl_default"}
 _ESSENTIAL = ("user.", "trusted.", "security.capability", *_ACLS.values())
-_ACL_VERSION, _NO_ID = 2, 0xFFFFFFFF  # <linux/posix_acl_xattr.h>
+# <linux/posix_acl_xattr.h>
+_ACL_VERSION = 2
+_NO_ID = 0xFFFFFFFF
 _ACL_TAGS = {"user": (0x1, 0x2), "group": (0x4, 0x8), "mask": (0x10, 0x10), "other": (0x20, 0x20)}  # without, with id
 
 
@@ -68,7 +70,7 @@ def time_ns(text: str) -> int:
 def _escaped(name: str) -> str:
     """Escapes a name for use as a pax key, which must be UTF-8 and ends at the first `=`."""
     return "".join(
-        f"%{os.fsencode(each)[0]:02X}" if each in "%=" or "\udc80" <= each <= "\udcff" else each for each in name
+        f"%{os.fsencode(char)[0]:02X}" if char in "%=" or "\udc80" <= char <= "\udcff" else char for char in name
     )
 
 

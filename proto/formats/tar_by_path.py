@@ -28,8 +28,10 @@ def pack(path: Path, name: str, mode_of: Callable[[int], int]) -> Iterator[bytes
     """Streams an archive that holds `path` as `name`, without following links. Raises OSError or CopyRefused."""
 
     def pieces(here: Path, name: str, depth: int) -> Iterator[bytes]:
-        info, header = here.lstat(), tarfile.TarInfo(name)
-        header.mode, header.mtime = mode_of(info.st_mode), max(int(info.st_mtime), 0)
+        info = here.lstat()
+        header = tarfile.TarInfo(name)
+        header.mode = mode_of(info.st_mode)
+        header.mtime = max(int(info.st_mtime), 0)
         header.uid, header.gid = info.st_uid, info.st_gid
         if stat.S_ISLNK(info.st_mode):
             header.type, header.linkname = tarfile.SYMTYPE, here.readlink().as_posix()

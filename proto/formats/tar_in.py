@@ -144,7 +144,8 @@ class Unpacking:
                             raise tarfile.ReadError("unexpected end of data")
                         while view:
                             written = os.pwrite(made, view, offset)
-                            view, offset = view[written:], offset + written
+                            view = view[written:]
+                            offset = offset + written
                     self.byte_count += length
                 if entry.sparse is not None:
                     os.ftruncate(made, entry.size)

@@ -96,14 +96,13 @@ class Packing:
             self._warn(f"{name} was skipped: it is a socket")
             return None
         header = tarfile.TarInfo(name)
-        header.type, header.mode, header.mtime = (
-            kind,
-            stat.S_IMODE(info.st_mode),
-            max(info.st_mtime_ns // 1_000_000_000, 0),
-        )
+        header.type = kind
+        header.mode = stat.S_IMODE(info.st_mode)
+        header.mtime = max(info.st_mtime_ns // 1_000_000_000, 0)
         header.uid, header.gid = self.owner(info.st_uid, info.st_gid)
         if kind != tarfile.DIRTYPE and (first := self._first_name(info, name)):
-            header.type, header.linkname = tarfile.LNKTYPE, first
+            header.type = tarfile.LNKTYPE
+            header.linkname = first
             return header
         if kind == tarfile.SYMTYPE:
             header.linkname = os.readlink("", dir_fd=descriptor)
@@ -196,7 +195,8 @@ def in_chunks(entries: Iterator[bytes]) -> Generator[bytes, None, None]:
 
 
 def _attributes(descriptor: int) -> dict[str, bytes]:
-    path, found = f"/proc/self/fd/{descriptor}", {}
+    path = f"/proc/self/fd/{descriptor}"
+    found = {}
     try:
         names = os.listxattr(path)
     except OSError as error:

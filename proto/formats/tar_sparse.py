@@ -10,7 +10,8 @@ import tarfile
 from collections.abc import Sequence
 
 Region = tuple[int, int]  # offset and length of data
-_SIZE, _CHECKSUM = slice(124, 136), slice(148, 156)  # in a ustar header
+_SIZE = slice(124, 136)  # in a ustar header
+_CHECKSUM = slice(148, 156)  # in a ustar header
 
 
 def head(header: tarfile.TarInfo, regions: Sequence[Region]) -> bytes:
@@ -30,7 +31,8 @@ def head(header: tarfile.TarInfo, regions: Sequence[Region]) -> bytes:
         "GNU.sparse.realsize": str(header.size),
         **header.pax_headers,
     }
-    header.name, header.size = header.pax_headers["path"], 0
+    header.name = header.pax_headers["path"]
+    header.size = 0
     packed = header.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
     # From 8 GiB on, tarfile would write the size as a pax record, which it then misreads for sparse files.
     last = bytearray(packed[-tarfile.BLOCKSIZE :])

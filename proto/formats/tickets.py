@@ -12,7 +12,10 @@ from google.protobuf.message import DecodeError
 
 from proto.accounts_api_pb2 import Ticket
 
-TOKEN, INVITATION, LOGIN, REGION = "token", "invitation", "login", "region"
+TOKEN = "token"  # noqa: S105 - a kind of ticket
+INVITATION = "invitation"
+LOGIN = "login"
+REGION = "region"
 SECRET_BYTES = 32
 ADDRESSES_MAX = 9
 TEXT_CHARACTERS_MAX = 8192

@@ -26,7 +26,9 @@ _failing: dict[str, tuple[float, str]] = {}  # by name: the time of the first er
 
 async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
     """Calls `run` again after each error, until it returns or is cancelled."""
-    first_s, backoff, logged = 0.0, Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX), ""
+    first_s = 0.0
+    backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
+    logged = ""
 
     async def forget() -> None:
         nonlocal logged

@@ -14,7 +14,7 @@ _MARK = ".damaged-"
 def place_for(path: Path) -> Path:
     """Returns an unused quarantine name beside `path`."""
     names = (path.with_name(f"{path.name}{_MARK}{unix_ms}") for unix_ms in itertools.count(clock.unix_ms()))
-    return next(each for each in names if not os.path.lexists(each))
+    return next(name for name in names if not os.path.lexists(name))
 
 
 def set_aside(path: Path) -> Path | None:

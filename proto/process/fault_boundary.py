@@ -119,8 +119,8 @@ class PartFaultBoundary(FaultBoundary, Generic[Input]):
 
         `parts` must include those of all objects in `faults` that still exist."""
         self._take({part: bad for part, bad in self._bad.items() if parts.get(part) == bad[0]})
-        replaced = ((part, self._bad[part][1] if part in self._bad else each) for part, each in parts.items())
-        return {part: each for part, each in replaced if each is not None}
+        replaced = ((part, self._bad[part][1] if part in self._bad else value) for part, value in parts.items())
+        return {part: value for part, value in replaced if value is not None}
 
     def search(self, parts: Mapping[Part, Input], attempt: Callable[[Mapping[Part, Input]], object]) -> bool:
         """Finds the parts that `attempt` fails with, and returns whether `usable` now has another result.
@@ -147,7 +147,7 @@ class PartFaultBoundary(FaultBoundary, Generic[Input]):
                 add(run[: len(run) // 2])
                 add(run[len(run) // 2 :])
                 return
-            working = (each for each in self._stand_ins(parts[run[0]]) if failure({run[0]: each}) is None)
+            working = (stand_in for stand_in in self._stand_ins(parts[run[0]]) if failure({run[0]: stand_in}) is None)
             found[run[0]] = parts[run[0]], next(working, None), error
 
         if failure(parts) is not None:
@@ -212,7 +212,8 @@ class RoundFaultBoundary(FaultBoundary):
         self._failed = set()
 
     def reset(self) -> None:
-        self.faults, self._failed = {}, set()
+        self.faults = {}
+        self._failed = set()
 
 
 class _NoBoundary(RoundFaultBoundary):

@@ -10,7 +10,7 @@ FREE_BYTES_MIN = 1 << 20  # with less, a disk counts as full
 
 def nearest_existing(folder: Path) -> Path:
     """Returns the folder or its nearest existing ancestor, which is on the same file system as it will be."""
-    return next(each for each in (folder, *folder.parents) if each.exists())
+    return next(path for path in (folder, *folder.parents) if path.exists())
 
 
 def is_full(folder: Path) -> bool:

@@ -15,10 +15,13 @@ from proto.process.packet_filter import LOAD_BYTE, LOAD_HALF_WORD, accept_only
 PROBE_BYTES = 16  # shorter than any WireGuard message
 _UDP_HEADER_BYTES = 8
 # The EtherType, the length of the IP header, and the offset of the protocol in it.
-_IPV4, _IPV6 = (0x0800, 20, 9), (0x86DD, 40, 6)
+_IPV4 = (0x0800, 20, 9)
+_IPV6 = (0x86DD, 40, 6)
 _BACKLOG = 64
 _DISCARD_PORT = 9
-_IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2  # <linux/in6.h>, RFC 5014
+# <linux/in6.h>, RFC 5014
+_IPV6_ADDR_PREFERENCES = 72
+_IPV6_PREFER_SRC_PUBLIC = 2
 
 
 class Sockets:
@@ -64,7 +67,8 @@ class Sockets:
         It sees them before the host's firewall does, and regardless of who has bound the port.
         """
         ether_type, udp_at, protocol_at = _IPV6 if ipv6 else _IPV4
-        probe_at, arrived = udp_at + _UDP_HEADER_BYTES, set[bytes]()
+        probe_at = udp_at + _UDP_HEADER_BYTES
+        arrived = set[bytes]()
         tests = [
             (LOAD_BYTE, protocol_at, socket.IPPROTO_UDP),
             (LOAD_HALF_WORD, udp_at + 2, port),

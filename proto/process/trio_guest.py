@@ -33,8 +33,11 @@ class _Guest:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, tick: Any) -> None:
         state = tick.__self__
-        self._loop, self._runner, self._done = loop, state.runner, state.done_callback
-        self._step, self._events = state.unrolled_run_gen.send, state.runner.io_manager.get_events
+        self._loop = loop
+        self._runner = state.runner
+        self._done = state.done_callback
+        self._step = state.unrolled_run_gen.send
+        self._events = state.runner.io_manager.get_events
         self._descriptor = state.runner.io_manager._epoll.fileno()
         if not state.runner.guest_tick_scheduled or not state.unrolled_run_gen.gi_suspended:
             raise AttributeError("this trio begins a guest run in another way")

@@ -28,7 +28,7 @@ class CopyRefused(Exception):
 
 def printable(text: str) -> str:
     """Escapes unprintable characters for messages. File names need not be UTF-8, and may hold control characters."""
-    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
+    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
 
 
 @dataclass(frozen=True)

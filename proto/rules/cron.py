@@ -92,7 +92,8 @@ class Cron:
     def _matches(self, day: date) -> bool:
         if day.month not in self.months:
             return False
-        by_month, by_week = day.day in self.days, day.isoweekday() % 7 in self.weekdays
+        by_month = day.day in self.days
+        by_week = day.isoweekday() % 7 in self.weekdays
         return by_month or by_week if self.either_day else by_month and by_week
 
     def _first(self, day: date, after_ms: int) -> int | None:
@@ -101,7 +102,7 @@ class Cron:
             return None
         midnight = datetime(day.year, day.month, day.day, tzinfo=self.zone)
         if (midnight - CHANGE_MAX).utcoffset() != (midnight + timedelta(days=1) + CHANGE_MAX).utcoffset():
-            return min((each for each in self._moments(midnight) if each > after_ms), default=None)
+            return min((moment for moment in self._moments(midnight) if moment > after_ms), default=None)
         begin = _unix_ms(midnight)
         for hour in self.hours:  # the clock does not change on this day, so offsets from midnight are exact
             if begin + (hour + 1) * 60 * MINUTE_MS <= after_ms:

@@ -61,9 +61,9 @@ def requests_problem(requests: Iterable[devices_pb2.DeviceRequest]) -> str:
     found = list(requests)
     if len(found) > REQUESTS_MAX:
         return f"{len(found)} requests for devices; at most {REQUESTS_MAX} are possible"
-    if sum(max(each.count, len(each.names)) for each in found) > DEVICES_MAX:
+    if sum(max(request.count, len(request.names)) for request in found) > DEVICES_MAX:
         return f"more than {DEVICES_MAX} devices for one task"
-    return next((problem for each in found if (problem := request_problem(each))), "")
+    return next((problem for request in found if (problem := request_problem(request))), "")
 
 
 def request_words(request: devices_pb2.DeviceRequest) -> str:

@@ -57,4 +57,4 @@ def text_of(value: object) -> str:
 
 def matches(found: dict[str, Any] | None, filters: Sequence[Filter]) -> bool:
     """Returns whether a line passes all filters. A line that is not a JSON object has no fields."""
-    return all((text_of(field(found or {}, each.path)) == each.value) == each.wanted for each in filters)
+    return all((text_of(field(found or {}, rule.path)) == rule.value) == rule.wanted for rule in filters)

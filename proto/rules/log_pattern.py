@@ -99,7 +99,9 @@ def as_utf8(text: bytes) -> bytes:
 def _with_hidden(text: bytes, offsets: list[int]) -> list[int]:
     """Maps alternating start and end offsets in the visible text to offsets in `text`."""
     hidden = _HIDDEN.finditer(text)
-    moved, shift, ahead = [], 0, next(hidden, None)
+    moved = []
+    shift = 0
+    ahead = next(hidden, None)
     for index, offset in enumerate(offsets):
         while ahead is not None and ahead.start() + index % 2 <= offset + shift:
             shift += ahead.end() - ahead.start()

@@ -104,7 +104,7 @@ def address_of(driver: str, options: Mapping[str, str]) -> Address:
     known = schemes.get(driver, ("http", "https"))
     parts = urlsplit(text)
     if parts.scheme not in known:
-        raise ValueError(f"{text!r} does not begin with one of {', '.join(f'{each}://' for each in known)}")
+        raise ValueError(f"{text!r} does not begin with one of {', '.join(f'{scheme}://' for scheme in known)}")
     if parts.scheme.startswith("unix"):
         if not parts.path.startswith("/"):
             raise ValueError(f"{text!r} has no path of a socket")
@@ -134,7 +134,8 @@ def of_the_host(logging: _Logging) -> list[str]:
     the system log do not count, since every program may write to them. Only the host knows what a name resolves to, so
     it checks that when it connects.
     """
-    address, options = receiver_of(logging), logging.options
+    address = receiver_of(logging)
+    options = logging.options
     if address is None:
         return []
     if address.scheme == "unix":

@@ -17,9 +17,11 @@ from proto.rules.addresses import host_port_text, is_in, is_on_internet, parse_a
 
 ZONE_LABEL = "zone"
 # The second half of the benchmarking range (RFC 2544), and a ULA (RFC 4193). They never appear outside the tunnel.
-SITE_POOL, SITE_POOL_IPV6 = "198.19.0.0/16", "fdfa:6972:7761:7901::/112"
+SITE_POOL = "198.19.0.0/16"
+SITE_POOL_IPV6 = "fdfa:6972:7761:7901::/112"
 # The first half is used inside the devices that encrypt between hosts. Encryption may be turned on at any time.
-INNER_POOL, INNER_POOL_IPV6 = "198.18.0.0/16", "fdfa:6972:7761:7900::/112"
+INNER_POOL = "198.18.0.0/16"
+INNER_POOL_IPV6 = "fdfa:6972:7761:7900::/112"
 SITE_PORT = 51873  # UDP
 UNREACHABLE = "unreachable"  # the condition of a host that the overlay does not reach; only the leader sets it
 AUTOMATIC = "auto"  # in place of a public address: the one that the join comes from

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from proto.objects_pb2 import TASK_STATE_RUNNING, ServiceSpec, Task, TaskStatus
 
-PRIMARY, STANDBY = "primary", "standby"
+PRIMARY = "primary"
+STANDBY = "standby"
 
 
 def has_primary_probe(spec: ServiceSpec) -> bool:

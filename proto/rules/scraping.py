@@ -18,7 +18,8 @@ def query_parameters(path: str) -> tuple[dict[str, str], list[str]]:
     """Splits the query of a path into what service discovery can pass on, and the names of what it cannot.
 
     A parameter becomes a label, so it has one value. One invalid name makes Prometheus 2 refuse the whole list."""
-    passed, dropped = dict[str, str](), dict[str, None]()
+    passed = dict[str, str]()
+    dropped = dict[str, None]()
     for name, value in parse_qsl(path.partition("?")[2]):
         is_label = re.fullmatch("[A-Za-z0-9_]+", name)
         if name in passed or not is_label:

@@ -18,8 +18,8 @@ def task_order(task: Task) -> tuple[str, str, int, int]:
 def changes_between(before: ListTasksReply, after: ListTasksReply) -> ListTasksReply:
     changes = ListTasksReply(partial=True, revision=after.revision, faults=after.faults)
     for name in _LISTS:
-        versions = {each.meta.id: each.meta.version for each in getattr(before, name)}
-        changed = [each for each in getattr(after, name) if versions.pop(each.meta.id, None) != each.meta.version]
+        versions = {item.meta.id: item.meta.version for item in getattr(before, name)}
+        changed = [item for item in getattr(after, name) if versions.pop(item.meta.id, None) != item.meta.version]
         getattr(changes, name).extend(changed)
         changes.removed_ids.extend(versions)
     return changes
@@ -36,8 +36,8 @@ def whole_listings(replies: Iterable[ListTasksReply]) -> Iterator[ListTasksReply
 def _applied(before: ListTasksReply, changes: ListTasksReply) -> ListTasksReply:
     lists: dict[str, list[Any]] = {}
     for name in _LISTS:
-        gone = {*changes.removed_ids, *(each.meta.id for each in getattr(changes, name))}
-        lists[name] = [*(each for each in getattr(before, name) if each.meta.id not in gone), *getattr(changes, name)]
+        gone = {*changes.removed_ids, *(item.meta.id for item in getattr(changes, name))}
+        lists[name] = [*(item for item in getattr(before, name) if item.meta.id not in gone), *getattr(changes, name)]
     return ListTasksReply(
         tasks=sorted(lists["tasks"], key=task_order),
         services=lists["services"],
