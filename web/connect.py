@@ -17,11 +17,14 @@ from web.upstream import Call, Upstream, in_thread
 
 UNARY_S_DEFAULT = 600.0  # `stop` answers when the task has ended
 ON_LOOP_BYTES_MAX = 16 << 10  # larger messages are converted in a thread
-_PROTO, _STREAM_PROTO, _STREAM_JSON = "application/proto", "application/connect+proto", "application/connect+json"
+_PROTO = "application/proto"
+_STREAM_PROTO = "application/connect+proto"
+_STREAM_JSON = "application/connect+json"
 _LINES = "application/x-ndjson"
 _UNBUFFERED = {"x-accel-buffering": "no"}  # for an nginx in front
 _ENVELOPE = struct.Struct(">BI")
-_COMPRESSED, _END = 1, 2
+_COMPRESSED = 1
+_END = 2
 
 
 def end_of_stream(failure: Failure | None) -> str:
@@ -79,7 +82,8 @@ class _Reply:
     """Writes the reply of a unary call."""
 
     def __init__(self, request: Request, method: Method) -> None:
-        self._request, self._method = request, method
+        self._request = request
+        self._method = method
         self._is_json = request.content_type.endswith("json")
         self._message = b""
 
@@ -151,7 +155,8 @@ class _Stream(_Reply):
         if self._compresses:
             headers["connect-content-encoding"] = "gzip"
         elif self._request.accepts_gzip():  # browsers decompress only the body as a whole
-            headers["content-encoding"], self._body = "gzip", compressor()
+            headers["content-encoding"] = "gzip"
+            self._body = compressor()
         await self._request.begin(200, headers)
 
     async def add(self, message: bytes) -> None:

@@ -35,7 +35,9 @@ class Failure(Exception):
 
     def __init__(self, code: StatusCode, message: str, *, refusal: str = "", status: int = 0) -> None:
         super().__init__(message)
-        self.code, self.refusal, self.status = code, refusal, status or _STATUSES.get(code, 500)
+        self.code = code
+        self.refusal = refusal
+        self.status = status or _STATUSES.get(code, 500)
 
     @classmethod
     def of(cls, error: grpc.RpcError) -> Failure:

@@ -11,7 +11,8 @@ from web.failure import not_found
 from web.request import COMPRESSED_BYTES_MIN, Headers, Request, compressed
 
 FOLDER = Path(__file__).with_name("static")
-HTML, CSS = "text/html; charset=utf-8", "text/css; charset=utf-8"
+HTML = "text/html; charset=utf-8"
+CSS = "text/css; charset=utf-8"
 # The mimetypes module is not used, because its table depends on the machine.
 _TYPES = {
     ".html": HTML,

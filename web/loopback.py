@@ -48,7 +48,9 @@ class LoopbackSite(Site):
         """Creates the site. Its links open the page with `tenant` selected."""
         super().__init__(Sessions(SESSION_S_MAX, SESSION_S_MAX), with_token)
         self.cookie_name = f"fairway-{port}"
-        self._port, self._context, self._upstream = port, context, upstream
+        self._port = port
+        self._context = context
+        self._upstream = upstream
         self._first_view = f"/?{urlencode({'tenant': tenant})}" if tenant not in ("", ALL_TENANTS) else "/"
         self._links: dict[str, _Link] = {}
 
@@ -70,7 +72,8 @@ class LoopbackSite(Site):
     async def sign_in(self, request: Request) -> bool:
         if request.method != "GET" or request.path not in (_LINK, pages.SIGN_IN):
             return False
-        code, then = request.query.get("code", ""), pages.next_path(request.query.get("next", self._first_view))
+        code = request.query.get("code", "")
+        then = pages.next_path(request.query.get("next", self._first_view))
         link = self._links.get(code)
         if request.path == pages.SIGN_IN:
             await pages.show(request, pages.link_needed())
@@ -93,7 +96,8 @@ class LoopbackSite(Site):
 def _user_of(client_port: int, server_port: int) -> int | None:
     """Returns the id of the user who owns the client's end of an open loopback connection."""
     address = "0100007F" if sys.byteorder == "little" else "7F000001"
-    ends, established = (f"{address}:{client_port:04X}", f"{address}:{server_port:04X}"), "01"
+    ends = (f"{address}:{client_port:04X}", f"{address}:{server_port:04X}")
+    established = "01"
     try:
         rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
     except OSError:

@@ -39,7 +39,7 @@ class _Credentials:
 
     @property
     def providers(self) -> list[str]:
-        return [each.oidc.provider for each in self.order.logins]
+        return [link.oidc.provider for link in self.order.logins]
 
     def with_token(self, text: str) -> ClusterConnection:
         return with_token(self.order.voters, text)
@@ -56,7 +56,9 @@ class _Credentials:
 
 def main() -> None:
     logging.basicConfig(format="fairway-ui: %(message)s")
-    order, files, tls = _next_order(), Files(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    order = _next_order()
+    files = Files()
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.minimum_version = ssl.TLSVersion.TLSv1_3
     _give_up_root(order.user_id)
     _load_identity(tls, order.identity_pem)

@@ -49,7 +49,9 @@ class Method:
 
 
 _CONTROL = control_pb2.DESCRIPTOR.services_by_name["Control"]
-METHODS = {path: Method(path, each) for each in _CONTROL.methods for path in [f"/{_CONTROL.full_name}/{each.name}"]}
+METHODS = {
+    path: Method(path, method) for method in _CONTROL.methods for path in [f"/{_CONTROL.full_name}/{method.name}"]
+}
 
 
 def method_at(path: str) -> Method:

@@ -10,7 +10,8 @@ from urllib.parse import quote, urlsplit
 from web.files import HTML
 from web.request import Headers, Request
 
-SIGN_IN, STYLE_PATH = "/auth/signin", "/auth/style.css"
+SIGN_IN = "/auth/signin"
+STYLE_PATH = "/auth/style.css"
 NEXT_CHARACTERS_MAX = 4096
 STYLE = b"""
 :root { color-scheme: light dark; --page: #f5f6f8; --card: #fff; --text: #1b2028; --soft: #555e6b; --line: #d3d8df;
@@ -69,8 +70,8 @@ def choices(providers: Sequence[str], then: str) -> str:
         )
 
     logins = (
-        form(f'<input type="hidden" name="provider" value="{escape(each)}">', f"Sign in with {each}")
-        for each in providers
+        form(f'<input type="hidden" name="provider" value="{escape(provider)}">', f"Sign in with {provider}")
+        for provider in providers
     )
     field = (
         '<label for="token">Token</label><input id="token" name="token" type="password" required '

@@ -49,7 +49,9 @@ class Request:
     def __init__(
         self, scope: Event, receive: Callable[[], Awaitable[Event]], send: Callable[[Event], Awaitable[None]]
     ) -> None:
-        self.scope, self.receive, self.send = scope, receive, send
+        self.scope = scope
+        self.receive = receive
+        self.send = send
         self.is_websocket: bool = scope["type"] == "websocket"
         self.method: str = scope.get("method", "GET")
         self.path: str = scope["path"]
@@ -66,7 +68,7 @@ class Request:
 
         http.cookies would drop all cookies if another program on the same host name had set a malformed one.
         """
-        pairs = (each.strip().partition("=") for each in self.header("cookie").split(";"))
+        pairs = (pair.strip().partition("=") for pair in self.header("cookie").split(";"))
         return next((value for key, _, value in pairs if key == name), "")
 
     @property
@@ -74,7 +76,7 @@ class Request:
         return self.header("content-type").partition(";")[0].strip().lower()
 
     def accepts_gzip(self, header: str = "accept-encoding") -> bool:
-        offers = (each.replace(" ", "").lower().partition(";q=") for each in self.header(header).split(","))
+        offers = (offer.replace(" ", "").lower().partition(";q=") for offer in self.header(header).split(","))
         return any(name == "gzip" and (not weight or weight.strip("0.")) for name, _, weight in offers)
 
     async def body(self, bytes_max: int) -> bytes:

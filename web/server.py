@@ -30,12 +30,14 @@ EXPIRY_INTERVAL_S = 30.0
 KEEP_ALIVE_S = 330.0  # longer than the proxies keep a connection
 PING_INTERVAL_S = 25.0  # of WebSockets; proxies and balancers drop silent connections after a minute
 HEADER_BYTES_MAX = 128 << 10  # browsers also send the cookies of all other programs on localhost
-CONNECTIONS_MAX, BACKLOG_CONNECTIONS = 4096, 512
+CONNECTIONS_MAX = 4096
+BACKLOG_CONNECTIONS = 512
 
 
 class Gateway:
     def __init__(self, site: Site, files: Files) -> None:
-        self._site, self._files = site, files
+        self._site = site
+        self._files = files
 
     async def __call__(
         self, scope: Event, receive: Callable[[], Awaitable[Event]], send: Callable[[Event], Awaitable[None]]
@@ -53,7 +55,8 @@ class Gateway:
 
         The cookie's SameSite is not enough, because browsers treat another port or subdomain as the same site.
         """
-        own, origin = self._site.origin(request.header("host").lower()), request.header("origin").lower()
+        own = self._site.origin(request.header("host").lower())
+        origin = request.header("origin").lower()
         said = request.header("sec-fetch-site")  # still right where a proxy in front has dropped the port from Host
         foreign = said not in ("none", "same-origin") if said else origin not in ("", own)
         is_link = request.method == "GET" and request.header("sec-fetch-mode") == "navigate"

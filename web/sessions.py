@@ -33,14 +33,15 @@ class Sessions:
     """Stores sessions by the hash of their secret."""
 
     def __init__(self, age_s_max: float, idle_s_max: float) -> None:
-        self._age_s_max, self._idle_s_max = age_s_max, idle_s_max
+        self._age_s_max = age_s_max
+        self._idle_s_max = idle_s_max
         self._sessions: dict[bytes, Session] = {}
 
     def add(self, secret: str, session: Session) -> None:
         """Adds a session. An owner with too many loses the least recently used one. Raises Failure."""
         self.expire()
         self.end(secret)
-        own = {digest: each for digest, each in self._sessions.items() if each.owner == session.owner}
+        own = {digest: other for digest, other in self._sessions.items() if other.owner == session.owner}
         if len(own) >= OWNER_SESSIONS_MAX:
             self._end(min(own, key=lambda digest: own[digest].used_s))
         if len(self._sessions) >= SESSIONS_MAX:
@@ -60,7 +61,8 @@ class Sessions:
         self._end(_digest(secret))
 
     def expire(self) -> None:
-        for digest in [digest for digest, each in self._sessions.items() if self._is_over(each)]:
+        expired = [digest for digest, session in self._sessions.items() if self._is_over(session)]
+        for digest in expired:
             self._end(digest)
 
     def close(self) -> None:

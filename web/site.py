@@ -19,9 +19,11 @@ from web.request import Request
 from web.sessions import Session, Sessions
 from web.upstream import Call, Connection, Upstream, in_thread
 
-BEARER_S_MAX, BEARER_IDLE_S_MAX = float("inf"), 300.0  # for a token's cached connection
+BEARER_S_MAX = float("inf")  # for a token's cached connection
+BEARER_IDLE_S_MAX = 300.0  # for a token's cached connection
 SIGN_INS_AT_ONCE_MAX = 16  # each takes a connection to the join port
-WAITING_MAX, CLIENT_WAITING_MAX = 512, 64  # sign-ins
+WAITING_MAX = 512  # sign-ins
+CLIENT_WAITING_MAX = 64  # sign-ins
 SIGN_IN_S_MAX = 60.0
 _KEY_PROTOCOL = "key."
 
@@ -36,7 +38,8 @@ class Site(abc.ABC):
 
     def __init__(self, sessions: Sessions, with_token: Callable[[str], Connection]) -> None:
         """Creates the site. `with_token` must raise Failure for text that is not a token."""
-        self._sessions, self._with_token = sessions, with_token
+        self._sessions = sessions
+        self._with_token = with_token
         self._bearers = Sessions(BEARER_S_MAX, BEARER_IDLE_S_MAX)
         self._signing_in = FairSlots(SIGN_INS_AT_ONCE_MAX)
         self._waiting: Counter[str] = Counter()  # by client
@@ -74,7 +77,7 @@ class Site(abc.ABC):
         if scheme.lower() == "bearer":
             return await self._bearer(request, token.strip())
         session = self._sessions.find(request.cookie(self.cookie_name))
-        offered = (each for each in request.subprotocols if each.startswith(_KEY_PROTOCOL))
+        offered = (protocol for protocol in request.subprotocols if protocol.startswith(_KEY_PROTOCOL))
         key = next(offered, "").removeprefix(_KEY_PROTOCOL) or request.header("fairway-key")
         if session is None or (session.key and not hmac.compare_digest(key.encode(), session.key.encode())):
             raise unauthenticated("sign in, or send a token as 'Authorization: Bearer TOKEN'")

@@ -16,7 +16,8 @@ from web.sessions import Sessions, now_s
 from web.site import Site, new_secret
 from web.upstream import Connection, in_thread
 
-SESSION_S_MAX, IDLE_S_MAX = 12 * 3600.0, 2 * 3600.0
+SESSION_S_MAX = 12 * 3600.0
+IDLE_S_MAX = 2 * 3600.0
 FORM_BYTES_MAX = 32 << 10
 LOGINS_MAX = 1000  # logins that await confirmation
 LOGIN_S_MAX = 900.0
@@ -67,7 +68,8 @@ class TeamSite(Site):
 
     def __init__(self, host: str, credentials: Credentials) -> None:
         super().__init__(Sessions(SESSION_S_MAX, IDLE_S_MAX), credentials.with_token)
-        self._host, self._credentials = host, credentials
+        self._host = host
+        self._credentials = credentials
         self._pending: dict[str, _Pending] = {}
 
     def origin(self, host: str) -> str:
@@ -103,7 +105,8 @@ class TeamSite(Site):
         if "provider" not in form:
             await self._begin(request, await self._verified(request, self._with_token(form.get("token", ""))), then)
             return
-        provider, secret = form["provider"], request.cookie(_LOGIN_COOKIE)
+        provider = form["provider"]
+        secret = request.cookie(_LOGIN_COOKIE)
         self._make_room()
         # Otherwise another tab started it.
         if secret not in self._pending or self._pending[secret].provider != provider:
@@ -124,7 +127,8 @@ class TeamSite(Site):
             raise unauthenticated("the login was not confirmed in time; begin again")
         login = pending.login
         if now_s() - pending.polled_s >= login.interval_s and not pending.is_polling:
-            pending.is_polling, waits = True, False
+            pending.is_polling = True
+            waits = False
             try:
                 async with self._turn(request):
                     connection = await in_thread(login.poll)
@@ -135,7 +139,8 @@ class TeamSite(Site):
                     return
                 waits = True
             finally:
-                pending.is_polling, pending.polled_s = False, now_s()
+                pending.is_polling = False
+                pending.polled_s = now_s()
                 if not waits:
                     self._pending.pop(secret, None)
         wait_s = max(1, math.ceil(pending.polled_s + login.interval_s - now_s()))
@@ -143,7 +148,9 @@ class TeamSite(Site):
 
     def _make_room(self) -> None:
         """Drops expired logins. At the limit, also drops one from the address that has the most pending."""
-        self._pending = {key: each for key, each in self._pending.items() if now_s() - each.began_s < LOGIN_S_MAX}
+        self._pending = {
+            key: pending for key, pending in self._pending.items() if now_s() - pending.began_s < LOGIN_S_MAX
+        }
         if len(self._pending) >= LOGINS_MAX:
-            counts = Counter(each.client for each in self._pending.values())
+            counts = Counter(pending.client for pending in self._pending.values())
             del self._pending[max(self._pending, key=lambda key: counts[self._pending[key].client])]

@@ -76,7 +76,8 @@ async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
 class Upstream:
     def __init__(self, connection: Connection, tenant: str = "") -> None:
         """Stores the connection without opening it. `tenant` is the default for calls that name none."""
-        self._connection, self._tenant = connection, tenant
+        self._connection = connection
+        self._tenant = tenant
         self._opened: _Opened | None = None
         self._connecting = trio.Lock()
         self._failure: tuple[float, Failure] | None = None  # the latest failure to connect
@@ -108,14 +109,16 @@ class Upstream:
             delivered = True
             await deliver(reply)
 
-        attempts, patient_until_s = 0, trio.current_time() + RATE_LIMITED_S_MAX
+        attempts = 0
+        patient_until_s = trio.current_time() + RATE_LIMITED_S_MAX
         with self._counted(call):
             while True:
                 async with self._using() as opened:
                     failure = await self._attempt(opened, call, request, noted)
                 if failure is None:
                     return
-                lost, outdated = failure.code == StatusCode.UNAVAILABLE, failure.refusal in (EXPIRED, CA_REPLACED)
+                lost = failure.code == StatusCode.UNAVAILABLE
+                outdated = failure.refusal in (EXPIRED, CA_REPLACED)
                 if outdated or (lost and not (failure.refusal and opened.connection.is_tunnel)):
                     opened.failed = True
                 if failure.refusal == TOO_FAST:  # the daemon pauses before this refusal
