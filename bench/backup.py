@@ -41,7 +41,8 @@ def measure(_sides: Sequence[str]) -> Report:
     again: dict[str, list[float]] = {"fairway": [], "restic": []}
     with tempfile.TemporaryDirectory(prefix="fairway-bench-") as folder, FairwaySide(base_root()) as side:
         top = Path(folder)
-        repository, password = top / "repository", top / "password"
+        repository = top / "repository"
+        password = top / "password"
         password.write_text(PASSWORD)
         (top / "empty").mkdir()
         side.fairway("volume", "create", "data")

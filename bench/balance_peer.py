@@ -87,7 +87,8 @@ def latency(places: dict[str, Place], seconds: float) -> dict[str, dict[str, flo
     rates: dict[str, list[float]] = {name: [] for name in places}
     open_connections = {name: _connect(place) for name, place in places.items()}
     for name, end in turns(places, seconds):
-        connection, mine = open_connections[name], taken[name]
+        connection = open_connections[name]
+        mine = taken[name]
         before = began = time.perf_counter()
         count = len(mine)
         while len(mine) == count or before < end:

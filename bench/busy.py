@@ -90,7 +90,8 @@ def _watch(
     found = pids()
     daemons = [*found[daemon], *found["containerd"]]
     with_shims = [*daemons, *found["shims"]]
-    began, before = time.monotonic(), line_count()
+    began = time.monotonic()
+    before = line_count()
     percent, percent_with_shims = cpu_percent([daemons, with_shims], WATCH_SECONDS)
     taken = time.monotonic() - began
     written = line_count() - before
@@ -113,7 +114,8 @@ def _report(costs: Mapping[tuple[str, str], Cost]) -> Report:
             both = (costs.get((side, moment)) for side in ("fairway", "swarm"))
             ours, theirs = ([getattr(cost, field)] if cost else [] for cost in both)
             met = ours[0] < theirs[0] if bar and ours and theirs else None
-            words, ratio = f"{TASK_COUNT} tasks {moment}, {what}", quotient(theirs, ours)
+            words = f"{TASK_COUNT} tasks {moment}, {what}"
+            ratio = quotient(theirs, ours)
             report.rows.append(Row(words, unit, ours, "docker", theirs, "docker / fairway", ratio, bar, met))
     report.notes.append("Docker: dockerd and its containerd, a service of a swarm of one node, json-file logs.")
     return report

@@ -42,7 +42,8 @@ def calmest(rounds: int, pids: Callable[[], Sequence[int]], run: Callable[[], T]
     """
     found: list[tuple[float, int, T]] = []
     for number in range(rounds * ROUNDS_FACTOR_MAX):
-        before, began = _foreign_seconds(pids()), time.monotonic()
+        before = _foreign_seconds(pids())
+        began = time.monotonic()
         result = run()
         capacity = (time.monotonic() - began) * (os.cpu_count() or 1)
         found.append((max(_foreign_seconds(pids()) - before, 0.0) / capacity, number, result))

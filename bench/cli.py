@@ -24,7 +24,10 @@ RUNS = sized(31, 1)
 TASK_COUNT = sized(10, 1)
 RATIO_MAX = 1.3
 IMPORTS = "import grpc, google.protobuf.empty_pb2"  # the smallest generated module loads protobuf
-_IMPORTS, _SOCKET, _CONTEXT, _DOCKER = "imports", "by the socket", "by a context, with TLS", "docker ps"
+_IMPORTS = "imports"
+_SOCKET = "by the socket"
+_CONTEXT = "by a context, with TLS"
+_DOCKER = "docker ps"
 
 
 def measure(sides: Sequence[str]) -> Report:
@@ -33,7 +36,8 @@ def measure(sides: Sequence[str]) -> Report:
         side = stack.enter_context(FairwaySide(base_root()))
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fairway-bench-"))
         environment = os.environ | {"FAIRWAY_CONFIG": folder, "PYTHONDONTWRITEBYTECODE": ""}
-        fairway, client = str(program_folder() / "fairway"), side.lab.client()
+        fairway = str(program_folder() / "fairway")
+        client = side.lab.client()
 
         def on_client(*command: str) -> Callable[[], str]:
             return partial(output_of, side.lab.command_in(client, command), command[0], environment)
@@ -53,7 +57,7 @@ def measure(sides: Sequence[str]) -> Report:
         rounds = [{name: _milliseconds(command) for name, command in commands.items()} for _ in range(RUNS + 1)][1:]
 
     def row(own: str, peer: str, bar: str = "") -> Row:
-        ours, theirs = ([each[name] for each in rounds if name in each] for name in (own, peer))
+        ours, theirs = ([timings[name] for timings in rounds if name in timings] for name in (own, peer))
         ratio = quotient(ours, theirs)
         met = ratio <= RATIO_MAX if bar and ratio else None
         return Row(f"fairway ps, {own}", "ms", ours, peer, theirs, "Fairway's time / the peer's", ratio, bar, met)

@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from tests.volumes.postgres_ha import Shop
 
 POWER_CUTS = sized(5, 1)
-FAILOVER_SECONDS_MAX, INTERRUPTION_SECONDS_MAX, RATIO_MIN = 20.0, 3.0, 0.9
+FAILOVER_SECONDS_MAX = 20.0
+INTERRUPTION_SECONDS_MAX = 3.0
+RATIO_MIN = 0.9
 PGBENCH_RUNS = sized(5, 1)
 PGBENCH = ("pgbench", "--no-vacuum", "--client=8", "--jobs=2", f"--time={sized(8, 1)}")
 BARE_PORT = 5433
@@ -70,7 +72,8 @@ def _throughput(shop: Shop) -> Iterator[Row]:
             for side in (run % 2, 1 - run % 2):
                 rates[side] += map(float, re.findall(r"tps = ([\d.]+)", sides[side].run(*PGBENCH)))
     ratio = quotient(*rates)
-    bar, met = f"at least {RATIO_MIN}", (ratio or 0) >= RATIO_MIN
+    bar = f"at least {RATIO_MIN}"
+    met = (ratio or 0) >= RATIO_MIN
     yield Row("pgbench, 8 clients", "tps", rates[0], "bare hosts", rates[1], "of bare", ratio, bar, met)
 
 
@@ -79,7 +82,8 @@ def _bare_database(shop: Shop) -> Iterator[Client]:
     """Yields a client of the primary. The members share the app's etcd, which no commit waits for."""
     from tests.volumes.postgres_ha import CLIENT_HOST, HOSTS, PATRONI, WAIT_SECONDS_MAX, InTask, entering
 
-    cluster, lab = shop.cluster, shop.cluster.lab
+    cluster = shop.cluster
+    lab = shop.cluster.lab
     addresses = ",".join(map(lab.address, HOSTS))
     target = f"host={addresses} port={BARE_PORT} user=app password=bare target_session_attrs=read-write"
     client = InTask(cluster, CLIENT_HOST, shop.client_process, target, "-m")

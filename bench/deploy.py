@@ -129,7 +129,8 @@ def _report(
     if ours := since_return.get((CRUN, BAR_AT), []):
         for peer, ratio_min in (("swarm", SWARM_RATIOS_MIN[BAR_AT]), ("runc", LIMIT_SHARE_MIN)):
             ratio = quotient(theirs := since_return.get((peer, BAR_AT), []), ours)
-            what, met = f"{BAR_AT} running with crun", None if ratio is None else ratio >= ratio_min
+            what = f"{BAR_AT} running with crun"
+            met = None if ratio is None else ratio >= ratio_min
             report.rows.append(
                 Row(what, "s", ours, peer, theirs, f"{peer} / fairway", ratio, f"at least {ratio_min:g}", met)
             )

@@ -60,7 +60,9 @@ def measure(sides: Sequence[str], seconds: int = SECONDS) -> Report:
         questions = Path(folder) / "questions"
         questions.write_text("".join(f"{name} {kind}\n" for name, kind in names.questions()))
         for _ in range(ROUNDS):
-            for side in (side for side in found if side in sides):
+            for side in found:
+                if side not in sides:
+                    continue
                 with running(side, wire) as server:
                     _one_round(found[side], server, wire, questions, seconds)
     return _report(found)

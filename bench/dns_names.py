@@ -58,7 +58,9 @@ def questions(seed: int = 1) -> Iterator[tuple[str, str]]:
     """Yields names and types: 45 % A and 30 % AAAA for services, 15 % A for tasks, 5 % PTR, and 5 % missing names."""
     chance = random.Random(seed)
     for _ in range(QUESTIONS):
-        number, slot, kind = chance.randrange(SERVICES), chance.randrange(1, BACKENDS + 1), chance.random()
+        number = chance.randrange(SERVICES)
+        slot = chance.randrange(1, BACKENDS + 1)
+        kind = chance.random()
         if kind < 0.45:
             yield complete(number), "A"
         elif kind < 0.75:

@@ -49,7 +49,8 @@ SWITCH_SECONDS = 0.0005  # as in fairwayd
 
 
 async def main() -> None:
-    answers, counters = Answers(), Counters()
+    answers = Answers()
+    counters = Counters()
     answers.advance(DesiredIndex(), desired())
     upstream = Upstream(counters, servers=[])
     async with trio.open_nursery() as nursery:
@@ -65,14 +66,16 @@ def compute() -> None:
 
 def watch_heartbeats() -> None:
     """Prints, once a second, the worst delay of a thread that wakes every 20 ms."""
-    worst, until = 0.0, time.monotonic() + 1.0
+    worst = 0.0
+    until = time.monotonic() + 1.0
     while True:
         due = time.monotonic() + 0.02
         time.sleep(0.02)
         worst = max(worst, time.monotonic() - due)
         if time.monotonic() > until:
             print(f"late {worst * 1000:.1f}", flush=True)
-            worst, until = 0.0, time.monotonic() + 1.0
+            worst = 0.0
+            until = time.monotonic() + 1.0
 
 
 if __name__ == "__main__":

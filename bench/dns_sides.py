@@ -32,7 +32,7 @@ class Wire:
     def __init__(self) -> None:
         self._holders = [subprocess.Popen(["unshare", "--net", "sleep", "infinity"]) for _ in range(2)]
         own = Path("/proc/self/ns/net").readlink()
-        self.server, self.client = (Path(f"/proc/{each.pid}/ns/net") for each in self._holders)
+        self.server, self.client = (Path(f"/proc/{holder.pid}/ns/net") for holder in self._holders)
         for namespace in (self.server, self.client):
             wait(lambda namespace=namespace: namespace.readlink() != own, "a network namespace", READY_SECONDS_MAX)  # type: ignore[misc]
         client = self._holders[1].pid
@@ -47,9 +47,9 @@ class Wire:
         _run(self.client, f"ip link set lo up; ip link set wire up; {addresses}; {route}")
 
     def close(self) -> None:
-        for each in self._holders:
-            each.kill()
-            each.wait()
+        for holder in self._holders:
+            holder.kill()
+            holder.wait()
 
 
 class Server:

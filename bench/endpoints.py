@@ -113,12 +113,13 @@ def measure(sides: Sequence[str]) -> Report:
     bar = f"at most {GONE_MS_MAX:g} ms"
     row = Row("the same, p99", "ms", [late], "worst", [max(gone_ms)], "", None, bar, late <= GONE_MS_MAX)
     report.rows.append(row)
-    whole = [each["whole"]["all"] * 1000 for each in scales]
-    kernel = [each["whole"]["plan_and_kernel"] * 1000 for each in scales]
+    whole = [run["whole"]["all"] * 1000 for run in scales]
+    kernel = [run["whole"]["plan_and_kernel"] * 1000 for run in scales]
     report.rows.append(Row("1,000 services x 10 from nothing", "ms", whole, "of it plan, kernel", kernel, "", None))
-    change = [each["change"]["all"] * 1000 for each in scales]
-    kernel = [each["change"]["plan_and_kernel"] * 1000 for each in scales]
-    bar, met = f"under {CHANGE_MS_MAX:g} ms", statistics.median(change) < CHANGE_MS_MAX
+    change = [run["change"]["all"] * 1000 for run in scales]
+    kernel = [run["change"]["plan_and_kernel"] * 1000 for run in scales]
+    bar = f"under {CHANGE_MS_MAX:g} ms"
+    met = statistics.median(change) < CHANGE_MS_MAX
     report.rows.append(Row("one change among them", "ms", change, "of it plan, kernel", kernel, "", None, bar, met))
     report.notes.append(
         "Killed: SIGKILL to the first process, until the host's kernel says that the backend's last slot went.\n"

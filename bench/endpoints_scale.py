@@ -24,7 +24,9 @@ from net.kernel import Kernel
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
 
-SERVICES, BACKENDS, CHANGES = 1_000, 10, 20
+SERVICES = 1_000
+BACKENDS = 10
+CHANGES = 20
 
 
 def items() -> list[HostItem]:
@@ -81,8 +83,10 @@ class Host:
     """Holds the parts of a host that an endpoint change passes through."""
 
     def __init__(self, folder: Path) -> None:
-        self.view, self.network_view = HostView(), NetworkView("n1")
-        self.index, self.names = DesiredIndex(), NameIndex()
+        self.view = HostView()
+        self.network_view = NetworkView("n1")
+        self.index = DesiredIndex()
+        self.names = NameIndex()
         self.kernel = Kernel("fw", folder / "network.json")
 
     def apply(self, state: HostState) -> dict[str, float]:
@@ -115,8 +119,8 @@ def measure(folder: Path) -> dict[str, Any]:
     host.kernel.close()
     return {
         "whole": whole,
-        "change": {name: statistics.median(each[name] for each in changes) for name in whole},
-        "change_all": [each["all"] for each in changes],
+        "change": {name: statistics.median(timings[name] for timings in changes) for name in whole},
+        "change_all": [timings["all"] for timings in changes],
     }
 
 

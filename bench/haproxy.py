@@ -33,7 +33,9 @@ class HaProxy:
     """Balances connections to `address`:`port` over `backends`, until the `with` block ends."""
 
     def __init__(self, lab: Lab, host: str, address: str, port: int, backends: Sequence[str]) -> None:
-        self._lab, self._host, self._port = lab, host, port
+        self._lab = lab
+        self._host = host
+        self._port = port
         self._tree = debian_packages.unpacked("haproxy", ["haproxy"])
         self._folder = Path(tempfile.mkdtemp(prefix="fairway-haproxy-"))
         servers = "".join(f"    server s{number} {backend}:{port}\n" for number, backend in enumerate(backends))

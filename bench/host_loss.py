@@ -20,10 +20,14 @@ from spec.http.service import HTTP_PORT
 
 RUNS = sized(3, 1)
 RATE_PER_SECOND = 25
-BEFORE_SECONDS, AFTER_SECONDS, TIMEOUT_SECONDS = 2.0, 8.0, 10.0
+BEFORE_SECONDS = 2.0
+AFTER_SECONDS = 8.0
+TIMEOUT_SECONDS = 10.0
 ROUTE_SECONDS_MAX = 0.5
 PORT = 8080
-ROUTE, POOLED_ROUTE, PUBLISHED = "route", "route with open connections to the tasks", "published port"
+ROUTE = "route"
+POOLED_ROUTE = "route with open connections to the tasks"
+PUBLISHED = "published port"
 PATHS = {ROUTE: f"{HTTP_PORT}/once/", POOLED_ROUTE: f"{HTTP_PORT}/", PUBLISHED: f"{PORT}/"}
 SERVICE = {
     "image": IMAGE,
@@ -42,9 +46,11 @@ def measure(_sides: Sequence[str]) -> Report:
         side.deploy("site", json.dumps({"name": "site", "services": {"web": SERVICE}}))
         for way in PATHS:
             results = [_one_run(side, way, leads=run % 2 == 1) for run in range(RUNS)]
-            report.notes += [f"{way}: failures by reason: {each['reasons']}" for each in results if each["failed"]]
-            failed = [each["failed"] for each in results]
-            slowest = [each["latency_ms_max"] / 1000 for each in results]
+            report.notes += [
+                f"{way}: failures by reason: {result['reasons']}" for result in results if result["failed"]
+            ]
+            failed = [result["failed"] for result in results]
+            slowest = [result["latency_ms_max"] / 1000 for result in results]
             time_bar = f"under {ROUTE_SECONDS_MAX} s" if way == ROUTE else ""
             report.rows += [
                 _row(f"{way}: failed requests", "", failed, "none", not max(failed)),

@@ -202,10 +202,10 @@ def _rss_mb(pid: int) -> float:
     return kilobytes[0] * 1024 / 1e6
 
 
-def _read(socket: str, app: str, tasks: int, each: int) -> Found:
+def _read(socket: str, app: str, tasks: int, lines_per_task: int) -> Found:
     """Waits for every task's last line, and then checks the output of `fairway logs`."""
-    found = Found(tasks * each)
-    last = f"line {each - 1:08d} "
+    found = Found(tasks * lines_per_task)
+    last = f"line {lines_per_task - 1:08d} "
 
     def ended() -> bool:
         with contextlib.suppress(LabError):
@@ -224,7 +224,8 @@ def _read(socket: str, app: str, tasks: int, each: int) -> Found:
     expected: dict[bytes, int] = {}
     for line in process.stdout:
         task, _, text = line.partition(b" | ")
-        number, wanted = int(text[5:13]), expected.get(task, 0)
+        number = int(text[5:13])
+        wanted = expected.get(task, 0)
         found.read += 1
         if number > wanted:
             found.lost += number - wanted
@@ -233,7 +234,9 @@ def _read(socket: str, app: str, tasks: int, each: int) -> Found:
             continue
         expected[task] = number + 1
     found.seconds = time.monotonic() - began
-    found.lost += sum(each - number for number in expected.values()) + (tasks - len(expected)) * each
+    found.lost += (
+        sum(lines_per_task - number for number in expected.values()) + (tasks - len(expected)) * lines_per_task
+    )
     if process.wait() != 0:
         raise LabError(f"fairway logs ended with {process.returncode}")
     return found

@@ -19,7 +19,8 @@ from lab.layout import LabError, host_address
 from lab.oci_archive import RootFilesystem
 from lab.processes import kill_and_wait
 
-HOSTS, CLIENT_HOST = ("host-1", "host-2", "host-3"), "host-4"
+HOSTS = ("host-1", "host-2", "host-3")
+CLIENT_HOST = "host-4"
 SERVICES = [f"web{number}" for number in range(sized(30, 2))]
 SERVER = ["httpd", "-f", "-p", "8000", "-h", "/www"]
 REQUEST = "timeout 2 wget -qO- http://$name:8000/ 2>/dev/null || echo failed"
@@ -94,7 +95,8 @@ def swarm(root: RootFilesystem) -> Iterator[Side]:
 
 def _swarm_hosts(stack: contextlib.ExitStack, root: RootFilesystem) -> dict[str, Dockerd]:
     """Starts three managers and a worker."""
-    hub, hosts = switch.make_switch(), dict[str, Dockerd]()
+    hub = switch.make_switch()
+    hosts = dict[str, Dockerd]()
     stack.callback(kill_and_wait, hub)
     for number, name in enumerate((*HOSTS, CLIENT_HOST), 1):
         host = hosts[name] = stack.enter_context(Dockerd(name))
@@ -121,11 +123,13 @@ def _one_run(side: Side) -> tuple[float, list[str]]:
     """Returns one run's seconds, and the answers from its start until all services answer again."""
 
     def wait_served() -> None:
-        since, rounds = len(side.answers()), ["ok"] * 2 * len(SERVICES)
+        since = len(side.answers())
+        rounds = ["ok"] * 2 * len(SERVICES)
         _wait(lambda: side.answers()[since:][-len(rounds) :] == rounds, "all services answer")
 
     wait_served()
-    before, started = len(side.answers()), time.monotonic()
+    before = len(side.answers())
+    started = time.monotonic()
     side.maintain()
     seconds = time.monotonic() - started
     wait_served()
@@ -149,7 +153,8 @@ def measure(sides: Sequence[str]) -> Report:
                 print(f"{name}: {took:.1f} s, {failed[name][-1]} of {len(answers)} failed", file=sys.stderr, flush=True)
     report = Report("maintenance", f"Maintenance of 3 hosts with {len(SERVICES)} services, medians of {RUNS} runs")
     ratio = quotient(seconds["swarm"], seconds["fairway"])
-    fast, clean = ratio >= 1 if ratio is not None else None, not any(failed["fairway"]) if failed["fairway"] else None
+    fast = ratio >= 1 if ratio is not None else None
+    clean = not any(failed["fairway"]) if failed["fairway"] else None
     report.rows += [
         Row(
             "all hosts",

@@ -29,8 +29,10 @@ STREAM_SECONDS = sized(3, 1)
 ROUND_TRIP_SECONDS = sized(2.0, 0.1)
 STREAMS_MANY = 4
 READY_SECONDS_MAX = 30.0
-IPERF_PORT, PEER_PORT = 5201, 5202
-ASKING, SERVING = "host-1", "host-2"
+IPERF_PORT = 5201
+PEER_PORT = 5202
+ASKING = "host-1"
+SERVING = "host-2"
 _APP = f"""name: overlay
 services:
   end:

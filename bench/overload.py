@@ -75,7 +75,8 @@ def _recovery(cluster: Cluster, title: str) -> Row:
         if (now["connected"], now["ready"], now["sessions"]) != (now["hosts"], cluster.tasks, before["sessions"]):
             troubled_s = time.monotonic()
     print(f"{title}: {now['connected']} in session, {now['ready']} tasks ready", file=sys.stderr, flush=True)
-    took_s, bar = troubled_s - began_s, f"under {RECOVERY_SECONDS_MAX:g}"
+    took_s = troubled_s - began_s
+    bar = f"under {RECOVERY_SECONDS_MAX:g}"
     return Row(f"{title}: recovered after", "s", [took_s], "", [], "", None, bar, took_s < RECOVERY_SECONDS_MAX)
 
 

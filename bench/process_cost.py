@@ -68,7 +68,8 @@ def user_and_kernel_seconds(pids: Sequence[int]) -> tuple[float, float]:
             fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         except OSError:
             continue
-        user, kernel = user + int(fields[11]), kernel + int(fields[12])
+        user = user + int(fields[11])
+        kernel = kernel + int(fields[12])
     return user / os.sysconf("SC_CLK_TCK"), kernel / os.sysconf("SC_CLK_TCK")
 
 

@@ -14,7 +14,7 @@ ROOT = Path(__file__).parent.parent
 PROGRAM_SECONDS_MAX = 120.0
 WAIT_SECONDS_MAX = 20.0
 POLL_SECONDS = 0.02
-_WORDS_MAX = 500  # characters quoted from a failed program's output
+_QUOTED_CHARACTERS_MAX = 500  # characters quoted from a failed program's output
 _CONTAINERD = """version = 2
 root = "{folder}/root"
 state = "{folder}/state"
@@ -41,7 +41,7 @@ def output_of(argv: Sequence[str], name: str, environment: Mapping[str, str] | N
     except subprocess.TimeoutExpired as error:
         raise LabError(f"{name} took longer than {PROGRAM_SECONDS_MAX:.0f} s") from error
     if done.returncode != 0:
-        raise LabError(f"{name} failed: {(done.stderr or done.stdout).strip()[-_WORDS_MAX:]}")
+        raise LabError(f"{name} failed: {(done.stderr or done.stdout).strip()[-_QUOTED_CHARACTERS_MAX:]}")
     return done.stdout
 
 
@@ -73,10 +73,11 @@ def containerd(folder: Path) -> Iterator[Path]:
     """Runs a containerd with all its state in `folder`, and yields its socket. Raises LabError with its log."""
     folder.mkdir(exist_ok=True)
     (folder / "config.toml").write_text(_CONTAINERD.format(folder=folder))
-    socket, log = folder / "c.sock", folder / "log"
+    socket = folder / "c.sock"
+    log = folder / "log"
     with running(["containerd", "-c", str(folder / "config.toml"), "-l", "warn"], log) as process:
         with contextlib.suppress(LabError):
             wait(lambda: socket.exists() or process.poll() is not None, "containerd listens")
         if not socket.exists() or process.poll() is not None:
-            raise LabError(f"containerd does not listen: {log.read_text(errors='replace')[-_WORDS_MAX:]}")
+            raise LabError(f"containerd does not listen: {log.read_text(errors='replace')[-_QUOTED_CHARACTERS_MAX:]}")
         yield socket

@@ -117,7 +117,7 @@ def measure(_sides: Sequence[str]) -> Report:
 
 
 def _row(what: str, seconds: list[float], seconds_max: float) -> Row:
-    print(f"{what}: {', '.join(f'{each:.2f}' for each in seconds)} s", file=sys.stderr, flush=True)
+    print(f"{what}: {', '.join(f'{value:.2f}' for value in seconds)} s", file=sys.stderr, flush=True)
     bar = f"under {seconds_max:g} s in every run"
     return Row(what, "s", seconds, "", [], "", None, bar, max(seconds) < seconds_max)
 
@@ -148,8 +148,8 @@ def _one_run(side: FairwaySide, case: Case) -> float:
     hosts = side.lab.hosts()
     host = hosts[-1]
     if case.entry == "floating":
-        host = next(each for each in hosts if f" {FLOATING}/" in side.lab.run_in(each, ["ip", "address"]).stdout)
-    other = next(each for each in hosts if each != host)
+        host = next(name for name in hosts if f" {FLOATING}/" in side.lab.run_in(name, ["ip", "address"]).stdout)
+    other = next(name for name in hosts if name != host)
     side.fairway("raft", "transfer", host if case.role == "leader" else other)
     address = {"host": side.lab.address(host), "other": side.lab.address(other), "floating": FLOATING}[case.entry]
     wait(lambda: not _result(_load(side, address, 1.0))["failed"], "no request fails", WAIT_SECONDS_MAX, POLL_SECONDS)

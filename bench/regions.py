@@ -26,8 +26,10 @@ from net.netlink.namespaces import within_namespace
 
 HOSTS = {"eu": "host-1", "us": "host-2", "ap": "host-3"}
 DELAY_MS, CALLS, RUNS = sized((40, 20, 3), (40, 2, 1))
-HTTP_PORT, TCP_PORT = 8000, 9000
-PATIENCE_S, FAILOVER_S_MAX = 1.0, 10.0
+HTTP_PORT = 8000
+TCP_PORT = 9000
+PATIENCE_S = 1.0
+FAILOVER_S_MAX = 10.0
 IDLE = {"image": "busybox:1", "init": True, "command": ["sleep", "100000"]}
 EXPORT = {"http": {"port": HTTP_PORT}, "export": {"ports": [HTTP_PORT, TCP_PORT], "failover": True}}
 
@@ -42,7 +44,9 @@ class _Handler(socketserver.StreamRequestHandler):
 
     def handle(self) -> None:
         with contextlib.suppress(OSError):
-            for _ in (line for line in self.rfile if line == b"\r\n"):
+            for line in self.rfile:
+                if line != b"\r\n":
+                    continue
                 self.wfile.write(f"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{self.server.region}".encode())
 
 
@@ -70,8 +74,9 @@ class _Regions:
             self.fairway(region, "image", "load", str(images.build("busybox")))
             self.fairway(region, "allow", "export", "shop")
             self.fairway(region, "deploy", str(folder / "shop.json"), "--detach")
-            for port in (HTTP_PORT, TCP_PORT) if region != "eu" else ():
-                stack.enter_context(_serving(self.namespace(region, "api"), port, region))
+            if region != "eu":
+                for port in (HTTP_PORT, TCP_PORT):
+                    stack.enter_context(_serving(self.namespace(region, "api"), port, region))
         stack.enter_context(_serving(self.namespace("us"), TCP_PORT, "us"))
         self.caller = self.namespace("eu", "web")
 
@@ -87,7 +92,7 @@ class _Regions:
 
         def running() -> list[str]:
             tasks = json.loads(self.fairway(region, "ps", f"shop/{service}", "-o", "json"))
-            return [each["meta"]["id"] for each in tasks if each["status"]["state"] == "running"]
+            return [task["meta"]["id"] for task in tasks if task["status"]["state"] == "running"]
 
         wait(lambda: bool(running()), f"{service} runs in {region}", 30)
         return daemon / "root/run/fairway/netns" / running()[0]
@@ -158,17 +163,19 @@ def _until_served_elsewhere(regions: _Regions, vip: str) -> float:
 def measure(_sides: Sequence[str]) -> Report:
     report = Report("regions", f"Calls between regions that are {DELAY_MS} ms apart; medians")
     with contextlib.ExitStack() as stack:
-        sites = parse_sites(",".join(f"{each}/{each}=public" for each in HOSTS))
+        sites = parse_sites(",".join(f"{region}/{region}=public" for region in HOSTS))
         lab = stack.enter_context(make_lab(len(HOSTS), build=ROOT, sites=sites, delay_ms=DELAY_MS))
         regions = _Regions(lab, Path(stack.enter_context(tempfile.TemporaryDirectory())), stack)
         bare = _latencies(regions.namespace("eu"), lab.public_address(HOSTS["us"]), TCP_PORT)
         imported = regions.address("api.shop.us")
         for kind, port in (("HTTP", HTTP_PORT), ("TCP", TCP_PORT)):
             for which, own in _latencies(regions.caller, imported, port).items():
-                what, ratio = f"{kind}, a call on {which} connection", quotient(own, bare[which])
+                what = f"{kind}, a call on {which} connection"
+                ratio = quotient(own, bare[which])
                 report.rows.append(Row(what, "ms", own, "bare link", bare[which], "Fairway / bare", ratio))
         seconds = [_until_served_elsewhere(regions, regions.address("api.shop")) for _ in range(RUNS)]
-        bar, met = f"under {FAILOVER_S_MAX:g} s in every run", max(seconds) < FAILOVER_S_MAX
+        bar = f"under {FAILOVER_S_MAX:g} s in every run"
+        met = max(seconds) < FAILOVER_S_MAX
         report.rows.append(Row("a region goes dark: another serves", "s", seconds, "", [], "", None, bar, met))
     report.notes.append(f"The client gives each call {PATIENCE_S:g} s, and then tries again.")
     return report

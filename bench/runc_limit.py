@@ -52,7 +52,8 @@ def _bundle(folder: Path, number: int, command: list[str]) -> Path:
 
 def _run_all(commands: list[list[str]], at_a_time: int) -> None:
     """Runs the commands, at most `at_a_time` at once. Raises LabError if one fails."""
-    waiting, running = list(reversed(commands)), list[subprocess.Popen[bytes]]()
+    waiting = list(reversed(commands))
+    running = list[subprocess.Popen[bytes]]()
     failed = 0
     while waiting or running:
         while waiting and len(running) < at_a_time:

@@ -31,10 +31,12 @@ BAR_PER_S = 10_000.0
 RUNS = sized(3, 1)
 SIZES = sized([(1_000, 10_000), (5_000, 50_000)], [(100, 1_000)])  # hosts and tasks
 TASKS_OF_SERVICE = 50
-ZONES, RACKS_OF_ZONE = 10, 10
+ZONES = 10
+RACKS_OF_ZONE = 10
 HOST_SIZES = ((8_000, 32 * GIB), (16_000, 64 * GIB), (32_000, 96 * GIB))  # thousandths of a core, bytes
 DEMANDS = ((750, 3 * GIB), (1_500, 6 * GIB), (2_500, 3 * GIB), (750, 9 * GIB))
-MEDIAN_CPU_MILLIS, MEDIAN_MEMORY_BYTES = 1_125, 4 * GIB + GIB // 2
+MEDIAN_CPU_MILLIS = 1_125
+MEDIAN_MEMORY_BYTES = 4 * GIB + GIB // 2
 IMAGE = objects.Image(manifest_digest="sha256:a", architecture="amd64")
 
 

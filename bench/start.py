@@ -113,7 +113,8 @@ def _docker_run(docker: Swarm) -> None:
 def _memory(pids: Callable[[], dict[str, list[int]]], start: Callable[[], None]) -> tuple[float, float]:
     """Returns the MB per container that COUNT containers add to the daemons and shims, and to the kernel."""
     time.sleep(SETTLE_SECONDS)
-    processes, kernel = pss_mb(_all(pids())), kernel_mb()
+    processes = pss_mb(_all(pids()))
+    kernel = kernel_mb()
     start()
     time.sleep(SETTLE_SECONDS)
     return (pss_mb(_all(pids())) - processes) / COUNT, (kernel_mb() - kernel) / COUNT

@@ -26,7 +26,8 @@ RATIO_MAX = 2.0
 WARM_UP_SECONDS = sized(5.0, 1.0)
 REST_SECONDS = 3.0
 FLOOD_END_SECONDS_MAX = 30.0
-CALM, NOISY = "calm", "noisy"
+CALM = "calm"
+NOISY = "noisy"
 
 _APP = """
 name: {name}
@@ -44,7 +45,9 @@ class _Tenants:
     """Runs two tenants on one host. Their commands come from a client of the lab, each with a token."""
 
     def __init__(self, side: FairwaySide, folder: Path) -> None:
-        self._side, self._folder, self._client = side, folder, side.lab.client()
+        self._side = side
+        self._folder = folder
+        self._client = side.lab.client()
         image = folder / "image.tar"
         image.write_bytes(archive(ImageSettings(IMAGE, ("sh",), architecture=ARCHITECTURE), base_root()))
         for tenant in (CALM, NOISY):
@@ -55,7 +58,8 @@ class _Tenants:
 
     def deploy_seconds(self, what: str) -> list[float]:
         """Times `fairway deploy` of a new app, from its start until it reports success."""
-        found, fairway = [], str(program_folder() / "fairway")
+        found = []
+        fairway = str(program_folder() / "fairway")
         for _ in range(RUNS):
             began = time.monotonic()
             output_of(self._command(self._calm, CALM, fairway, "deploy", self._file("shop", "sleep 1000000")), "deploy")

@@ -32,7 +32,8 @@ def deploys(cluster: Cluster, number: int) -> Iterator[object]:
     request = control.DeployAppRequest(app=control.AppSpec(name=f"flood-{number}"))
     request.app.networks["default"].SetInParent()
     service = request.app.services["web"]
-    service.replicas, service.container.image = REPLICAS, IMAGE
+    service.replicas = REPLICAS
+    service.container.image = IMAGE
     service.networks.append("default")
     service.container.command.values.extend(["sleep", "1000000"])
     while True:
@@ -54,7 +55,8 @@ KINDS: dict[str, tuple[Callable[[Cluster, int], Iterator[object]], int]] = {
 
 
 def main(kind: str) -> None:
-    cluster, answers = connect(argparse.Namespace(context=None, socket=None)), itertools.count()
+    cluster = connect(argparse.Namespace(context=None, socket=None))
+    answers = itertools.count()
     cluster.read("connect").ListApps(control.ListAppsRequest())
     work, threads = KINDS[kind]
     answered = threading.Event()

@@ -32,7 +32,7 @@ def change_times(
     routes = app.services["near"].http.routes
     while len(routes) < ROUTES:
         routes.add(hosts=[f"site-{len(routes)}.test"])
-    plain = [each for each in routes if not each.HasField("tls")]
+    plain = [route for route in routes if not route.HasField("tls")]
     found: dict[str, list[float]] = {"commit": [], "call": []}
     deadline = time.monotonic() + SECONDS_MAX
     with (
@@ -49,8 +49,9 @@ def change_times(
             except grpc.RpcError as error:
                 raise LabError(f"change {number} failed: {error}") from error
             # Polling during the call would take CPU from the leader.
-            watching = [threads.submit(_seen_at, each, route.hosts[0], str(number)) for each in hosts]
-            seen, proposed = max(each.result() for each in watching), reply.app.meta.updated_unix_ms / 1000
+            watching = [threads.submit(_seen_at, way, route.hosts[0], str(number)) for way in hosts]
+            seen = max(future.result() for future in watching)
+            proposed = reply.app.meta.updated_unix_ms / 1000
             if not called - 0.001 <= proposed <= seen:
                 raise LabError(f"change {number} has a time outside its call; was the clock set?")
             if number:  # the first one adds the routes

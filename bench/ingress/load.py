@@ -21,8 +21,12 @@ from bench.size import sized
 from lab.layout import LabError
 from net.netlink.namespaces import within_namespace
 
-AT_ONCE, HTTP2_CONNECTIONS = 32, 8  # requests
-PLAIN, HTTPS, HTTP2 = "HTTP/1.1", "HTTPS", "HTTP/2"
+AT_ONCE = 32  # requests
+HTTP2_CONNECTIONS = 8
+
+PLAIN = "HTTP/1.1"
+HTTPS = "HTTPS"
+HTTP2 = "HTTP/2"
 
 
 @dataclass(frozen=True)
@@ -41,7 +45,8 @@ class Way:
         )
         if self.protocol != PLAIN:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
             connection.sock = context.wrap_socket(connection.sock, server_hostname=host)
         return connection
 

@@ -38,9 +38,11 @@ from lab.layout import CACHE, LabError
 from spec.http.service import HTTP_PORT, HTTPS_PORT, PROXY_PROGRAM
 
 RUNS, UPLOADS, CHANGES = sized((7, 3, 200), (1, 1, 5))
-SECONDS, WARM_UP_SECONDS = 0.7, 0.3
+SECONDS = 0.7
+WARM_UP_SECONDS = 0.3
 RATE_SHARES_MIN = {"envoy+": 0.9, "traefik+": 1.0, "caddy+": 1.0}  # of the peers that do the same job
-UPLOAD_SHARE_MIN, CHANGE_MS_MAX = 0.8, 300
+UPLOAD_SHARE_MIN = 0.8
+CHANGE_MS_MAX = 300
 MESH = "mesh mTLS"
 START_SECONDS_MAX = 90.0
 PROFILES = CACHE / "ingress-profiles"
@@ -60,7 +62,7 @@ def measure(sides: Sequence[str]) -> Report:
     cores = sorted(os.sched_getaffinity(0))
     others = ",".join(map(str, cores[:-1] or cores))  # for the client and the backend; the last is the proxy's
     report = Report("ingress", f"{AT_ONCE} requests at once on open connections, 1 KiB from nginx")
-    peers = [each for each in NAMES if each.rstrip("+") in sides]
+    peers = [name for name in NAMES if name.rstrip("+") in sides]
     if "traefik" in peers:
         conda_programs.program("traefik")  # before the lab, since it may be missing
     PROFILES.mkdir(parents=True, exist_ok=True)
@@ -71,12 +73,14 @@ def measure(sides: Sequence[str]) -> Report:
         lab = side.lab
         _use_one_thread(side)
         side.deploy("ingress", _app(others))
-        hosts = [Way(lab.client_namespace(lab.client()), lab.address(each), HTTP_PORT) for each in lab.hosts()]
-        wait(lambda: all(each.answers() for each in hosts), "every host serves the route", START_SECONDS_MAX)
+        hosts = [Way(lab.client_namespace(lab.client()), lab.address(host), HTTP_PORT) for host in lab.hosts()]
+        wait(lambda: all(way.answers() for way in hosts), "every host serves the route", START_SECONDS_MAX)
         with _proxies(side, hosts[0], peers, Path(folder)) as ways:
             _pin(ways.values(), cores[-1:])
             found = _turns(ways, others)
-            for name in (each for each in ("fairway", "envoy") if (PLAIN, each) in ways):
+            for name in ("fairway", "envoy"):
+                if (PLAIN, name) not in ways:
+                    continue
                 shares = profile(ways[PLAIN, name], SECONDS, others, PROFILES / f"{name}.txt")
                 report.notes.append(f"Profile of {NAMES.get(name, 'Fairway')}: {shares}.")
             _pin(ways.values(), cores)
@@ -102,7 +106,7 @@ def _app(cores: str) -> str:
         return {
             "image": IMAGE,
             "command": "nginx -e stderr -c /etc/nginx.conf",
-            "entrypoint": ["taskset", f"{sum(1 << int(each) for each in cores.split(',')):x}"],
+            "entrypoint": ["taskset", f"{sum(1 << int(core) for core in cores.split(',')):x}"],
             "deploy": {"placement": {"constraints": [f"node.hostname == {host}"]}},
             "x-fairway": {"http": {"port": BACKEND_PORT, **http}},
         }
@@ -134,7 +138,7 @@ def _envoy(lab: Lab, host: str) -> list[int]:
 
 
 def _pin(ways: Iterable[Way], cores: Sequence[int]) -> None:
-    for pid in (each for way in ways for each in way.pids):
+    for pid in (pid for way in ways for pid in way.pids):
         for thread in Path(f"/proc/{pid}/task").iterdir():
             with contextlib.suppress(ProcessLookupError):
                 os.sched_setaffinity(int(thread.name), cores)
@@ -150,7 +154,7 @@ def _proxies(side: FairwaySide, host: Way, peers: Sequence[str], folder: Path) -
             wait(ways[protocol, name].answers, f"{name} answers {protocol}")
 
     add("fairway", _envoy(side.lab, "host-1"), {PLAIN: HTTP_PORT, HTTPS: HTTPS_PORT, HTTP2: HTTPS_PORT})
-    backend = next(each.address for each in side.tasks("ingress") if each.service == "near")
+    backend = next(task.address for task in side.tasks("ingress") if task.service == "near")
     enter = ["nsenter", f"--net={_network(side.lab, 'host-1')}"]
     write_certificate(folder)
     with contextlib.ExitStack() as stack:
@@ -162,15 +166,16 @@ def _proxies(side: FairwaySide, host: Way, peers: Sequence[str], folder: Path) -
                 add(name, [process.pid], {PLAIN: port, **secure})
             except LabError as error:
                 raise LabError(f"{error}: {log.read_text(errors='replace')[-500:]}") from None
-        yield dict(sorted(ways.items(), key=lambda each: each[0][0]))  # keeps compared proxies adjacent
+        yield dict(sorted(ways.items(), key=lambda item: item[0][0]))  # keeps compared proxies adjacent
 
 
 def _between_tasks(side: FairwaySide) -> Ways:
-    lab, tasks = side.lab, {each.service: each for each in side.tasks("ingress")}
+    lab = side.lab
+    tasks = {task.service: task for task in side.tasks("ingress")}
     network = Path(f"/proc/{lab.process_ids('host-1')['fairwayd']}/root/run/fairway/netns/{tasks['caller'].meta.id}")
     pids = {"mesh": _envoy(lab, "host-1") + _envoy(lab, "host-2"), "plain": []}
     ways = {(MESH, name): Way(network, tasks[name].vip, BACKEND_PORT, pids[name]) for name in pids}
-    wait(lambda: all(each.answers() for each in ways.values()), "tasks reach each other")
+    wait(lambda: all(way.answers() for way in ways.values()), "tasks reach each other")
     return ways
 
 
@@ -190,7 +195,7 @@ def _load_rows(found: Found) -> Iterator[Row]:
         own = "mesh" if title == MESH else "fairway"
         for figure, (what, unit) in FIGURES.items():
             for peer in peers:
-                ours, theirs = ([run[figure] for run in found.get((title, each), ())] for each in (own, peer))
+                ours, theirs = ([run[figure] for run in found.get((title, proxy), ())] for proxy in (own, peer))
                 least = RATE_SHARES_MIN.get(peer, 0) if figure == "rate" else 0
                 yield _row(f"{title}: {what}", unit, ours, NAMES.get(peer, peer), theirs, least)
 
@@ -213,7 +218,8 @@ def _row(what: str, unit: str, ours: list[float], peer: str, theirs: list[float]
 
 def _change_rows(times: Mapping[str, list[float]]) -> Iterator[Row]:
     for start, values in times.items():
-        what, p99 = f"{ROUTES} routes: {start} to effect", sorted(values)[math.ceil(len(values) * 0.99) - 1]
+        what = f"{ROUTES} routes: {start} to effect"
+        p99 = sorted(values)[math.ceil(len(values) * 0.99) - 1]
         bar, met = (f"under {CHANGE_MS_MAX}", p99 < CHANGE_MS_MAX) if start == "call" else ("", None)
         yield Row(f"{what}, p50", "ms", [statistics.median(values)], "", [], "", None)
         yield Row(f"{what}, p99", "ms", [p99], "", [], "", None, bar, met)

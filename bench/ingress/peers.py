@@ -21,8 +21,12 @@ from net.proxy.forwarded import TOLD
 from net.proxy.syntax import Json, extension, http_filter, socket_address
 from proto.process import clock
 
-HOST_NAME, SECURE_NAME, UPLOAD_PATH = "bench.test", "secure.test", "/upload"
-BACKEND_PORT, TLS_PORT_OFFSET = 8000, 100
+HOST_NAME = "bench.test"
+SECURE_NAME = "secure.test"
+UPLOAD_PATH = "/upload"
+
+BACKEND_PORT = 8000
+TLS_PORT_OFFSET = 100
 NAMES = {
     "envoy": "bare Envoy",
     "traefik": "Traefik",
@@ -152,7 +156,8 @@ def from_debian(program: str, package: str = "") -> list[str]:
 
 
 def backend_image() -> RootFilesystem:
-    root, tree = base_root(), debian_packages.unpacked("nginx", ["nginx"])
+    root = base_root()
+    tree = debian_packages.unpacked("nginx", ["nginx"])
     debian_packages.add_program(root, tree / "usr/sbin/nginx", "usr/bin/nginx", tree)
     root.add_text("etc/nginx.conf", BACKEND)
     return root
@@ -224,8 +229,8 @@ def _envoy(port: int, backend: str, folder: Path, *, plus: bool) -> str:
     chains: dict[int, Json] = {port: {}, port + TLS_PORT_OFFSET: {"transport_socket": tls}}
     resources = {
         "listeners": [
-            {"address": socket_address("0.0.0.0", each), "filter_chains": [{"filters": [manager], **chain}]}
-            for each, chain in chains.items()
+            {"address": socket_address("0.0.0.0", listen_port), "filter_chains": [{"filters": [manager], **chain}]}
+            for listen_port, chain in chains.items()
         ],
         "clusters": [{"name": "tasks", "load_assignment": {"cluster_name": "tasks", "endpoints": endpoints}}],
     }

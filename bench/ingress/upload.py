@@ -18,10 +18,14 @@ from bench.programs import output_of
 from lab.layout import LabError
 from net.netlink.namespaces import within_namespace
 
-ROUND_TRIP_MS, UPLOAD_BYTES = 100, 64 << 20
+ROUND_TRIP_MS = 100
+UPLOAD_BYTES = 64 << 20
 PACKET_BYTES_MAX = 9000
-_NEAR, _FAR = "192.0.2.1", "192.0.2.2"
-_TUNSETIFF, _TUN_WITHOUT_HEADER = 0x400454CA, 0x1001  # linux/if_tun.h
+_NEAR = "192.0.2.1"
+_FAR = "192.0.2.2"
+# linux/if_tun.h
+_TUNSETIFF = 0x400454CA
+_TUN_WITHOUT_HEADER = 0x1001
 
 
 def upload_rates(client: Path, host: Path, runs: int, folder: Path) -> dict[str, list[float]]:
@@ -71,7 +75,7 @@ def _carry(other_end: dict[int, int], done: threading.Event) -> None:
     under_way: deque[tuple[float, int, bytes]] = deque()  # TCP's window bounds it
     while not done.is_set():
         wait_s = max(0, under_way[0][0] - time.monotonic()) if under_way else 0.1
-        for each in select.select(list(other_end), [], [], wait_s)[0]:
-            under_way.append((time.monotonic() + ROUND_TRIP_MS / 2000, other_end[each], os.read(each, 1 << 16)))
+        for device in select.select(list(other_end), [], [], wait_s)[0]:
+            under_way.append((time.monotonic() + ROUND_TRIP_MS / 2000, other_end[device], os.read(device, 1 << 16)))
         while under_way and under_way[0][0] <= time.monotonic():
             os.write(*under_way.popleft()[1:])

@@ -65,7 +65,8 @@ def measure() -> Report:
         ("% of a core", cpu - bare_cpu, peer_cpu, CPU_PERCENT_MAX),
         ("MB", memory - bare_memory, peer_memory, MEMORY_MB_MAX),
     ):
-        ratio, bar = quotient([peer], [ours]), f"under {limit:g} {unit}"
+        ratio = quotient([peer], [ours])
+        bar = f"under {limit:g} {unit}"
         report.rows.append(
             Row("collection", unit, [ours], "node exporter", [peer], "exporter / Fairway", ratio, bar, ours < limit)
         )
@@ -79,7 +80,7 @@ def measure() -> Report:
 
 def _wait_for_value(side: FairwaySide, query: list[str], wanted: int) -> None:
     def values() -> list[int]:
-        return [int(each["value"][1]) for each in json.loads(side.lab.run_in(HOST, query).stdout)]
+        return [int(sample["value"][1]) for sample in json.loads(side.lab.run_in(HOST, query).stdout)]
 
     try:
         wait(lambda: values() == [wanted], f"{query[-1]} is {wanted}", SCRAPE_SECONDS_MAX, 1.0)
@@ -88,7 +89,8 @@ def _wait_for_value(side: FairwaySide, query: list[str], wanted: int) -> None:
 
 
 def _restart(side: FairwaySide, build: Path) -> None:
-    old, deadline = side.lab.change_build(HOST, build), time.monotonic() + RESTART_SECONDS_MAX
+    old = side.lab.change_build(HOST, build)
+    deadline = time.monotonic() + RESTART_SECONDS_MAX
     while time.monotonic() < deadline:
         with contextlib.suppress(LabError):
             if side.lab.process_ids(HOST).get("fairwayd", old) != old:

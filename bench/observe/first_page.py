@@ -52,7 +52,8 @@ def measure() -> Report:
 
 
 def _row(what: str, unit: str, ours: tuple[float, ...], peer: tuple[float, ...], bar: float) -> Row:
-    ratio, met = statistics.median(peer) / statistics.median(ours), max(ours) < bar
+    ratio = statistics.median(peer) / statistics.median(ours)
+    met = max(ours) < bar
     return Row(what, unit, list(ours), "ListTasks", list(peer), "ListTasks / page", ratio, f"under {bar:g} {unit}", met)
 
 

@@ -46,7 +46,10 @@ from proto.rules.levels import FEATURE_LEVEL
 from raft.schema import kind_of_message
 from raft.store import Change, Store
 
-HOSTS, APPS, SERVICES_PER_APP, REPLICAS = 1_000, 400, 5, 10
+HOSTS = 1_000
+APPS = 400
+SERVICES_PER_APP = 5
+REPLICAS = 10
 TASKS = APPS * SERVICES_PER_APP * REPLICAS
 HOSTS_DOWN = 10
 FAILING_EVERY = 20  # one in this many services lacks a task
@@ -74,18 +77,24 @@ def _app(number: int, nodes: list[objects.Node], draw: random.Random) -> Iterato
     app = f"app-{number}"
     yield objects.App(meta=_meta(app, app))
     for index in range(SERVICES_PER_APP):
-        name, spec = f"service-{index}", objects.ServiceSpec(replicas=REPLICAS, networks=["default"])
+        name = f"service-{index}"
+        spec = objects.ServiceSpec(replicas=REPLICAS, networks=["default"])
         spec.container.image = f"registry.example/{app}/{name}:1.4.2"
-        spec.container.environment.update({f"SETTING_{each}": f"{draw.getrandbits(64):x}" for each in range(6)})
+        spec.container.environment.update({f"SETTING_{setting}": f"{draw.getrandbits(64):x}" for setting in range(6)})
         service = objects.Service(meta=_meta(name, f"{app}/{name}"), app=app, spec=spec, generation=1)
         yield service
         for slot in range(1, REPLICAS + 1):
             meta = _meta(f"{name}.{slot}", f"{app}/{name}.{slot}")
             task = objects.Task(meta=meta, app=app, service=name, service_id=service.meta.id, slot=slot, spec=spec)
-            task.generation, task.desired, task.node_id = 1, objects.DESIRED_STATE_RUNNING, draw.choice(nodes).meta.id
-            task.status.state, task.status.ready = objects.TASK_STATE_RUNNING, True
+            task.generation = 1
+            task.desired = objects.DESIRED_STATE_RUNNING
+            task.node_id = draw.choice(nodes).meta.id
+            task.status.state = objects.TASK_STATE_RUNNING
+            task.status.ready = True
             if slot == 1 and (number * SERVICES_PER_APP + index) % FAILING_EVERY == 0:
-                task.status.state, task.status.ready, task.status.exit_code = objects.TASK_STATE_EXITED, False, 1
+                task.status.state = objects.TASK_STATE_EXITED
+                task.status.ready = False
+                task.status.exit_code = 1
                 yield _alert(task, draw)
             yield task
 
@@ -106,24 +115,28 @@ def _alert(task: objects.Task, draw: random.Random) -> Alert:
 
 
 def _commit(store: Store, found: list[Any], actor: str = "leader") -> None:
-    revision, changes = store.revision + 1, []
-    for each in found:
-        each.meta.version = revision
-        table, before = kind_of_message(type(each)).table, store.get(type(each), each.meta.id)
-        changes.append(Change(table, each.meta.id, before, each, clock.unix_ms(), each.SerializeToString(), actor))
+    revision = store.revision + 1
+    changes = []
+    for item in found:
+        item.meta.version = revision
+        table = kind_of_message(type(item)).table
+        before = store.get(type(item), item.meta.id)
+        changes.append(Change(table, item.meta.id, before, item, clock.unix_ms(), item.SerializeToString(), actor))
     store.absorb(changes, revision)
 
 
 async def _populate(store: Store) -> list[str]:
     """Fills the store, and returns the ids of the tasks."""
-    nodes, draw, tasks = _nodes(), random.Random(1), []
+    nodes = _nodes()
+    draw = random.Random(1)
+    tasks = []
     cluster = objects.Cluster(meta=_meta("large", "cluster", ""), feature_level=FEATURE_LEVEL)
     _commit(store, [cluster, objects.Tenant(meta=_meta("default", "tenant")), *nodes])
     for number in range(APPS):
         found = list(_app(number, nodes[:-HOSTS_DOWN], draw))
-        tasks += [each for each in found if isinstance(each, objects.Task)]
-        _commit(store, [each for each in found if not isinstance(each, objects.Task)], "user/anna")
-        _commit(store, [each for each in found if isinstance(each, objects.Task)])
+        tasks += [item for item in found if isinstance(item, objects.Task)]
+        _commit(store, [item for item in found if not isinstance(item, objects.Task)], "user/anna")
+        _commit(store, [item for item in found if isinstance(item, objects.Task)])
         await trio.sleep(0.005)
     return [task.meta.id for task in tasks]
 
@@ -151,14 +164,15 @@ def _handlers(store: Store, archive: EventArchive, audit: AuditIndex) -> Any:
     ]
     real += [ControlAccounts(), ControlAlerts(), ControlTenants(), ControlCluster()]
     handlers: dict[str, Any] = defaultdict(lambda: refuse, get_context=get_context)
-    for name in (Method.of(each).python_name for each in CONTROL.methods):
-        handlers.update((name, getattr(each, name)) for each in real if hasattr(each, name))
+    for name in (Method.of(method).python_name for method in CONTROL.methods):
+        handlers.update((name, getattr(service, name)) for service in real if hasattr(service, name))
     return SimpleNamespace(**dispatched(voter, handlers, []))
 
 
 async def _serve(folder: Path) -> None:
     store = Store()
-    archive, audit = EventArchive(store, EventLog(), folder, os.statvfs), AuditIndex(store)
+    archive = EventArchive(store, EventLog(), folder, os.statvfs)
+    audit = AuditIndex(store)
     archive.backfill_tried.set()
     async with trio.open_nursery() as nursery:
         for loop in (archive.follow, archive.write, audit.run):

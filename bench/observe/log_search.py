@@ -82,8 +82,10 @@ def measure() -> Report:
 
 
 def _rows(name: str, ours: Times, grep: Times) -> list[Row]:
-    ratio, soon = quotient(ours.end_s, grep.end_s), statistics.median(ours.first_s) <= FIRST_S_MAX
-    bar, met = f"at most {RATIO_MAX:.0f}", ratio is not None and ratio <= RATIO_MAX
+    ratio = quotient(ours.end_s, grep.end_s)
+    soon = statistics.median(ours.first_s) <= FIRST_S_MAX
+    bar = f"at most {RATIO_MAX:.0f}"
+    met = ratio is not None and ratio <= RATIO_MAX
     return [
         Row(f"{name}: first hit", "s", ours.first_s, "-", [], "", None, f"at most {FIRST_S_MAX:.0f}", soon),
         Row(f"{name}: end", "s", ours.end_s, "grep", grep.end_s, "Fairway's time / grep's", ratio, bar, met),

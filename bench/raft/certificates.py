@@ -57,7 +57,8 @@ class BenchTls:
     """Implements raft.link.TlsSource with the files from `write_certificates`."""
 
     def __init__(self, folder: Path, node_id: str) -> None:
-        self._folder, self._node_id = folder, node_id
+        self._folder = folder
+        self._node_id = node_id
 
     def _context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)

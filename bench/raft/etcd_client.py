@@ -80,7 +80,8 @@ def etcd_leader(port: int) -> tuple[int, int]:
         except grpc.RpcError as error:
             raise EtcdError(str(error)) from error
     status = fields(reply)
-    header, leader = status.get(1), status.get(4)
+    header = status.get(1)
+    leader = status.get(4)
     if not isinstance(header, bytes) or not isinstance(leader, int) or not leader:
         raise EtcdError("it knows no leader")
     own = fields(header).get(2)

@@ -96,7 +96,8 @@ async def _create_config(stub: Any) -> Callable[[int, int], Awaitable[Any]]:
     await stub.SetQuota(control.SetQuotaRequest(tenant=tenant, quota=objects.Quota(tasks=1)), timeout=CALL_SECONDS_MAX)
 
     async def ask(number: int, count: int) -> None:
-        name, content = f"{tenant}/config-{number}-{count}", bytes(VALUE_BYTES)
+        name = f"{tenant}/config-{number}-{count}"
+        content = bytes(VALUE_BYTES)
         request = files.CreateFileRequest(kind=files.FILE_KIND_CONFIG, name=name, content=content)
         await stub.CreateFile(request, timeout=CALL_SECONDS_MAX)
 

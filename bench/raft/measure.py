@@ -76,10 +76,11 @@ def measure(sides: Sequence[str], *, brief: bool = False) -> Report:
                 if isinstance(one, FairwayMembers):
                     before, after = one.term_after_burning(BURN_SECONDS)
                     found[one.name].elections.append(after - before)
-        for _ in range(0 if brief else FAILOVERS):
-            time.sleep(SETTLE_SECONDS)
-            for one in members:
-                found[one.name].frozen_seconds.append(one.failover_seconds(signal.SIGSTOP))
+        if not brief:
+            for _ in range(FAILOVERS):
+                time.sleep(SETTLE_SECONDS)
+                for one in members:
+                    found[one.name].frozen_seconds.append(one.failover_seconds(signal.SIGSTOP))
     for make in makers:
         with make(FOLDER) as one:  # new members: the loads have left more objects on the faster side
             _full(one, found[one.name])

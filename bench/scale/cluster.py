@@ -47,7 +47,8 @@ def deploy_request(name: str, replicas: Sequence[int], published: int = 0) -> co
     app = control.AppSpec(name=name, tenant="default")
     for number, count in enumerate(replicas):
         spec = app.services[f"service-{number}"]
-        spec.replicas, spec.container.image = count, IMAGE
+        spec.replicas = count
+        spec.container.image = IMAGE
         spec.ports.add(protocol="tcp", target=80, published=0 if number else published)
         spec.networks.append("default")
     return control.DeployAppRequest(app=app)
@@ -131,7 +132,8 @@ class Cluster:
         )
 
     def wait(self, condition: Callable[[Counters], bool]) -> None:
-        deadline, tell_at = time.monotonic() + WAIT_SECONDS_MAX, time.monotonic() + 10
+        deadline = time.monotonic() + WAIT_SECONDS_MAX
+        tell_at = time.monotonic() + 10
         while not condition(now := self.fleet()):
             state = f"{now['connected']} of {now['hosts']} hosts in session, {now['ready']} of {self.tasks} tasks ready"
             if time.monotonic() > deadline:

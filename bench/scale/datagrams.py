@@ -16,7 +16,8 @@ from net.model import PROBE_PORT
 from net.probes import frame
 
 VXLAN_PORT = 4789
-_IP_PKTINFO, _SO_RCVBUFFORCE = 8, 33
+_IP_PKTINFO = 8
+_SO_RCVBUFFORCE = 33
 _RECEIVE_BUFFER_BYTES = 8 << 20
 _DATAGRAMS_A_WAKE_MAX = 256
 

@@ -37,7 +37,8 @@ from proto.process import grpc_trio
 from proto.process.sockets import Sockets
 
 ADDRESSES = ipaddress.ip_network("10.98.0.0/16")
-JOINS_AT_ONCE, JOIN_TRIES_MAX = 8, 5
+JOINS_AT_ONCE = 8
+JOIN_TRIES_MAX = 5
 OPENING_MAX = 8  # first sessions at once
 
 
@@ -63,7 +64,9 @@ class Fleet:
     def __init__(
         self, nursery: trio.Nursery, new_machine: Callable[[int], Machine], cut_off: Callable[[list[str]], None]
     ) -> None:
-        self._nursery, self._new_machine, self._cut_off = nursery, new_machine, cut_off
+        self._nursery = nursery
+        self._new_machine = new_machine
+        self._cut_off = cut_off
         self._shared = Shared()
         self._hosts: list[Host] = []  # that have power
         self._numbered = 0
@@ -74,7 +77,8 @@ class Fleet:
         self._numbered += count
         self._shared.host_count = self._numbered
         new = [Host(f"simulated-{number}", self._new_machine(number), self._shared) for number in numbers]
-        waiting, began_s = iter(new), trio.current_time()
+        waiting = iter(new)
+        began_s = trio.current_time()
 
         async def join_in_turn() -> None:
             for host in waiting:
@@ -88,7 +92,7 @@ class Fleet:
         # Sessions open only after all joins, since every host in session would be told of each further join.
         opening: list[Host] = []
         for host in new:
-            while len(opening := [each for each in opening if not each.connection.connected]) >= OPENING_MAX:  # noqa: ASYNC110
+            while len(opening := [other for other in opening if not other.connection.connected]) >= OPENING_MAX:  # noqa: ASYNC110
                 await trio.sleep(0.01)
             opening.append(host)
             self._hosts.append(host)

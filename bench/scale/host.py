@@ -93,7 +93,10 @@ class Host:
     """Implements `SessionHost` for a simulated worker."""
 
     def __init__(self, name: str, machine: Machine, shared: Shared) -> None:
-        self.name, self._machine, self._address, self._shared = name, machine, machine.address, shared
+        self.name = name
+        self._machine = machine
+        self._address = machine.address
+        self._shared = shared
         self.power = trio.CancelScope()
         self.ready: dict[str, str] = {}  # task id -> app
         self._apps: dict[str, str] = {}  # the same for all tasks
@@ -122,7 +125,8 @@ class Host:
 
     async def join(self, voter: str, token_text: str) -> None:
         """Joins the cluster through a voter. Raises Refused."""
-        key, token = self._key, tokens.parse(token_text)
+        key = self._key
+        token = tokens.parse(token_text)
         request = JoinRequest(
             token_id=token.token_id,
             token_secret=token.secret,
@@ -235,9 +239,11 @@ class Host:
         self._reports.network(state.revision)
 
     def _follow(self, task: objects.Task, revision: int) -> None:
-        task_id, wanted = task.meta.id, task.desired == objects.DESIRED_STATE_RUNNING
+        task_id = task.meta.id
+        wanted = task.desired == objects.DESIRED_STATE_RUNNING
         if task_id not in self._statuses:
-            self._statuses[task_id], self._apps[task_id] = objects.TaskStatus(), task.app
+            self._statuses[task_id] = objects.TaskStatus()
+            self._apps[task_id] = task.app
             if wanted:
                 self._shared.counts["tasks_started"] += 1
                 self._set(task_id, objects.TASK_STATE_PREPARING)
@@ -254,11 +260,13 @@ class Host:
             return
         status.state, status.ready = state, state == objects.TASK_STATE_RUNNING
         if status.ready:
-            status.started_unix_ms, status.pid = unix_ms(), 4242
+            status.started_unix_ms = unix_ms()
+            status.pid = 4242
             self.ready[task_id] = self._apps[task_id]
         else:
             self.ready.pop(task_id, None)
         if gone := state >= objects.TASK_STATE_EXITED:
-            status.exit_code, status.finished_unix_ms = int(state == objects.TASK_STATE_FAILED), unix_ms()
+            status.exit_code = int(state == objects.TASK_STATE_FAILED)
+            status.finished_unix_ms = unix_ms()
             self._stopping.pop(task_id, None)
         self._reports.task(task_id, status, gone, unix_ms())

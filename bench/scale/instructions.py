@@ -20,10 +20,10 @@ _KEPT = ("task", "image")
 def _merged_instruction() -> Any:
     file = descriptor_pb2.FileDescriptorProto(name="merged.proto", syntax="proto3")
     items = file.message_type.add(name="Items")
-    for each in HostItem.DESCRIPTOR.fields:
-        if each.type in (_Field.TYPE_MESSAGE, _Field.TYPE_STRING):
-            label = _Field.LABEL_REPEATED if each.name in _KEPT else _Field.LABEL_OPTIONAL
-            items.field.add(name=each.name, number=each.number, type=_Field.TYPE_BYTES, label=label)
+    for item_field in HostItem.DESCRIPTOR.fields:
+        if item_field.type in (_Field.TYPE_MESSAGE, _Field.TYPE_STRING):
+            label = _Field.LABEL_REPEATED if item_field.name in _KEPT else _Field.LABEL_OPTIONAL
+            items.field.add(name=item_field.name, number=item_field.number, type=_Field.TYPE_BYTES, label=label)
     for name, real, field, inner in (
         ("State", HostState, "put", ".Items"),
         ("All", HostInstruction, "state", ".State"),
@@ -42,10 +42,10 @@ def read_instruction(data: bytes) -> HostInstruction:
     merged = _Merged.FromString(data)
     if not merged.state.HasField("put"):
         return HostInstruction.FromString(data)
-    tasks = [objects.Task.FromString(each) for each in merged.state.put.task]
-    images = [objects.Image.FromString(each) for each in merged.state.put.image]
+    tasks = [objects.Task.FromString(encoded) for encoded in merged.state.put.task]
+    images = [objects.Image.FromString(encoded) for encoded in merged.state.put.image]
     merged.state.ClearField("put")
     instruction = HostInstruction.FromString(merged.SerializeToString())
-    instruction.state.put.extend(HostItem(key=f"task/{each.meta.id}", task=each) for each in tasks)
-    instruction.state.put.extend(HostItem(key=f"image/{each.meta.id}", image=each) for each in images)
+    instruction.state.put.extend(HostItem(key=f"task/{task.meta.id}", task=task) for task in tasks)
+    instruction.state.put.extend(HostItem(key=f"image/{image.meta.id}", image=image) for image in images)
     return instruction

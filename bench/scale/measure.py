@@ -19,16 +19,18 @@ from lab.layout import LabError
 
 SIZES = sized((50, 250, 1_000), (10,))
 HOSTS_MAX = 15_000  # that fit into the lab's address pool
-BASE_SIZE, STARVED_SIZE = 50, 1_000
+BASE_SIZE = 50
+STARVED_SIZE = 1_000
 TARGET_SIZES = (1_000, 5_000)
 GROWTH_MAX = 2.0
 SERVICE_HOSTS, FEW_SERVICES, MANY_SERVICES = sized((10, 10, 1_000), (2, 5, 10))
-WORKER_HOSTS, WORKER_CHANGE_MS_MAX = sized(5_000, 50), 10.0
+WORKER_HOSTS = sized(5_000, 50)
+WORKER_CHANGE_MS_MAX = 10.0
 
 
 @dataclass(frozen=True)
 class Quantity:
-    words: str
+    label: str
     unit: str
     targets: tuple[float, ...] = ()  # at TARGET_SIZES
 
@@ -59,7 +61,7 @@ class ScaleReport(Report):
         self.rows.append(Row(what, unit, values, "", [], "", None, f"at most {limit:g}", met))
 
     def to_json(self) -> str:
-        costs = {size: {name: dataclasses.asdict(each) for name, each in of.items()} for size, of in self.costs.items()}
+        costs = {size: {name: dataclasses.asdict(cost) for name, cost in of.items()} for size, of in self.costs.items()}
         more = {"figures": self.figures, "costs": costs, "worker": self.worker}
         return json.dumps(json.loads(super().to_json()) | more, indent=2) + "\n"
 
@@ -68,8 +70,8 @@ class ScaleReport(Report):
         table = [heading]
         for name, quantity in QUANTITIES.items():
             cells = [shown(figures.get(name)) for figures in self.figures.values()]
-            cells += [f"{each:g}" for each in quantity.targets] or ["-"] * len(TARGET_SIZES)
-            table.append([f"{quantity.words}, {quantity.unit}", *cells])
+            cells += [f"{target:g}" for target in quantity.targets] or ["-"] * len(TARGET_SIZES)
+            table.append([f"{quantity.label}, {quantity.unit}", *cells])
         verdicts = {True: "met", False: "MISSED", None: "not measured"}
         bars = [[row.what, shown(*row.fairway), row.unit, row.bar, verdicts[row.met]] for row in self.rows]
         parts = [[self.title], aligned(table) if self.figures else [], aligned(bars), self.notes]
@@ -86,8 +88,9 @@ def measure(
     """Measures all rows at SIZES by default, and then starves the leader only from STARVED_SIZE on."""
     report = ScaleReport("scale", f"CPU of the leader of three voters, with {TASKS_PER_HOST} tasks on each host")
     wanted = set(rows or ROWS)
-    for size in sorted(sizes or SIZES) if wanted - {"services", "worker"} else ():
-        _measure_size(report, size, wanted - ({"starved"} if not rows and size < STARVED_SIZE else set()), profiles)
+    if wanted - {"services", "worker"}:
+        for size in sorted(sizes or SIZES):
+            _measure_size(report, size, wanted - ({"starved"} if not rows and size < STARVED_SIZE else set()), profiles)
     if "services" in wanted:
         _measure_services(report, profiles)
     if "worker" in wanted:
@@ -99,7 +102,8 @@ def measure(
 
 
 def _measure_size(report: ScaleReport, size: int, wanted: set[str], profiles: Path | None) -> None:
-    costs, figures = report.costs.setdefault(size, {}), report.figures.setdefault(size, {})
+    costs = report.costs.setdefault(size, {})
+    figures = report.figures.setdefault(size, {})
     try:
         with running_cluster(bool(profiles)) as cluster:
             rows = Rows(cluster, profiles)
@@ -117,12 +121,13 @@ def _measure_size(report: ScaleReport, size: int, wanted: set[str], profiles: Pa
 
 def _check_size(report: ScaleReport, size: int, wanted: set[str]) -> None:
     """Checks a size against the targets of the next size that has some."""
-    figures, costs = report.figures[size], report.costs[size]
+    figures = report.figures[size]
+    costs = report.costs[size]
     column = int(size > TARGET_SIZES[0])
     for name, quantity in QUANTITIES.items():
         if name in wanted and quantity.targets and size >= TARGET_SIZES[0]:
             report.check(
-                f"{quantity.words}, {size:,} hosts", quantity.unit, figures.get(name), quantity.targets[column]
+                f"{quantity.label}, {size:,} hosts", quantity.unit, figures.get(name), quantity.targets[column]
             )
     if size == TARGET_SIZES[0] and "restart" in figures and (base := report.figures.get(BASE_SIZE, {}).get("restart")):
         report.check(f"a restart, {size:,} hosts / {BASE_SIZE}", "", figures["restart"] / base, GROWTH_MAX)

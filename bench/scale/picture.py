@@ -10,9 +10,13 @@ from pathlib import Path
 
 from bench.scale.measure import QUANTITIES, TARGET_SIZES, Quantity, shown
 
-COLUMNS, WIDTH, HEIGHT = 3, 290, 190  # of a panel
+COLUMNS = 3
+WIDTH = 290  # of a panel
+HEIGHT = 190  # of a panel
 LEFT, RIGHT, TOP, BOTTOM = 46, 22, 40, 30  # its margins
-MEASURED, TARGET, GRID = "#0b62a4", "#b3401c", "#dddddd"
+MEASURED = "#0b62a4"
+TARGET = "#b3401c"
+GRID = "#dddddd"
 
 
 def picture(figures: Mapping[int, Mapping[str, float]]) -> str:
@@ -37,7 +41,7 @@ def picture(figures: Mapping[int, Mapping[str, float]]) -> str:
 
 def _panel(quantity: Quantity, sizes: Sequence[int], values: Mapping[int, float]) -> Iterator[str]:
     targets = dict(zip(TARGET_SIZES, quantity.targets, strict=False))
-    powers = [math.log10(each) for each in (*values.values(), *quantity.targets)] or [0]
+    powers = [math.log10(value) for value in (*values.values(), *quantity.targets)] or [0]
     low, high = math.floor(min(powers)), math.floor(max(powers)) + 1
 
     def x(size: int) -> float:
@@ -46,7 +50,7 @@ def _panel(quantity: Quantity, sizes: Sequence[int], values: Mapping[int, float]
     def y(value: float) -> float:
         return round(TOP + (high - math.log10(value)) / (high - low) * (HEIGHT - TOP - BOTTOM), 1)
 
-    yield f'<g font-weight="bold">{_text(WIDTH / 2, 20, f"{quantity.words}, {quantity.unit}")}</g>'
+    yield f'<g font-weight="bold">{_text(WIDTH / 2, 20, f"{quantity.label}, {quantity.unit}")}</g>'
     for level in (10.0**power for power in range(low, high + 1)):
         yield f'<path d="M{LEFT} {y(level)}H{WIDTH - RIGHT}" stroke="{GRID}"/>'
         yield _text(LEFT - 8, y(level) + 4, f"{level:g}", "end", "gray")

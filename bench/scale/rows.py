@@ -21,11 +21,14 @@ from bench.size import sized
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
 
 APP = (50, 20, 10, 10, 10)  # replicas of its services
-SMALL_APP, PUBLIC_APP = (1, 1, 1, 1, 1), (20,)
+SMALL_APP = (1, 1, 1, 1, 1)
+PUBLIC_APP = (20,)
 APPS_UNDER_WAY_MAX = 5  # while the cluster is filled
 IDLE_SECONDS = sized(10.0, 1.0)  # the period of the daemon's slowest ticker
 RESTARTS, PUBLISHED_RESTARTS, DEPLOYS, JOINS = sized((10, 2, 3, 3), (1, 1, 1, 1))
-STARVED_SECONDS, STARVED_SHARE, STARVED_PERIOD_SECONDS = 60.0, 0.02, 0.1
+STARVED_SECONDS = 60.0
+STARVED_SHARE = 0.02
+STARVED_PERIOD_SECONDS = 0.1
 VERDICT_SECONDS = 10.0  # beyond a host's limit of silence: a late verdict on it would come within this time
 PROFILE_LINES = 35
 
@@ -55,7 +58,8 @@ class Rows:
         self._apps = 0
 
     def fill(self, hosts: int) -> Cost:
-        cluster, began_s = self._cluster, time.monotonic()
+        cluster = self._cluster
+        began_s = time.monotonic()
         with self._measured("fill") as cost:
             full, rest = divmod(hosts * TASKS_PER_HOST, sum(APP))
             apps = [APP] * full + [(rest,)] * bool(rest)
@@ -140,8 +144,10 @@ class Rows:
 
     def starved(self) -> Cost:
         """Measures the recovery after whichever voter leads could run for only STARVED_SHARE of the time."""
-        cluster, before = self._cluster, self._cluster.fleet()
-        end_s, victim = time.monotonic() + STARVED_SECONDS, cluster.leader()
+        cluster = self._cluster
+        before = self._cluster.fleet()
+        end_s = time.monotonic() + STARVED_SECONDS
+        victim = cluster.leader()
         while time.monotonic() < end_s:
             _starve_for_a_second(cluster.pid(victim))
             victim = cluster.leader(without=victim) or victim
@@ -157,13 +163,16 @@ class Rows:
 
     def _wait_recovered(self) -> None:
         """Waits until all hosts are ready, and sessions have been stable so long that none can be declared down."""
-        sessions, since_s, hosts = -1, 0.0, self._cluster.fleet()["hosts"]
+        sessions = -1
+        since_s = 0.0
+        hosts = self._cluster.fleet()["hosts"]
         idle_wait_s = SILENCE_HEARTBEATS_MAX * max(lengthened_heartbeat_ms(hosts) / 1000, 1) + VERDICT_SECONDS
 
         def calm(now: Counters) -> bool:
             nonlocal sessions, since_s
             if now["sessions"] != sessions:
-                sessions, since_s = now["sessions"], time.monotonic()
+                sessions = now["sessions"]
+                since_s = time.monotonic()
             return time.monotonic() - since_s >= idle_wait_s and self._cluster.ready_hosts() == hosts
 
         self._cluster.settle(calm)
@@ -171,21 +180,28 @@ class Rows:
     @contextlib.contextmanager
     def _measured(self, name: str, times: float = 1) -> Iterator[Cost]:
         """Measures the cost of the block. The voter that leads at its end counts as the leader."""
-        cluster, cost = self._cluster, Cost()
+        cluster = self._cluster
+        cost = Cost()
         pids = [cluster.pid(host) for host in (*VOTERS, WORKER)]
-        for pid in pids[:-1] if self._profiles else ():
-            os.kill(pid, signal.SIGUSR1)
-        before, began_s = cluster.fleet(), time.monotonic()
+        if self._profiles:
+            for pid in pids[:-1]:
+                os.kill(pid, signal.SIGUSR1)
+        before = cluster.fleet()
+        began_s = time.monotonic()
         cpu_before = {pid: exact_cpu_seconds(pid) for pid in pids}
         yield cost
-        elapsed_s, leader, after = time.monotonic() - began_s, cluster.leader() or VOTERS[0], cluster.fleet()
+        elapsed_s = time.monotonic() - began_s
+        leader = cluster.leader() or VOTERS[0]
+        after = cluster.fleet()
 
         def used_s(host: str, idle_s: float) -> float:
             pid = cluster.pid(host)
             return max(exact_cpu_seconds(pid) - cpu_before.get(pid, 0.0) - idle_s * elapsed_s, 0.0) / times
 
-        cost.leader_s, cost.worker_s = used_s(leader, self._idle.leader_s), used_s(WORKER, self._idle.worker_s)
-        cost.fleet_s, cost.elapsed_s = (after["cpu_s"] - before["cpu_s"]) / times, elapsed_s / times
+        cost.leader_s = used_s(leader, self._idle.leader_s)
+        cost.worker_s = used_s(WORKER, self._idle.worker_s)
+        cost.fleet_s = (after["cpu_s"] - before["cpu_s"]) / times
+        cost.elapsed_s = elapsed_s / times
         for counter in ("instructions", "reports", "bytes", "sessions", "tasks_started"):
             setattr(cost, counter, (after[counter] - before[counter]) / times)
         figures = ", ".join(f"{key} {value:,.3f}".removesuffix(".000") for key, value in vars(cost).items())

@@ -28,7 +28,9 @@ from net.network import Network
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
 
-TASKS_PER_HOST, REPLICAS, SERVICES_PER_APP = 10, 20, 5
+TASKS_PER_HOST = 10
+REPLICAS = 20
+SERVICES_PER_APP = 5
 CHANGES = 15
 _BLOCKS = ipaddress.ip_network("10.0.0.0/8")
 _VIPS = ipaddress.ip_network("172.20.0.0/16")
@@ -49,7 +51,8 @@ def node(number: int) -> HostItem:
 
 def endpoint(number: int, hosts: int, ready: bool = True, again: bool = False) -> HostItem:
     """Returns a task's endpoint or, with `again`, that of its replacement."""
-    host, service = number % hosts, number // REPLICAS
+    host = number % hosts
+    service = number // REPLICAS
     made = objects.Endpoint(
         task_id=f"t{number}-{again:d}",
         task_name=f"s{service}.{number % REPLICAS + 1}",
@@ -93,13 +96,15 @@ def items(hosts: int) -> Iterator[HostItem]:
         if number % hosts == 0:
             own = item.endpoint
             task = objects.Task(address=own.address, networks=own.networks, service_id=own.service_id)
-            task.meta.id, task.spec.networks[:] = own.task_id, ["default"]
+            task.meta.id = own.task_id
+            task.spec.networks[:] = ["default"]
             yield HostItem(key=f"task/{own.task_id}", task=task)
 
 
 class Worker:
     def __init__(self, folder: Path) -> None:
-        self.view, self._desired = HostView(), NetworkView("n0")
+        self.view = HostView()
+        self._desired = NetworkView("n0")
         self.network = Network(folder, folder, upstream_servers=[])
         self._saved = SavedView(folder)
 

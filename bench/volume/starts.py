@@ -116,7 +116,8 @@ def _add_volumes(side: FairwaySide) -> None:
 
 def _daemon_ms(side: FairwaySide, action: Callable[[], object]) -> list[float]:
     """Returns the CPU milliseconds that fairwayd uses for each run of `action`, as leader and as the task's host."""
-    pids, found = side.daemon_pids()["fairwayd"], []
+    pids = side.daemon_pids()["fairwayd"]
+    found = []
     action()
     for _ in range(RUNS):
         before_seconds = cpu_seconds(pids)

@@ -24,7 +24,8 @@ class VolumeTask:
     """Deploys an app without tasks, so that its volume is placed and created at the first start."""
 
     def __init__(self, side: FairwaySide, app: str, volume: Definition | None) -> None:
-        self._side, self._app = side, app
+        self._side = side
+        self._app = app
         path = "/dev/data" if volume and volume.get("driver") == "block" else PATH
         service = {
             "image": IMAGE,
@@ -65,6 +66,6 @@ class VolumeTask:
             self._side.fairway("trash", "rm", entry)
 
         def deleted() -> bool:
-            return not any(any(pool.glob(f"*{each}")) for each in ids)
+            return not any(any(pool.glob(f"*{volume_id}")) for volume_id in ids)
 
         wait(deleted, f"the data of {self._app} are deleted", WAIT_SECONDS_MAX, POLL_SECONDS)

@@ -56,7 +56,8 @@ def with_a_copy() -> Iterator[Row]:
 
 
 def _measure(volumes: Mapping[str, Definition], workloads: Sequence[Workload], host_count: int) -> Iterator[Row]:
-    tree, root = debian_packages.unpacked("fio", ["fio"]), base_root()
+    tree = debian_packages.unpacked("fio", ["fio"])
+    root = base_root()
     debian_packages.add_program(root, tree / "usr/bin/fio", "usr/bin/fio", tree)
     root.folders[PATH.lstrip("/")] = 0o755
     with FairwaySide(root, host_count) as side:
@@ -82,8 +83,11 @@ def _compare(runners: dict[str, Runner], workload: Workload) -> Iterator[Row]:
         for name in names:
             found[name].append(_fio(runners[name], workload.options))
         names.append(names.pop(0))
-    for name in [each for each in runners if each != "bare"]:
-        ratio, ratio_min = quotient(found[name], found["bare"]), RATIOS_MIN.get(name)
+    for name in runners:
+        if name == "bare":
+            continue
+        ratio = quotient(found[name], found["bare"])
+        ratio_min = RATIOS_MIN.get(name)
         bar, met = (f"at least {ratio_min}", (ratio or 0) >= ratio_min) if ratio_min else ("", None)
         yield Row(f"{workload.name}: {name}", "MB/s", found[name], "bare", found["bare"], "of bare", ratio, bar, met)
 
