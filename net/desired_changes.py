@@ -91,7 +91,7 @@ class DesiredIndex:
     def endpoints_of(self, service_id: str) -> Collection[Endpoint]:
         """Returns the endpoints that names and new connections may lead to."""
         members = self.members_of(service_id)
-        return [each for each in members if not each.suspended] if service_id in self.suspended else members
+        return [member for member in members if not member.suspended] if service_id in self.suspended else members
 
     def members_of(self, service_id: str) -> Collection[Endpoint]:
         """Returns all endpoints of a service, including the suspended ones."""

@@ -4,9 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-DEVICE, ADDRESS, ROUTE, NEIGHBOUR = "device", "address", "route", "neighbour"
-FORWARDING_ENTRY, RULE, NFTABLES, INTERFACE = "fdb", "rule", "nftables", "interface"
-FORWARDING, DNS, CONNTRACK = "forwarding", "dns", "conntrack"
+DEVICE = "device"
+ADDRESS = "address"
+ROUTE = "route"
+NEIGHBOUR = "neighbour"
+
+FORWARDING_ENTRY = "fdb"
+RULE = "rule"
+NFTABLES = "nftables"
+INTERFACE = "interface"
+
+FORWARDING = "forwarding"
+DNS = "dns"
+CONNTRACK = "conntrack"
 KINDS = (
     DEVICE,
     ADDRESS,

@@ -145,8 +145,9 @@ class Kernel:
         if self._nftables.generation() != self._generation:
             repaired = self._repair_ruleset()
             found += of_kind(NFTABLES, repaired.describe())
-            for message in forget_untranslated(desired) if repaired else ():
-                log.warning("after the ruleset was repaired: %s", message)
+            if repaired:
+                for message in forget_untranslated(desired):
+                    log.warning("after the ruleset was repaired: %s", message)
         return found
 
     def _open_firewalls(self) -> None:

@@ -55,7 +55,7 @@ from proto.process.signals import Signal
 log = logging.getLogger(__name__)
 
 FIRST_APPLY_SECONDS_MAX = 30.0
-DRIFT_WORDS_MAX = 20
+DRIFT_MESSAGES_MAX = 20
 _PREFIX_LENGTH_MAX = 6
 _STATE_FILE = "network.json"
 _LISTENERS_EVERY_SECONDS = 1.0
@@ -249,12 +249,12 @@ class Network:
         """Counts and logs differences that were repaired."""
         if found:
             self.counters.drift_count += len(found)
-            self.counters.last_drift = tuple(found[:DRIFT_WORDS_MAX])
+            self.counters.last_drift = tuple(found[:DRIFT_MESSAGES_MAX])
             self.counters.drift_by_kind = counted(found, self.counters.drift_by_kind)
-            self.counters.recent_drift.extend((time.time(), words) for words in found[:DRIFT_WORDS_MAX])
-            more = len(found) - DRIFT_WORDS_MAX
-            words = "; ".join(found[:DRIFT_WORDS_MAX]) + (f"; and {more} more" if more > 0 else "")
-            log.warning("the kernel differed from the desired network and was repaired: %s", words)
+            self.counters.recent_drift.extend((time.time(), message) for message in found[:DRIFT_MESSAGES_MAX])
+            more = len(found) - DRIFT_MESSAGES_MAX
+            summary = "; ".join(found[:DRIFT_MESSAGES_MAX]) + (f"; and {more} more" if more > 0 else "")
+            log.warning("the kernel differed from the desired network and was repaired: %s", summary)
 
     async def policy_counts(self) -> ReadPolicyCountsReply:
         """Returns what policies denied on this host, or would have denied. Raises NetworkError."""
@@ -300,14 +300,16 @@ class Network:
 
     def serves(self, service_id: str) -> bool:
         """Returns whether a service has a ready endpoint."""
-        return any(each.ready for each in self._index.endpoints_of(service_id))
+        return any(endpoint.ready for endpoint in self._index.endpoints_of(service_id))
 
     def has_endpoints(self, service_id: str) -> bool:
         return bool(self._index.endpoints_of(service_id))
 
     def ipv6_only_services(self, network_ids: Collection[str]) -> set[str]:
         """Returns the ids of the services in these networks that have a port which takes no IPv4."""
-        return {each.service_id for each in self._ipv6_only_frontends() if set(each.networks) & set(network_ids)}
+        return {
+            frontend.service_id for frontend in self._ipv6_only_frontends() if set(frontend.networks) & set(network_ids)
+        }
 
     def _ipv6_only_frontends(self) -> list[Frontend]:
         return list(filter(None, map(self._index.frontends.get, self._index.ipv6_only)))
@@ -315,7 +317,7 @@ class Network:
     def needs_ipv6(self, service_id: str, network_ids: Collection[str]) -> bool:
         """Returns whether a service's file asks for IPv6, or it can reach a port that takes nothing else."""
         networks = filter(None, map(self._index.networks.get, network_ids))
-        if any(each.ipv6_wanted for each in networks) or self.ipv6_only_services(network_ids):
+        if any(network.ipv6_wanted for network in networks) or self.ipv6_only_services(network_ids):
             return True
         return bool(self._index.ipv6_only) and not self._names.reach_of(service_id).isdisjoint(self._index.ipv6_only)
 
@@ -326,9 +328,9 @@ class Network:
 
     async def reset_clients(self, service_id: str, address: str, process_id: int) -> None:
         """Resets the connections to a task of this host, except those of its service's tasks. Raises NetworkError."""
-        members = {address, *(each.address for each in self._index.members_of(service_id))}
+        members = {address, *(member.address for member in self._index.members_of(service_id))}
         prefix = self.desired.config.ipv6_prefix if self.desired else ""
-        await self.inside.reset_clients(process_id, members | {ipv6_of(prefix, each) for each in members if prefix})
+        await self.inside.reset_clients(process_id, members | {ipv6_of(prefix, member) for member in members if prefix})
 
     def mtu_bytes_to(self, node_id: str) -> int:
         """Returns the overlay's MTU towards a host, or 0 before the first `apply`."""
@@ -340,14 +342,16 @@ class Network:
         return await self.probes.probe(address, payload_bytes(address, packet_bytes), True, seconds)
 
     def _sizes(self) -> tuple[DesiredNetwork, int, int] | None:
-        desired, overlay = self._index.desired, self._kernel.overlay if self._kernel is not None else None
+        desired = self._index.desired
+        overlay = self._kernel.overlay if self._kernel is not None else None
         if desired is None or overlay is None or not overlay.mtu_bytes:
             return None
         return desired, overlay.mtu_bytes, overlay.underlay_bytes
 
     async def _apply_path_mtus(self, path_mtus: Mapping[str, int]) -> None:
         async with self._kernel_lock:
-            kernel, desired = self._open_kernel(), self._index.desired
+            kernel = self._open_kernel()
+            desired = self._index.desired
             kernel.overlay.path_mtus = dict(path_mtus)
             if desired is None:
                 return
@@ -388,7 +392,8 @@ class Network:
         async with self._kernel_lock:
             self._kernel = self._open_kernel()
             await trio.to_thread.run_sync(self._kernel.remove)
-            self._index, self._pending = DesiredIndex(), None
+            self._index = DesiredIndex()
+            self._pending = None
             self._kernel.close()
             self._kernel = None
         self._tasks.close()
@@ -428,11 +433,13 @@ class Network:
             self._plan_is_spoiled = False
         if not self._pending:
             return
-        kernel, change, index = self._open_kernel(), self._pending, self._index
+        kernel = self._open_kernel()
+        change = self._pending
+        index = self._index
         # Memberships are counted, so the plan must get them only once, even if the kernel then refuses.
         self._pending = replace(change, memberships=[])
         try:
-            words = await trio.to_thread.run_sync(kernel.apply, desired, index, change)
+            warnings = await trio.to_thread.run_sync(kernel.apply, desired, index, change)
         except NetworkError:
             raise
         except Exception as error:
@@ -447,8 +454,8 @@ class Network:
         if change.withdrawn or change.avoided or change.vanished or change.settings:
             self._unanswered.backends_removed()
         self.counters.connections_forgotten_count += len(change.withdrawn) + len(change.gone)
-        for each in words:
-            log.warning("%s", each)
+        for warning in warnings:
+            log.warning("%s", warning)
 
     async def wait_listeners(self, known: frozenset[Listener]) -> None:
         """Waits until the host's own listening sockets differ from `known`."""
@@ -458,20 +465,21 @@ class Network:
     def taken_ports(self) -> list[Listener]:
         """Returns the host's own listeners on published ports, except those that are only on loopback."""
         frontends = self._index.frontends.values()
-        ports = {(port.protocol, port.published) for each in frontends for port in each.ports if port.published}
+        ports = {(port.protocol, port.published) for frontend in frontends for port in frontend.ports if port.published}
         return sorted(
-            each
-            for each in self.listeners
-            if (each.protocol, each.port) in ports
-            and not ipaddress.ip_address(each.address).is_loopback
-            and each.address not in (GATEWAY_ADDRESS, self._tunnel_address)
+            listener
+            for listener in self.listeners
+            if (listener.protocol, listener.port) in ports
+            and not ipaddress.ip_address(listener.address).is_loopback
+            and listener.address not in (GATEWAY_ADDRESS, self._tunnel_address)
         )
 
     async def _watch_listeners(self) -> None:
         """Polls the host's listening sockets, because the kernel does not announce new ones."""
         await self._applied.wait()
         while True:
-            counts, due = socket_counts(), ticker.next_tick(ticker.IDLE_INTERVAL_S)
+            counts = socket_counts()
+            due = ticker.next_tick(ticker.IDLE_INTERVAL_S)
             settled = await self._look_at_listeners()
             await ticker.sleep(_LISTENERS_EVERY_SECONDS)
             while settled and counts and trio.current_time() < due and socket_counts() == counts:
@@ -501,7 +509,8 @@ class Network:
         while True:
             await self._lingering.wait()
             async with self._kernel_lock:
-                change, desired = self._lingering.take(), self._index.desired
+                change = self._lingering.take()
+                desired = self._index.desired
                 if not change or desired is None:  # used again, or all was removed meanwhile
                     continue
                 self._pending = self._pending.then(change) if self._pending is not None else change

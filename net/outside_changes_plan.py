@@ -19,11 +19,17 @@ _ROUTES = (rtnl.RTM_NEWROUTE, rtnl.RTM_DELROUTE)
 _RULES = (rtnl.RTM_NEWRULE, rtnl.RTM_DELRULE)
 _ADDRESSES = (rtnl.RTM_NEWADDR, rtnl.RTM_DELADDR)
 _UP = 1
-_NEW_NETCONF, _DELETE_NETCONF = 80, 81
-_NETCONF_DEVICE, _NETCONF_FORWARDING, _ALL_DEVICES = 1, 2, struct.pack("=i", -1)  # uapi/linux/netconf.h
+_NEW_NETCONF = 80
+_DELETE_NETCONF = 81
+
+# uapi/linux/netconf.h
+_NETCONF_DEVICE = 1
+_NETCONF_FORWARDING = 2
+_ALL_DEVICES = struct.pack("=i", -1)
 _HEADER = struct.Struct("=IHHII")
 _TABLE_NAME = 1  # the first attribute of every object of nftables (uapi/linux/netfilter/nf_tables.h)
-_NEW_CHAIN, _CHAIN_HOOK = 3, 4
+_NEW_CHAIN = 3
+_CHAIN_HOOK = 4
 
 
 @dataclass(frozen=True)

@@ -85,4 +85,5 @@ class Policy:
         return self.ingress if direction == INGRESS else self.egress
 
 
-INGRESS, EGRESS = "ingress", "egress"
+INGRESS = "ingress"
+EGRESS = "egress"

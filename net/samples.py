@@ -8,7 +8,8 @@ from net.model import Host, NetworkConfig
 
 SAMPLE_CONFIG = NetworkConfig("10.112.0.0/13", "10.120.0.0/16", ipv6_prefix="fd00::/96")
 SAMPLE_HOST = Host("sample", "sample", "192.0.2.1", "10.112.0.0/16", "10.112.0.1", "02:00:00:00:00:01", 1)
-_TASKS, _VIPS = IPv4Network(SAMPLE_HOST.block), IPv4Network(SAMPLE_CONFIG.vip_pool)
+_TASKS = IPv4Network(SAMPLE_HOST.block)
+_VIPS = IPv4Network(SAMPLE_CONFIG.vip_pool)
 
 
 def task_address(number: int) -> str:

@@ -109,7 +109,8 @@ async def _repeat(ends: Collection[End]) -> None:
 
 def near_ends(entries: Iterable[Entry], desired: DesiredNetwork) -> Iterator[End]:
     """Yields the end on this side of each connection that leads through the overlay. Pure."""
-    pool, block = ipaddress.IPv4Network(desired.config.host_pool), ipaddress.IPv4Network(desired.local.block)
+    pool = ipaddress.IPv4Network(desired.config.host_pool)
+    block = ipaddress.IPv4Network(desired.local.block)
 
     @cache
     def is_remote(address: str) -> bool:

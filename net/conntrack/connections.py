@@ -41,7 +41,8 @@ LISTED_ENTRIES_MAX = 20_000  # a listing is held in memory
 FILTERED_ADDRESSES_MAX = 16  # for more, one listing of a large table is quicker than two filtered ones for each
 _FILTER = 25
 _IPV4_SOURCE = 1
-_FILTER_SOURCE, _FILTER_PROTOCOL = 1 << 0, 1 << 3
+_FILTER_SOURCE = 1 << 0
+_FILTER_PROTOCOL = 1 << 3
 
 
 def forget_request(address: str, protocol: int | None) -> Request:
@@ -60,7 +61,7 @@ def forget_request(address: str, protocol: int | None) -> Request:
 def _listing_from(address: str, direction: int) -> Request:
     """Builds a dump request for the connections with an IPv4 `address` as their source in one direction."""
     source = nest(direction, nest(TUPLE_IP, attribute(_IPV4_SOURCE, pack_address(address))))
-    flags = b"".join(u32(each, _FILTER_SOURCE if each == direction else 0) for each in (ORIGINAL, REPLY))
+    flags = b"".join(u32(side, _FILTER_SOURCE if side == direction else 0) for side in (ORIGINAL, REPLY))
     body = HEADER.pack(socket.AF_INET, 0, 0) + source + nest(_FILTER, flags)
     return Request(GET, 0, body, f"list connections of {address}")
 
@@ -100,7 +101,8 @@ class Connections:
             listed = [reply for reply in self._list(gone) if not wanted.isdisjoint(sources(reply))]
         except KernelError as error:
             return [str(error), *self.forget(withdrawn, gone)]
-        entries, remote = set(established(listed)), wanted.difference(map(pack_address, local))
+        entries = set(established(listed))
+        remote = wanted.difference(map(pack_address, local))
         opened = [entry for entry in entries if pack_address(entry.source) in remote]
         self._ends += [client_of(entry) for entry in entries if pack_address(entry.answers) in wanted]
         self._ends += map(server_of, opened)

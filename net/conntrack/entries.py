@@ -15,14 +15,32 @@ from dataclasses import dataclass
 from net.errors import KernelError
 from net.netlink.socket import NETLINK_NETFILTER, Netlink, Reply, Request, attribute, attribute_map, be32, nest
 
-GET, DELETE = (1 << 8) | 1, (1 << 8) | 2
+GET = (1 << 8) | 1
+DELETE = (1 << 8) | 2
 HEADER = struct.Struct(">BBH")
-ORIGINAL, REPLY, _PROTOCOL_INFO, _MARK, _ID, _ZONE = 1, 2, 4, 8, 12, 18
-_STATUS, _STATUS_MASK = 3, 26
-_SEEN_REPLY, _DESTINATION_NAT = 1 << 1, 1 << 5  # bits of the status, in nf_conntrack_common.h
-TUPLE_IP, TUPLE_PROTOCOL = 1, 2
-PROTOCOL_NUMBER, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
-_INFO_TCP, _TCP_STATE, _TCP_ESTABLISHED = 1, 1, 3
+ORIGINAL = 1
+REPLY = 2
+_PROTOCOL_INFO = 4
+_MARK = 8
+_ID = 12
+_ZONE = 18
+
+_STATUS = 3
+_STATUS_MASK = 26
+# Bits of the status, in nf_conntrack_common.h.
+_SEEN_REPLY = 1 << 1
+_DESTINATION_NAT = 1 << 5
+
+TUPLE_IP = 1
+TUPLE_PROTOCOL = 2
+
+PROTOCOL_NUMBER = 1
+_SOURCE_PORT = 2
+_DESTINATION_PORT = 3
+
+_INFO_TCP = 1
+_TCP_STATE = 1
+_TCP_ESTABLISHED = 3
 # These capture the payload of a source address attribute.
 _IPV4_SOURCES, _IPV6_SOURCES = (
     re.compile(re.escape(attribute(kind, bytes(size))[:-size]) + b"(?=(.{%d}))" % size, re.DOTALL)
@@ -97,7 +115,7 @@ def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
 def established(answers: Iterable[Reply]) -> Iterator[Entry]:
     """Yields the established TCP connections, and parses few others."""
     state = attribute(_TCP_STATE, bytes([_TCP_ESTABLISHED]))
-    return (entry for entry in read_entries(each for each in answers if state in each.body) if entry.established)
+    return (entry for entry in read_entries(answer for answer in answers if state in answer.body) if entry.established)
 
 
 def sources(answer: Reply) -> list[bytes]:

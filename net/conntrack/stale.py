@@ -22,7 +22,10 @@ from net.netlink.socket import NETLINK_NETFILTER, Netlink, Reply, attribute_map
 
 SWEEP_EVERY_SECONDS = 30.0
 ENTRIES_MAX = 50_000  # a larger table would take too long, and is not swept
-_TUPLE_REPLY, _TUPLE_IP, _IPV4_SOURCE, _IPV6_SOURCE = 2, 1, 1, 3
+_TUPLE_REPLY = 2
+_TUPLE_IP = 1
+_IPV4_SOURCE = 1
+_IPV6_SOURCE = 3
 
 
 class ConnectionsSweep:

@@ -41,7 +41,8 @@ def strayed(desired: DesiredNetwork) -> Callable[[Entry], bool]:
     """
     config = desired.config
     prefix = desired.config.ipv6_prefix
-    vips, overlay = ipaddress.IPv4Network(config.vip_pool), ipaddress.IPv4Network(config.host_pool)
+    vips = ipaddress.IPv4Network(config.vip_pool)
+    overlay = ipaddress.IPv4Network(config.host_pool)
     here = {desired.local.address, *desired.local.other_addresses, GATEWAY_ADDRESS}
     tasks = {task.address for task in desired.tasks}
     ports = [port for frontend in desired.frontends for port in frontend.ports if port.published]

@@ -183,7 +183,8 @@ class Answers:
         """Builds an SRV response, with the targets' addresses if they fit."""
         chosen = list(resolution.services)
         self._random.shuffle(chosen)
-        answers, additional = [], []
+        answers = []
+        additional = []
         for place, port in chosen[:SERVICES_PER_ANSWER_MAX]:
             ttl_seconds = TASK_TTL_SECONDS if place.task else SERVICE_TTL_SECONDS
             answers.append(message.service_record(place.name, port, ttl_seconds))

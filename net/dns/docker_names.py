@@ -37,7 +37,7 @@ class DockerNames:
         """Returns what a lower-case name stands for in any of these networks."""
         found = (*self._named.get(name, ()), *self._of_slot(name), *self._of_task(name))
         return sorted(
-            (named for named in found if not networks.isdisjoint(named.networks)), key=lambda each: each.service_id
+            (named for named in found if not networks.isdisjoint(named.networks)), key=lambda named: named.service_id
         )
 
     def _of_slot(self, name: str) -> list[Named]:
@@ -60,7 +60,8 @@ class DockerNames:
         return [_task(task)] if is_complete or name == task.task_id[:SHORT_ID_CHARACTERS] else []
 
     def learn(self, frontend: Frontend, endpoints: Collection[Endpoint]) -> None:
-        app, service = frontend.app.lower(), frontend.service.lower()
+        app = frontend.app.lower()
+        service = frontend.service.lower()
         whole = Named(frontend.service_id, frozenset(frontend.networks))
         names = [(service, whole), (f"{app}_{service}", whole)]
         names += [(alias, whole._replace(networks=frozenset({network}))) for network, alias in frontend.aliases]

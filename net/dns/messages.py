@@ -11,8 +11,15 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-TYPE_A, TYPE_SOA, TYPE_PTR, TYPE_AAAA, TYPE_SRV, TYPE_OPT = 1, 6, 12, 28, 33, 41
-TYPE_META_FIRST, TYPE_ANY = 249, 255  # TKEY, TSIG, transfers and ANY: no data of a name
+TYPE_A = 1
+TYPE_SOA = 6
+TYPE_PTR = 12
+TYPE_AAAA = 28
+TYPE_SRV = 33
+TYPE_OPT = 41
+
+TYPE_META_FIRST = 249  # from here on: TKEY, TSIG, transfers and ANY, which are not data of a name
+TYPE_ANY = 255
 CLASS_IN = 1
 NO_ERROR, FORMAT_ERROR, SERVER_FAILURE, NAME_ERROR, NOT_IMPLEMENTED, REFUSED = range(6)
 BAD_VERSION = 16  # of EDNS (RFC 6891, 6.1.3)
@@ -22,9 +29,14 @@ UDP_BYTES_OURS = 1232  # fits every path without fragments (RFC 9715)
 
 HEADER = struct.Struct(">HHHHHH")
 RECORD = struct.Struct(">HHIH")  # type, class, TTL in seconds, bytes of data
-RESPONSE, AUTHORITATIVE, TRUNCATED = 0x8000, 0x0400, 0x0200
-RECURSION_DESIRED, RECURSION_AVAILABLE = 0x0100, 0x0080
-AUTHENTIC_DATA, CHECKING_DISABLED = 0x0020, 0x0010
+RESPONSE = 0x8000
+AUTHORITATIVE = 0x0400
+TRUNCATED = 0x0200
+
+RECURSION_DESIRED = 0x0100
+RECURSION_AVAILABLE = 0x0080
+AUTHENTIC_DATA = 0x0020
+CHECKING_DISABLED = 0x0010
 OPCODE_MASK = 0x7800
 DNSSEC_OK = 0x8000  # in the TTL of the OPT record
 THE_QUESTION = b"\xc0\x0c"  # a pointer to the name asked for
@@ -176,12 +188,14 @@ def truncated(query: Query, answer: bytes = b"", bytes_max: int = 0) -> bytes:
 
 def _records_within(answer: bytes, start: int, end_max: int) -> tuple[int, int]:
     """Returns how many answer records end by `end_max`, and the offset after the last of them."""
-    count, end = 0, start
+    count = 0
+    end = start
     while count < struct.unpack_from(">H", answer, 6)[0]:
         following = skip_record(answer, end)[0]
         if following > end_max:
             break
-        count, end = count + 1, following
+        count = count + 1
+        end = following
     return count, end
 
 
@@ -212,11 +226,13 @@ def authority_record(zone: str, ttl_seconds: int, owner: bytes | None = None) ->
 def write_name(name: str) -> bytes:
     """Encodes a name. Raises ValueError if a label is empty or too long, or the name is too long."""
     parts = []
-    for label in name.rstrip(".").split(".") if name.rstrip(".") else []:
-        raw = label.encode("ascii", "replace")
-        if not 1 <= len(raw) <= 63:
-            raise ValueError(f"{name!r} has a label of {len(raw)} bytes; 1 to 63 are possible")
-        parts.append(bytes([len(raw)]) + raw)
+    relative = name.rstrip(".")
+    if relative:
+        for label in relative.split("."):
+            raw = label.encode("ascii", "replace")
+            if not 1 <= len(raw) <= 63:
+                raise ValueError(f"{name!r} has a label of {len(raw)} bytes; 1 to 63 are possible")
+            parts.append(bytes([len(raw)]) + raw)
     written = b"".join(parts) + b"\0"
     if len(written) > _NAME_BYTES_MAX:
         raise ValueError(f"{name!r} is longer than {_NAME_BYTES_MAX} bytes")

@@ -38,8 +38,8 @@ PLANNER = "DNS"
 _HOST_KINDS = frozenset({TYPE_A, TYPE_AAAA, TYPE_SRV, TYPE_ANY, 64, 65})  # 64, 65: SVCB, HTTPS
 # The tasks that a label before a service's name stands for.
 _GROUPS: dict[str, Callable[[Endpoint], bool]] = {
-    "tasks": lambda each: each.ready or each.standby,
-    STANDBY: lambda each: each.standby,
+    "tasks": lambda endpoint: endpoint.ready or endpoint.standby,
+    STANDBY: lambda endpoint: endpoint.standby,
 }
 
 
@@ -174,7 +174,7 @@ class NameIndex:
         """Translates a name server's address to a task's address, if it is the fixed address of a service."""
         for network_id in networks:
             endpoints = self._index.endpoints_of(self._fixed.get((network_id, server), ""))
-            for endpoint in sorted(endpoints, key=lambda each: (not each.ready, each.address)):
+            for endpoint in sorted(endpoints, key=lambda endpoint: (not endpoint.ready, endpoint.address)):
                 return endpoint.address
         return server
 
@@ -233,10 +233,12 @@ class NameIndex:
         first = ""
         if (endpoint := self._by_address.get(address)) is not None:
             frontend = self._index.frontends.get(endpoint.service_id)
-            networks, first = endpoint.networks, endpoint.task_name
+            networks = endpoint.networks
+            first = endpoint.task_name
         elif (service_id := self._by_vip.get(address)) is not None:
             frontend = self._index.frontends[service_id]
-            networks, first = frontend.networks, frontend.service
+            networks = frontend.networks
+            first = frontend.service
         if frontend is None or not reaches(frontend, networks, asker):
             return Resolution(Outcome.MISSING, zone=zone)
         if asked.first.version == 6 and not self._ipv6(address, networks, frontend, asker):
@@ -423,7 +425,8 @@ class NameIndex:
             endpoint for endpoint in endpoints if is_chosen(endpoint) and reaches(frontend, endpoint.networks, asker)
         ]
         return [
-            self._of_endpoint(endpoint, frontend, asker) for endpoint in sorted(found, key=lambda each: each.address)
+            self._of_endpoint(endpoint, frontend, asker)
+            for endpoint in sorted(found, key=lambda endpoint: endpoint.address)
         ]
 
     def _of_task(self, frontend: Frontend, slot: str, asker: Asker) -> list[Place]:

@@ -17,9 +17,10 @@ class RegionNames:
     def __init__(self, regions: Regions | None = None) -> None:
         self.own = regions.name if regions is not None else ""
         self._imports: dict[str, list[Import]] = {}
-        for imported in regions.imports if regions is not None else ():
-            for name in (f"{imported.service}.{imported.app}.{imported.region}", full_name(imported)):
-                self._imports.setdefault(name.lower(), []).append(imported)
+        if regions is not None:
+            for imported in regions.imports:
+                for name in (f"{imported.service}.{imported.app}.{imported.region}", full_name(imported)):
+                    self._imports.setdefault(name.lower(), []).append(imported)
 
     def __bool__(self) -> bool:
         return bool(self._imports)

@@ -18,7 +18,8 @@ from proto.process.backoff import Backoff
 
 log = logging.getLogger(__name__)
 
-_REBIND_SECONDS_FIRST, _REBIND_SECONDS_MAX = 0.5, 30.0
+_REBIND_SECONDS_FIRST = 0.5
+_REBIND_SECONDS_MAX = 30.0
 _IP_FREEBIND = 15
 _RECEIVE_BUFFER_BYTES = 1 << 20
 

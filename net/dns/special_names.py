@@ -6,7 +6,8 @@ import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-REVERSE_4, REVERSE_6 = "in-addr.arpa", "ip6.arpa"
+REVERSE_4 = "in-addr.arpa"
+REVERSE_6 = "ip6.arpa"
 _HEXADECIMAL = frozenset("0123456789abcdef")
 _NIBBLES = 32
 

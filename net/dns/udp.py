@@ -34,7 +34,9 @@ from net.model import Counters
 DATAGRAMS_MAX = 32  # bounds how long a batch keeps other threads waiting
 QUERY_BYTES_MAX = 2048
 ANSWER_BYTES_MAX = 1232
-_MSG_DONTWAIT, _MSG_TRUNC, _MSG_WAITFORONE = 0x40, 0x20, 0x10000
+_MSG_DONTWAIT = 0x40
+_MSG_TRUNC = 0x20
+_MSG_WAITFORONE = 0x10000
 _ADDRESS_BYTES = 16  # struct sockaddr_in
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -80,11 +82,14 @@ class DatagramBatch:
         self._names = (ctypes.c_char * (count * _ADDRESS_BYTES))()
         names = ctypes.addressof(self._names)
         slots = ctypes.addressof(ctypes.c_char.from_buffer(self.data))
-        self._incoming, self._in_vectors = (_Message * count)(), (_Vector * count)()
-        self._outgoing, self._out_vectors = (_Message * count)(), (_Vector * count)()
+        self._incoming = (_Message * count)()
+        self._in_vectors = (_Vector * count)()
+        self._outgoing = (_Message * count)()
+        self._out_vectors = (_Vector * count)()
         for messages, vectors in ((self._incoming, self._in_vectors), (self._outgoing, self._out_vectors)):
             for number, vector in enumerate(vectors):
-                vector.base, vector.length = slots + number * QUERY_BYTES_MAX, QUERY_BYTES_MAX
+                vector.base = slots + number * QUERY_BYTES_MAX
+                vector.length = QUERY_BYTES_MAX
                 _fill(messages[number], names + number * _ADDRESS_BYTES, ctypes.addressof(vector))
         self._received = memoryview(self._incoming).cast("B").cast("I")
         self.query_lengths = self._received[_LENGTH::_MESSAGE_WORDS]
@@ -134,8 +139,10 @@ def wake(datagrams: socket.socket) -> None:
 
 def _fill(message: _Message, name: int, vector: int) -> None:
     header = message.header
-    header.name, header.name_length = name, _ADDRESS_BYTES
-    header.vectors, header.vector_count = vector, 1
+    header.name = name
+    header.name_length = _ADDRESS_BYTES
+    header.vectors = vector
+    header.vector_count = 1
 
 
 _MESSAGE_WORDS = ctypes.sizeof(_Message) // 4
@@ -204,7 +211,8 @@ class UdpService:
         askers = limits.askers
         data = batch.data
         senders = batch.senders
-        query_lengths, answer_lengths = batch.query_lengths, batch.answer_lengths
+        query_lengths = batch.query_lengths
+        answer_lengths = batch.answer_lengths
         while count := batch.receive():
             limits.turn(time.monotonic())
             self._counters.dns_query_count += count

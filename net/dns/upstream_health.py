@@ -41,7 +41,8 @@ class ServerHealth:
     def answered(self, server: str) -> None:
         known = self._servers.get(server)
         if known is not None:
-            known.silences, known.avoid_until = 0, 0.0
+            known.silences = 0
+            known.avoid_until = 0.0
 
     def was_silent(self, server: str, now: float) -> None:
         """Avoids the server for a time that doubles with each consecutive timeout."""

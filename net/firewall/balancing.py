@@ -25,7 +25,9 @@ from net.nftables.ruleset import Data
 # equally likely, so a backend's weight is its number of slots.
 
 
-RANDOM, TURN, HASH = "random", "turn", "hash"
+RANDOM = "random"
+TURN = "turn"
+HASH = "hash"
 _DRAWS = {
     "random": RANDOM,
     "round-robin": TURN,
@@ -203,7 +205,7 @@ def _lead(rules: ServiceRules, element: tuple[str, bytes], draw: Draw) -> None:
 def _straight(rules: ServiceRules, port: Port, endpoints: Iterable[Endpoint], local: Host, ipv6_prefix: bytes) -> None:
     """Adds a host-mode port. Leaves it alone without a local task, and refuses connections if none is ready."""
     here = sorted(
-        (endpoint for endpoint in endpoints if endpoint.node_id == local.node_id), key=lambda each: each.task_id
+        (endpoint for endpoint in endpoints if endpoint.node_id == local.node_id), key=lambda endpoint: endpoint.task_id
     )
     if not here:
         return

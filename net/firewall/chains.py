@@ -53,7 +53,8 @@ _IPV6 = nft.meta(nft.META_NFPROTO) + nft.compare(bytes([NFPROTO_IPV6]))
 _PORT_KEY = concatenation(TYPE_PROTOCOL, TYPE_PORT)
 _FIXED_KEY = concatenation(TYPE_ADDRESS, TYPE_ADDRESS)
 _FIXED_KEY_IPV6 = concatenation(TYPE_ADDRESS_IPV6, TYPE_ADDRESS_IPV6)
-_ONE_ADDRESS, _ONE_ADDRESS_IPV6 = (TYPE_ADDRESS, 4), (TYPE_ADDRESS_IPV6, 16)
+_ONE_ADDRESS = (TYPE_ADDRESS, 4)
+_ONE_ADDRESS_IPV6 = (TYPE_ADDRESS_IPV6, 16)
 
 
 def _port_sets(at: str, key_type: int, key_bytes: int, address: tuple[int, int] = _ONE_ADDRESS) -> dict[str, SetShape]:
@@ -311,7 +312,8 @@ def _this_host(family: Family) -> tuple[Rule, ...]:
 
 def _host_ports(family: Family, verdict: bytes) -> tuple[Rule, ...]:
     """Returns the rules that give the host's own listeners precedence over published ports, whichever came first."""
-    address_key, wildcard_key = family.only() + port_key(family, at=True), port_key(family)
+    address_key = family.only() + port_key(family, at=True)
+    wildcard_key = port_key(family)
     return (
         rule(
             "this host's own programs", family.only(), wildcard_key, nft.lookup(f"host_ports{family.suffix}"), verdict
@@ -505,7 +507,8 @@ def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
     not_allowed = nft.verdict(nft.GOTO, "not_allowed")
     invalid = nft.connection_has(nft.CT_STATE, nft.STATE_INVALID) + nft.verdict(nft.DROP)
     known = nft.connection_has(nft.CT_STATE, nft.STATE_ESTABLISHED | nft.STATE_RELATED)
-    to_tasks, from_tasks = family.to_pool(family.host_pool), family.from_pool(family.host_pool)
+    to_tasks = family.to_pool(family.host_pool)
+    from_tasks = family.from_pool(family.host_pool)
     from_outside = family.from_pool(family.host_pool, outside=True)
     to_outside = family.to_pool(family.host_pool, outside=True)
     refuse = nft.verdict(nft.GOTO, "refuse")

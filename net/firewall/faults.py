@@ -38,7 +38,10 @@ Chosen = Mapping[Part, Owner]
 
 PLANNER = "firewall"
 QUARANTINE = NetworkInfo("quarantine", 0, "quarantine", "", "", internal=True, closed=True)
-VIP, PORTS, FIXED, POLICY = "virtual address", "published ports", "fixed addresses", "policy"
+VIP = "virtual address"
+PORTS = "published ports"
+FIXED = "fixed addresses"
+POLICY = "policy"
 _CLOSED = "closed"  # the id of a policy that stands in for another
 # What the kernel says about the content of a table. Other errors, such as a lack of memory, are nobody's fault.
 _ABOUT_CONTENT = {
@@ -194,10 +197,13 @@ def _assembled(desired: DesiredNetwork, owners: Collection[Owner], chosen: Chose
         owner for owner in owners if isinstance(owner, NetworkInfo) and Part(owner.network_id) not in chosen
     ]
     lost = {service.service_id: service for service in services if Part(service.service_id) not in chosen}
-    for owner in owners if final else ():
-        policy = owner.policy if isinstance(owner, Frontend) else owner
-        if isinstance(policy, Policy) and not policy.dry_run and Part(policy.policy_id, POLICY) not in chosen:
-            lost |= {service.service_id: service for service in desired.frontends if matches(policy.selects, service)}
+    if final:
+        for owner in owners:
+            policy = owner.policy if isinstance(owner, Frontend) else owner
+            if isinstance(policy, Policy) and not policy.dry_run and Part(policy.policy_id, POLICY) not in chosen:
+                lost |= {
+                    service.service_id: service for service in desired.frontends if matches(policy.selects, service)
+                }
     kept = (_service(service, chosen) for service in services if service.service_id not in lost)
     reduced = replace(
         desired,

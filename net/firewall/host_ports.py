@@ -59,7 +59,9 @@ def host_port_elements(
     """
     wanted: dict[str, dict[bytes, Data]] = {name: {} for name in SETS}
     keys = {key[-KEY_BYTES:] for elements in published.values() for key in elements}
-    for listener in listeners if keys else ():
+    if not keys:
+        return wanted
+    for listener in listeners:
         key = port_key_bytes(listener.protocol, listener.port)
         if key not in keys:
             continue

@@ -18,7 +18,8 @@ from net.nftables.ruleset import FORWARD, INPUT, OUTPUT, PREROUTING, Chain, Hook
 from net.nftables.steps import Steps
 
 CHAINS = ("mesh_prerouting", "mesh_output", "mesh_forward", "mesh_input")
-BEFORE_BALANCING, _BEFORE_POLICIES = -101, -2
+BEFORE_BALANCING = -101
+_BEFORE_POLICIES = -2
 _REFUSE = nft.verdict(nft.GOTO, "refuse")
 
 

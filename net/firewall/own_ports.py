@@ -22,8 +22,13 @@ from net.nftables.steps import Steps
 from net.overlay.wireguard_plan import inner_address
 from proto.rules.paths import SITE_PORT
 
-_BEFORE_VOUCHING, _BEFORE_POLICIES, _AFTER_SOURCE_NAT = BEFORE_FILTERS - 10, -3, 110
-_ACCEPT, _DROP, _REFUSE = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP), nft.verdict(nft.GOTO, "refuse")
+_BEFORE_VOUCHING = BEFORE_FILTERS - 10
+_BEFORE_POLICIES = -3
+_AFTER_SOURCE_NAT = 110
+
+_ACCEPT = nft.verdict(nft.ACCEPT)
+_DROP = nft.verdict(nft.DROP)
+_REFUSE = nft.verdict(nft.GOTO, "refuse")
 _REPLIES = rule("replies", nft.is_reply(), _ACCEPT)
 
 

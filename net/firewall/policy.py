@@ -21,7 +21,9 @@ from functools import lru_cache
 from net.model import Frontend, Import, NetworkInfo
 from net.policy import EGRESS, INGRESS, Peer, Policy, PolicyRule, Selector
 
-TASK, HOST, OUTSIDE = "task", "host", "outside"
+TASK = "task"
+HOST = "host"
+OUTSIDE = "outside"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +83,7 @@ class Policies:
     def __init__(self, policies: Iterable[Policy], isolated_tenants: Iterable[str] = ()) -> None:
         self._isolated = frozenset(isolated_tenants)
         self._by_tenant: dict[str, list[Policy]] = defaultdict(list)
-        for policy in sorted(policies, key=lambda each: (each.name, each.policy_id)):
+        for policy in sorted(policies, key=lambda policy: (policy.name, policy.policy_id)):
             self._by_tenant[policy.selects.tenant].append(self.with_consent(policy))
 
     def deciding(self, service: Frontend | None, direction: str) -> Deciding | None:

@@ -30,22 +30,24 @@ from proto.process.fault_boundary import Rejected
 from proto.rules.addresses import parse_network
 
 LOG_GROUP = 7447  # of NFLOG
-LOGGED_PER_SECOND, LOGGED_BURST = 10, 20
+LOGGED_PER_SECOND = 10
+LOGGED_BURST = 20
 RULE_COUNTERS_MAX = 100  # the kernel allows 128 expressions in a rule
 LOG_POLICIES_MAX = 4  # named in the prefix, which has 127 characters
 
 # What a line looks for; all but port and cidr stand for one fixed expression or set.
-ITSELF, HOST, SERVICE, CIDR, NETWORK, PUBLISHED, OUTSIDE, PEER_DNS = (
-    "itself",
-    "host",
-    "service",
-    "cidr",
-    "network",
-    "published",
-    "outside",
-    "peer name server",
-)
-ACCEPT, GOTO, JUMP, COUNT = "accept", "goto", "jump", "count"
+ITSELF = "itself"
+HOST = "host"
+SERVICE = "service"
+CIDR = "cidr"
+NETWORK = "network"
+PUBLISHED = "published"
+OUTSIDE = "outside"
+PEER_DNS = "peer name server"
+ACCEPT = "accept"
+GOTO = "goto"
+JUMP = "jump"
+COUNT = "count"
 
 
 @dataclass(frozen=True, slots=True)

@@ -118,7 +118,8 @@ class PolicyReach:
 
     def _selected(self, selector: Selector) -> Iterator[Frontend]:
         apps = self._by_app.get(selector.tenant, {})
-        for services in [apps.get(selector.app, {})] if selector.app else list(apps.values()):
+        selected_apps = [apps.get(selector.app, {})] if selector.app else list(apps.values())
+        for services in selected_apps:
             yield from (service for service in services.values() if matches(selector, service))
 
 

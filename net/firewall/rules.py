@@ -177,7 +177,9 @@ class RulesetPlan:
         elements: dict[str, dict[bytes, Data]] = {"fixed": {}, "fixed_ipv6": {}}
         for service_id in sorted(self._fixed):
             frontend = index.frontends[service_id]
-            endpoints = sorted(index.endpoints_of(service_id), key=lambda each: (not each.ready, each.address))
+            endpoints = sorted(
+                index.endpoints_of(service_id), key=lambda endpoint: (not endpoint.ready, endpoint.address)
+            )
             leads_to = endpoints[0].address if endpoints else frontend.vip
             for network_id, address in frontend.fixed_addresses:
                 network = index.networks.get(network_id)
@@ -187,7 +189,8 @@ class RulesetPlan:
                 name = "fixed"
                 prefix = b""
                 if len(key) != 4:
-                    name, prefix = "fixed_ipv6", self._ipv6_prefix
+                    name = "fixed_ipv6"
+                    prefix = self._ipv6_prefix
                     if not prefix:
                         continue
                 for task in index.local_networks.get(network_id, ()):
@@ -205,7 +208,7 @@ class RulesetPlan:
             if step > 0:
                 gone.pop(packed(address), None)
         for service_id in sorted(filter(index.suspended.__contains__, change.services)):
-            gone.update((packed(each.address), None) for each in index.members_of(service_id) if each.refused)
+            gone.update((packed(member.address), None) for member in index.members_of(service_id) if member.refused)
         # Admit packets to a new local task now, since other hosts may learn of its endpoint before this one does.
         for address in change.taken:
             gone.pop(packed(address), None)

@@ -14,7 +14,8 @@ from net.nftables.ruleset import OUTPUT, POSTROUTING, Chain, Hook
 
 LOG_GROUP = 7448  # of NFLOG
 WITHOUT_SAMPLES = "only the leader takes the tasks of a lost host out of load balancing"
-SAMPLES_PER_SECOND_MAX, SAMPLES_BURST_MAX = 100, 20  # of each chain
+SAMPLES_PER_SECOND_MAX = 100  # of each chain
+SAMPLES_BURST_MAX = 20  # of each chain
 
 
 def sampling_chains(tunnel: str) -> dict[str, Chain]:

@@ -17,7 +17,8 @@ from net.nftables.ruleset import FORWARD, INPUT, POSTROUTING, PREROUTING, Chain,
 from proto.rules.paths import SITE_PORT, site_pool
 
 CHAINS = ("sites_in", "sites_input", "sites_forward", "sites_out")
-_ACCEPT, _DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
+_ACCEPT = nft.verdict(nft.ACCEPT)
+_DROP = nft.verdict(nft.DROP)
 
 
 def site_chains(local: Host, families: Sequence[Family], device: str) -> dict[str, Chain]:

@@ -24,10 +24,15 @@ from net.nftables.steps import ADDRESSES, Steps
 from spec.http.service import INGRESS_PORTS
 
 CHAINS = ("tenants_input", "tenants_forward")
-_EXEMPT, _HOSTS, _PUBLISHED, _OPEN_AT = "tenants_exempt", "tenants_hosts", "tenants_published", "tenants_open_at"
+_EXEMPT = "tenants_exempt"
+_HOSTS = "tenants_hosts"
+_PUBLISHED = "tenants_published"
+_OPEN_AT = "tenants_open_at"
 _BEFORE_POLICIES = -4
-_ACCEPT, _REFUSE = nft.verdict(nft.ACCEPT), nft.verdict(nft.GOTO, "refuse")
-_ICMP, _ICMPV6 = b"\x01", b"\x3a"
+_ACCEPT = nft.verdict(nft.ACCEPT)
+_REFUSE = nft.verdict(nft.GOTO, "refuse")
+_ICMP = b"\x01"
+_ICMPV6 = b"\x3a"
 
 
 class TenantLimits:

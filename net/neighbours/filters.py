@@ -14,7 +14,8 @@ from net.netlink.socket import NETLINK_NETFILTER, Netlink, Request, attribute_ma
 
 OURS_PREFIX = "fairway_"
 FILTERS_MAX = 20
-_GET_CHAIN, _GET_RULE = (NFNL_SUBSYS_NFTABLES << 8) | 4, (NFNL_SUBSYS_NFTABLES << 8) | 7
+_GET_CHAIN = (NFNL_SUBSYS_NFTABLES << 8) | 4
+_GET_RULE = (NFNL_SUBSYS_NFTABLES << 8) | 7
 _HEADER = struct.Struct(">BBH")
 _FAMILIES = {1: "inet", 2: "ip", 5: "netdev", 7: "bridge", 10: "ip6"}
 _DROP = 0
@@ -47,7 +48,8 @@ def _dropping_chains(netlink: Netlink) -> set[tuple[int, str, str]]:
     found = set()
     for answer in netlink.dump(Request(_GET_RULE, 0, _HEADER.pack(0, 0, 0), "list rules")):
         rule = attribute_map(answer.body, 4)
-        table, chain = _text(rule[1]), _text(rule[2])
+        table = _text(rule[1])
+        chain = _text(rule[2])
         if not table.startswith(OURS_PREFIX) and any(
             _drops(expression) for _, expression in attributes(rule.get(4, b""))
         ):

@@ -11,7 +11,9 @@ from net.netlink.routes import GETROUTE, PROTOCOL, ROUTE_UNICAST, unpack_address
 from net.netlink.socket import NETLINK_ROUTE, Netlink, Reply, Request, attribute_map
 
 _HEADER = struct.Struct("=BBBBBBBBI")
-_DESTINATION, _DEVICE, _MULTIPATH = 1, 4, 9
+_DESTINATION = 1
+_DEVICE = 4
+_MULTIPATH = 9
 _DEFAULT_BITS_MAX = 1  # VPNs write their default route as two halves
 NETWORKS_MAX = 256
 
@@ -31,7 +33,7 @@ def host_networks(interface_prefix: str) -> list[HostNetwork]:
         answers = netlink.dump(Request(GETROUTE, 0, _HEADER.pack(socket.AF_INET, *[0] * 8), "list routes"))
     ours = tuple(f"{interface_prefix}{kind}" for kind in "txw")
     found = {network for network in map(_read, answers) if network is not None and not network.device.startswith(ours)}
-    ranked = sorted(found, key=lambda each: (int(each.cidr.split("/")[1]), each))
+    ranked = sorted(found, key=lambda network: (int(network.cidr.split("/")[1]), network))
     return ranked[:NETWORKS_MAX]
 
 

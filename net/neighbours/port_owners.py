@@ -19,7 +19,9 @@ def owners(inodes: Collection[int]) -> dict[int, Owner]:
     """Maps socket inodes to their visible owners. Scans all processes, which takes milliseconds for hundreds."""
     left = set(inodes) - {0}
     found: dict[int, Owner] = {}
-    for process in Path("/proc").iterdir() if left else ():
+    if not left:
+        return found
+    for process in Path("/proc").iterdir():
         if not left:
             break
         if process.name.isdecimal():

@@ -9,7 +9,8 @@ from net.netlink import links
 from net.netlink.socket import NETLINK_ROUTE, Netlink
 from net.tasks.listeners import listening
 
-_DNS_PORT, _KUBELET_PORT = 53, 10250
+_DNS_PORT = 53
+_KUBELET_PORT = 10250
 _KUBELETS = ("kubelet", "kubelite", "k3s")  # beginnings of process names
 
 

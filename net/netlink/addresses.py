@@ -18,7 +18,9 @@ SCOPE_GLOBAL: int = rtnl.rt_scope["universe"]
 SCOPE_LINK: int = rtnl.rt_scope["link"]
 
 _HEADER = struct.Struct("=BBBBI")
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO = 1, 2, 6
+_IFA_ADDRESS = 1
+_IFA_LOCAL = 2
+_IFA_CACHEINFO = 6
 _DEPRECATED = struct.pack("=IIII", 0, 0xFFFFFFFF, 0, 0)  # preferred for no time, and valid for ever
 # No duplicate address detection, which would keep an IPv6 address from being used for a second (RFC 4862, 5.4).
 _IFA_F_NODAD = 0x02

@@ -25,12 +25,17 @@ from net.netlink.socket import (
     u32,
 )
 
-NEWLINK, DELLINK, GETLINK = rtnl.RTM_NEWLINK, rtnl.RTM_DELLINK, rtnl.RTM_GETLINK
+NEWLINK = rtnl.RTM_NEWLINK
+DELLINK = rtnl.RTM_DELLINK
+GETLINK = rtnl.RTM_GETLINK
 UP = 1
 
 # Numbers of per-device IPv4 settings, in the order of /proc/sys/net/ipv4/conf (uapi/linux/ip.h).
-CONF_FORWARDING, CONF_SEND_REDIRECTS, CONF_REVERSE_PATH_FILTER = 1, 6, 8
-CONF_ACCEPT_LOCAL, CONF_ROUTE_LOCALNET = 23, 26
+CONF_FORWARDING = 1
+CONF_SEND_REDIRECTS = 6
+CONF_REVERSE_PATH_FILTER = 8
+CONF_ACCEPT_LOCAL = 23
+CONF_ROUTE_LOCALNET = 26
 CONF_NAMES = {
     CONF_FORWARDING: "forwarding",
     CONF_SEND_REDIRECTS: "send_redirects",
@@ -41,9 +46,18 @@ CONF_NAMES = {
 LOOSE_FILTER = 2  # of rp_filter; what udev gives every new interface on many distributions
 
 _HEADER = struct.Struct("=BBHiII")
-_IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_LINKINFO = 1, 3, 4, 18
-_IFLA_IFALIAS, _IFLA_AF_SPEC, _IFLA_NET_NS_FD, _IFLA_EXT_MASK = 20, 26, 28, 29
-_INFO_KIND, _INFO_DATA = 1, 2
+_IFLA_ADDRESS = 1
+_IFLA_IFNAME = 3
+_IFLA_MTU = 4
+_IFLA_LINKINFO = 18
+
+_IFLA_IFALIAS = 20
+_IFLA_AF_SPEC = 26
+_IFLA_NET_NS_FD = 28
+_IFLA_EXT_MASK = 29
+
+_INFO_KIND = 1
+_INFO_DATA = 2
 _INET6_GENERATE_NONE = nest(socket.AF_INET6, u8(8, 1))
 _SKIP_STATISTICS = u32(_IFLA_EXT_MASK, 1 << 3)
 

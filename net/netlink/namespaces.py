@@ -15,7 +15,8 @@ from net.errors import KernelError
 T = TypeVar("T")
 
 _CLONE_NEWNET = 0x40000000
-_MS_BIND, _MNT_DETACH = 4096, 2
+_MS_BIND = 4096
+_MNT_DETACH = 2
 _libc = ctypes.CDLL(None, use_errno=True)
 
 

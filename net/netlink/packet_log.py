@@ -19,9 +19,12 @@ from net.policy import PROTOCOLS
 
 LOGGED_BYTES = 64  # of a packet: its headers
 DATAGRAMS_AT_ONCE_MAX = 256
-_PACKET, _CONFIG = 4 << 8, 4 << 8 | 1
-_BIND, _COPY_PACKET = 1, 2
-_PAYLOAD, _PREFIX = 9, 10
+_PACKET = 4 << 8
+_CONFIG = 4 << 8 | 1
+_BIND = 1
+_COPY_PACKET = 2
+_PAYLOAD = 9
+_PREFIX = 10
 _DATAGRAM_BYTES_MAX = 1 << 16
 _BUFFER_BYTES = 104 << 10  # the kernel doubles it, to its own default
 _NAMES = {number: name for name, number in PROTOCOLS.items()} | {1: "icmp", 58: "icmpv6"}
@@ -83,10 +86,12 @@ def read_packets(data: bytes) -> Iterator[LoggedPacket]:
 def read_ends(packet: bytes) -> tuple[str, str, str, int] | None:
     """Returns an IP packet's source, target, protocol and port. Does not follow IPv6 extension headers."""
     if len(packet) >= 20 and packet[0] >> 4 == 4:
-        number, start = packet[9], (packet[0] & 15) * 4
+        number = packet[9]
+        start = (packet[0] & 15) * 4
         source, target = (socket.inet_ntop(socket.AF_INET, packet[at : at + 4]) for at in (12, 16))
     elif len(packet) >= 40 and packet[0] >> 4 == 6:
-        number, start = packet[6], 40
+        number = packet[6]
+        start = 40
         source, target = (socket.inet_ntop(socket.AF_INET6, packet[at : at + 16]) for at in (8, 24))
     else:
         return None

@@ -16,7 +16,7 @@ NOP: int = rules.FR_ACT_NOP
 
 _TABLE_COMPAT = 252  # stands in the header for a table number that exceeds one byte
 _HEADER = struct.Struct("=B3xB2xB4x")  # fib_rule_hdr: family, table, action
-_WORDS: dict[int, str] = {socket.AF_INET: "routing", socket.AF_INET6: "IPv6 routing"}
+_RULE_KINDS: dict[int, str] = {socket.AF_INET: "routing", socket.AF_INET6: "IPv6 routing"}
 _NUMBERS = {name: number for number, name, _ in fibmsg.nla_map}
 
 
@@ -47,12 +47,12 @@ def _body(item: Rule) -> bytes:
 
 
 def new_rule(item: Rule) -> Request:
-    asked = f"add {_WORDS[item.family]} rule {item.preference} for mark {item.mark:#x}"
+    asked = f"add {_RULE_KINDS[item.family]} rule {item.preference} for mark {item.mark:#x}"
     return Request(rtnl.RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, _body(item), asked)
 
 
 def delete_rule(item: Rule) -> Request:
-    asked = f"remove {_WORDS[item.family]} rule {item.preference} for mark {item.mark:#x}"
+    asked = f"remove {_RULE_KINDS[item.family]} rule {item.preference} for mark {item.mark:#x}"
     return Request(rtnl.RTM_DELRULE, 0, _body(item), asked)
 
 

@@ -13,8 +13,14 @@ from net.errors import KernelError
 from net.netlink.socket import Netlink, Reply, Request
 
 NETLINK_SOCK_DIAG = 4
-BY_FAMILY, DESTROY = 20, 21
-ESTABLISHED, SYN_SENT, SYN_RECEIVED, UNCONNECTED, LISTEN = 1, 2, 3, 7, 10
+BY_FAMILY = 20
+DESTROY = 21
+
+ESTABLISHED = 1
+SYN_SENT = 2
+SYN_RECEIVED = 3
+UNCONNECTED = 7
+LISTEN = 10
 REQUEST = struct.Struct("=BBxxI48s")  # inet_diag_req_v2: family, protocol, states, and the socket's id
 MESSAGE_BYTES = 72  # of inet_diag_msg, which attributes follow
 IPV6_ONLY = 11  # the attribute INET_DIAG_SKV6ONLY

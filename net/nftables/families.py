@@ -13,7 +13,8 @@ from net.model import Host, NetworkConfig
 from net.netlink.routes import pack_address
 from net.nftables import expressions as nft
 
-NFPROTO_IPV4, NFPROTO_IPV6 = 2, 10
+NFPROTO_IPV4 = 2
+NFPROTO_IPV6 = 10
 _PREFIX_BYTES = 12
 
 

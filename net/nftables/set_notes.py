@@ -12,9 +12,18 @@ from functools import lru_cache
 
 from net.nftables.ruleset import TYPE_ADDRESS, TYPE_ADDRESS_IPV6, TYPE_INTEGER, TYPE_MARK, SetShape, fields
 
-_PAYLOAD, _CONCATENATION, _NUMGEN = 7, 13, 23
-_KEY_BYTE_ORDER, _DATA_BYTE_ORDER, _KEY, _DATA = 0, 1, 3, 4
-_BY_FIELD, _HOST_ORDER, _NETWORK_ORDER = 0, 1, 2
+_PAYLOAD = 7
+_CONCATENATION = 13
+_NUMGEN = 23
+
+_KEY_BYTE_ORDER = 0
+_DATA_BYTE_ORDER = 1
+_KEY = 3
+_DATA = 4
+
+_BY_FIELD = 0
+_HOST_ORDER = 1
+_NETWORK_ORDER = 2
 
 
 def _part(kind: int, data: bytes) -> bytes:

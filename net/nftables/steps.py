@@ -81,7 +81,8 @@ class Steps:
         self.remove_chains(
             [name for name in self._ruleset.chains if name.startswith(_POLICY_CHAINS) and name not in chains]
         )
-        for name in [name for name in self._with_twins("peers_") if name not in sets]:
+        unused = [name for name in self._with_twins("peers_") if name not in sets]
+        for name in unused:
             del self._ruleset.sets[name]
             self._ruleset.elements.pop(name, None)
             self._change.removed_elements.pop(name, None)
@@ -129,8 +130,10 @@ class Steps:
 
     def _advance_twins(self) -> None:
         """Mirrors the changes of the IPv4 sets in their IPv6 copies."""
-        removed, added = self._change.removed_elements, self._change.new_elements
-        for name in [name for name, shape in self._change.new_sets.items() if shape.has_twin]:
+        removed = self._change.removed_elements
+        added = self._change.new_elements
+        twinned = [name for name, shape in self._change.new_sets.items() if shape.has_twin]
+        for name in twinned:
             self.whole_set(name + twins.SUFFIX, {}, twins.twin_shape(self._ruleset.sets[name]))
         for name in {**removed, **added}:
             shape = self._ruleset.sets.get(name)

@@ -11,7 +11,8 @@ from functools import lru_cache
 from net.nftables.ruleset import TYPE_ADDRESS, TYPE_ADDRESS_IPV6, Data, Elements, SetShape, concatenation, fields
 
 SUFFIX = "_ipv6"
-_FIELD_BYTES, _PREFIX_BYTES = 4, 12  # every field of a set with a twin takes 4
+_FIELD_BYTES = 4  # every field of a set with a twin takes 4
+_PREFIX_BYTES = 12
 
 
 @lru_cache(maxsize=64)

@@ -82,7 +82,8 @@ class OverlayDevice:
         applied = None if compare else self._applied
         self._applied = None
         if applied is not None and basis == self._basis:
-            removed, added = [host for host, _ in hosts if host], [host for _, host in hosts if host]
+            removed = [host for host, _ in hosts if host]
+            added = [host for _, host in hosts if host]
             present, wanted = (
                 overlay_of_hosts(desired, group, self._device, self.path_mtus) for group in (removed, added)
             )
@@ -105,7 +106,8 @@ class OverlayDevice:
         link = self._find(self.name)
         if link is None:
             return [Difference(DEVICE, f"missing device {self.name}")]
-        config, local = desired.config, desired.local
+        config = desired.config
+        local = desired.local
         shape = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
         words = tunnel_differences(link, *shape, _settings(), self.mtu_bytes or link.mtu_bytes)
         found = of_kind(DEVICE, (f"device {self.name}: {text}" for part in words for text in part))
@@ -131,7 +133,8 @@ class OverlayDevice:
         remove_guard_routes(self._netlink)
 
     def _apply_device(self, desired: DesiredNetwork) -> list[str]:
-        config, local = desired.config, desired.local
+        config = desired.config
+        local = desired.local
         self.underlay_bytes = self.underlay_mtu_bytes(desired)
         self.mtu_bytes = mtu_bytes(config.mtu_bytes, self.underlay_bytes - overhead_bytes(desired), local.address)
         lacking = ipv6_support.lacking(desired, self.mtu_bytes)
@@ -200,7 +203,8 @@ class OverlayDevice:
         return without_ipv6(desired) if self.ipv6_lacking else desired
 
     def _make(self, desired: DesiredNetwork) -> None:
-        config, local = desired.config, desired.local
+        config = desired.config
+        local = desired.local
         source = tunnel_source(desired) or tunnels.ANY[":" in local.address]
         request = tunnels.new_vxlan(
             self.name, config.vxlan_id, config.vxlan_port, source, local.tunnel_mac, self.mtu_bytes
@@ -222,7 +226,8 @@ class OverlayDevice:
         overlay = Overlay()
         link = self._find(self.name)
         device = link.number if link else 0
-        for family in (socket.AF_INET, socket.AF_INET6) if ipv6_support.is_there() else (socket.AF_INET,):
+        address_families = (socket.AF_INET, socket.AF_INET6) if ipv6_support.is_there() else (socket.AF_INET,)
+        for family in address_families:
             overlay.rules.update(rule for reply in dump(rules.list_rules(family)) if (rule := rules.read_rule(reply)))
             for answer in dump(routes.list_routes(family)):
                 route = routes.read_route(answer)

@@ -31,7 +31,9 @@ from net.overlay.floating_plan import InterfaceAddress, announcements, device_fo
 
 _HEADER = struct.Struct("=BBBBI")
 _CACHE_INFO = struct.Struct("=IIII")  # preferred and valid seconds, and two times that the kernel fills in
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO = 1, 2, 6
+_IFA_ADDRESS = 1
+_IFA_LOCAL = 2
+_IFA_CACHEINFO = 6
 _IFA_F_NODAD = 0x02
 
 

@@ -15,12 +15,15 @@ from typing import NamedTuple
 from net.checksum import checksum
 from net.netlink.routes import pack_address
 
-_ETHERTYPE_ARP, _ETHERTYPE_IPV6 = 0x0806, 0x86DD
+_ETHERTYPE_ARP = 0x0806
+_ETHERTYPE_IPV6 = 0x86DD
 _BROADCAST = b"\xff" * 6
-_ARP_REQUEST, _ARP_REPLY = 1, 2
+_ARP_REQUEST = 1
+_ARP_REPLY = 2
 _ALL_NODES = socket.inet_pton(socket.AF_INET6, "ff02::1")
 _SOLICITED_NODES = socket.inet_pton(socket.AF_INET6, "ff02::1:ff00:0")[:13]
-_NEIGHBOUR_SOLICITATION, _NEIGHBOUR_ADVERTISEMENT = 135, 136
+_NEIGHBOUR_SOLICITATION = 135
+_NEIGHBOUR_ADVERTISEMENT = 136
 _OVERRIDE = 0x20000000
 _TARGET_LINK_LAYER_ADDRESS = 2
 

@@ -32,7 +32,7 @@ def host_addresses(interface_prefix: str) -> list[str]:
             name = socket.if_indextoname(item.device)
         if name and not name.startswith((f"{interface_prefix}t", f"{interface_prefix}x", f"{interface_prefix}w")):
             found.add(address)
-    return [str(address) for address in sorted(found, key=lambda each: (each.version, each))[:ADDRESSES_MAX]]
+    return [str(address) for address in sorted(found, key=lambda address: (address.version, address))[:ADDRESSES_MAX]]
 
 
 async def wait_addresses_changed(interface_prefix: str, known: Sequence[str]) -> None:

@@ -31,7 +31,8 @@ _SYSCTLS = {  # by whether they are IPv6's
 }
 _IPV6_ADDRESSES = Path("/proc/thread-self/net/if_inet6")  # address, index, prefix, scope, flags, interface
 _GLOBAL = "00"  # scope
-_LISTENS, _LISTENS_WHERE_FORWARDING = "1", "2"
+_LISTENS = "1"
+_LISTENS_WHERE_FORWARDING = "2"
 
 
 class Forwarding:

@@ -29,12 +29,16 @@ from net.netlink.tunnels import Link
 from net.overlay.wireguard_plan import remote_address, routes_of
 
 # The outer IP, UDP and VXLAN headers, and the inner Ethernet header (RFC 7348, section 5).
-TUNNEL_OVERHEAD_BYTES, TUNNEL_OVERHEAD_IPV6_BYTES = 50, 70
+TUNNEL_OVERHEAD_BYTES = 50
+TUNNEL_OVERHEAD_IPV6_BYTES = 70
 RETURN_TABLE_FIRST = 0x46570000  # "FW": the table of host N is this plus N
-PREFERENCE_SKIP, PREFERENCE_RETURN, PREFERENCE_END = 9000, 9001, 9002
+PREFERENCE_SKIP = 9000
+PREFERENCE_RETURN = 9001
+PREFERENCE_END = 9002
 # A marked packet passes the rules one by one, so all but the first hosts are in groups that it jumps to. These come
 # after the rules of the main and default tables: no jump takes an unmarked packet past the rules of another program.
-GROUP_HOSTS, PREFERENCE_GROUPS = 128, 40_000
+GROUP_HOSTS = 128
+PREFERENCE_GROUPS = 40_000
 _PREFERENCE_UNKNOWN_HOST = PREFERENCE_GROUPS + 65_536 // GROUP_HOSTS
 
 
@@ -127,7 +131,8 @@ def last_group(desired: DesiredNetwork) -> int:
 
 def _group_rules(last: int, family: _Family) -> Iterator[Rule]:
     for group in range(1, last + 1):
-        mark, mask = host_mark(group * GROUP_HOSTS), MARK_MASK & -GROUP_HOSTS
+        mark = host_mark(group * GROUP_HOSTS)
+        mask = MARK_MASK & -GROUP_HOSTS
         yield Rule(PREFERENCE_RETURN, mark, mask, GOTO, 0, PREFERENCE_GROUPS + group, family.number)
     if last:
         yield Rule(_PREFERENCE_UNKNOWN_HOST, host_mark(0), TAG_MASK, LOOKUP, TABLE_MAIN, 0, family.number)

@@ -27,8 +27,12 @@ from net.processes import start_time
 
 
 BUFFER_BYTES = 8 << 20  # some thousand packets: 10 ms at 5 Gbit/s
-_PIDFD_OPEN, _PIDFD_GETFD = 434, 438  # the same on every architecture; kernels 5.3 and 5.6
-_SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
+# The same on every architecture, since kernels 5.3 and 5.6.
+_PIDFD_OPEN = 434
+_PIDFD_GETFD = 438
+
+_SO_SNDBUFFORCE = 32
+_SO_RCVBUFFORCE = 33
 _libc = ctypes.CDLL(None, use_errno=True)
 
 

@@ -23,7 +23,8 @@ INNER_HALVES = ("198.18.0.0/17", "198.18.128.0/17")
 INNER_HALVES_IPV6 = ("fdfa:6972:7761:7900::/113", "fdfa:6972:7761:7900::8000/113")
 
 # IP, UDP, WireGuard's header and its tag (https://www.wireguard.com/protocol/).
-OVERHEAD_BYTES, OVERHEAD_IPV6_BYTES = 60, 80
+OVERHEAD_BYTES = 60
+OVERHEAD_IPV6_BYTES = 80
 GREETED_ALL_PEERS_MAX = 32  # with more peers, only those with endpoints get an early handshake, to limit the load
 
 

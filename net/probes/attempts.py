@@ -22,7 +22,7 @@ NAME_SECONDS_MAX = 1.5
 NAME_ATTEMPTS = 2
 UDP_SECONDS = 0.3  # within which a refusal (ICMP) would have come back
 _CODES = {0: "NOERROR", 1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
-_WORDS = {
+_ERROR_MESSAGES = {
     errno.ECONNREFUSED: "refused",
     errno.ENETUNREACH: "no route",
     errno.EHOSTUNREACH: "host unreachable",
@@ -46,7 +46,7 @@ async def connect(namespace: Path | None, protocol: str, address: str, port: int
             result.connected = not waiting.cancelled_caught
             result.error = "no answer" if waiting.cancelled_caught else ""
     except OSError as error:
-        result.error = _WORDS.get(error.errno or 0) or os.strerror(error.errno or errno.EIO).lower()
+        result.error = _ERROR_MESSAGES.get(error.errno or 0) or os.strerror(error.errno or errno.EIO).lower()
     result.seconds = trio.current_time() - began
     return result
 

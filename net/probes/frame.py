@@ -17,7 +17,9 @@ from __future__ import annotations
 import struct
 from typing import NamedTuple
 
-REQUEST, ANSWER, NOTE = 1, 2, 3
+REQUEST = 1
+ANSWER = 2
+NOTE = 3
 FRAME_BYTES_MIN = 24
 FRAME_BYTES_MAX = 65_507  # RFC 768: what a datagram over IPv4 holds
 NONCE_BYTES = 16

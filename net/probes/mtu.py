@@ -62,7 +62,9 @@ class PathMtu:
             paths = (desired.config, desired.hosts, *sizes[1:])
             all_in_one = len(desired.hosts) - 1 <= HOSTS_A_ROUND_MAX
             if paths != seen or self.reduced or self._unanswered or not all_in_one or trio.current_time() >= due:
-                seen, due, self._unanswered = paths, ticker.next_tick(ticker.IDLE_INTERVAL_S), False
+                seen = paths
+                due = ticker.next_tick(ticker.IDLE_INTERVAL_S)
+                self._unanswered = False
                 await self.round(number, *sizes)
                 number += 1
 

@@ -21,10 +21,12 @@ SEARCH_AGAIN_SECONDS = 30.0
 COPIES = 3  # probes of a size that must be lost before it counts as too large
 SECTIONS = 8  # a search of three steps finds a size among 512
 PROBE_SECONDS_MAX = 0.5
-SEARCH_PROBE_SECONDS_MIN, SEARCH_PROBE_ROUND_TRIPS = 0.1, 10
+SEARCH_PROBE_SECONDS_MIN = 0.1
+SEARCH_PROBE_ROUND_TRIPS = 10
 
 # What every path carries (RFC 791: 576 for a host to take; RFC 8200: 1280).
-PACKET_BYTES_MIN, PACKET_BYTES_IPV6_MIN = 576, 1280
+PACKET_BYTES_MIN = 576
+PACKET_BYTES_IPV6_MIN = 1280
 _WIREGUARD_BLOCK_BYTES = 16  # packets are padded to a multiple of this
 
 

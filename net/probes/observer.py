@@ -40,7 +40,8 @@ ASKED_MAX = 16  # addresses, hosts and connections of one request
 RECENT_DRIFT_SECONDS = 60.0
 _STATISTICS_64 = 23
 _NEIGHBOUR_HEADER = struct.Struct("=BBHiHBB")
-_PERMANENT, _FAILED = 0x80, 0x20
+_PERMANENT = 0x80
+_FAILED = 0x20
 _IP_UDP_BYTES = {4: 28, 6: 48}
 _CONNTRACK = Path("/proc/sys/net/netfilter")
 _FULL_FRACTION = 0.98
@@ -83,7 +84,7 @@ class PathObserver:
                 if namespace is not None or not request.task_id:
                     nursery.start_soon(self._connect, namespace, request.protocol, target.address, target.port, found)
         asked = [target.address for target in request.connects]
-        found.connects.sort(key=lambda each: asked.index(each.address))
+        found.connects.sort(key=lambda attempt: asked.index(attempt.address))
         return found
 
     async def _task(self, request: ObservePathRequest, address: str) -> TaskEnd:
@@ -195,7 +196,7 @@ def about(vip: str, change: RulesetChange) -> list[str]:
     descriptions = []
     for verb, sets in (("lacks", change.new_elements), ("has too much:", change.removed_elements)):
         for name, elements in sets.items():
-            count = sum(1 for each in elements if key in each)
+            count = sum(1 for element in elements if key in element)
             if count:
                 descriptions.append(f"the kernel {verb} {count} entries of {vip} in {name}")
     descriptions += [f"chain {name} has other rules" for name in change.rewritten_chains]

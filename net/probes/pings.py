@@ -16,9 +16,12 @@ from net.firewall.sampling import LOG_GROUP
 from net.netlink.packet_log import PacketLog
 
 ANSWERS_AT_ONCE_MAX = 1024
-_REQUEST, _REPLY = 8, 0
+_REQUEST = 8
+_REPLY = 0
 _MESSAGE = struct.Struct("!BxH4sd")  # type, checksum, identifier and sequence number, and the time of sending
-_SOL_RAW, _ICMP_FILTER = 255, 1  # linux/icmp.h
+# linux/icmp.h
+_SOL_RAW = 255
+_ICMP_FILTER = 1
 _PACKET_BYTES_MAX = 128
 
 

@@ -13,10 +13,15 @@ from typing import Protocol, TypeVar
 
 PING_INTERVAL_S = 0.05
 PINGS_MIN = 4  # that a host must leave unanswered
-TIMEOUT_S_MIN, TIMEOUT_S_MAX, TIMEOUT_ROUND_TRIPS = 0.19, 2.0, 3
-FAST_PINGS_MAX, SLOW_PING_INTERVAL_S = 60, 1.0
+TIMEOUT_S_MIN = 0.19
+TIMEOUT_S_MAX = 2.0
+TIMEOUT_ROUND_TRIPS = 3
+
+FAST_PINGS_MAX = 60
+SLOW_PING_INTERVAL_S = 1.0
 AWAITED_HOSTS_MAX = 256
-SPARED_S_MIN, SPARED_S_MAX = 1.0, 600.0
+SPARED_S_MIN = 1.0
+SPARED_S_MAX = 600.0
 RECURRING_S_MAX = 10.0  # the grace period doubles if another suspicion ends this soon after it
 
 

@@ -78,7 +78,7 @@ class SilentHosts:
             silence.answered(address, sent_s, now_s)
         for address in sorted(pings.destinations()):
             # A host's tunnel address begins its block, and an IPv6 address ends with the IPv4 one.
-            if position := bisect.bisect_right(self._blocks, pack_address(address)[-4:], key=lambda each: each[0]):
+            if position := bisect.bisect_right(self._blocks, pack_address(address)[-4:], key=lambda block: block[0]):
                 silence.used(self._blocks[position - 1][1], now_s)
         for address in silence.step(now_s):
             pings.send(address, now_s)

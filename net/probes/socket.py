@@ -36,17 +36,24 @@ _NOTE_COST = 0.25  # in answers: a leader gets one from every host
 _DATAGRAMS_A_WAKE_MAX = 64
 _REQUESTS_A_WAKE_MAX = 512
 # Waking up costs several times as much as an answer, so at a high rate requests are gathered.
-_GATHERING_PER_SECOND_MIN, _GATHERING_SECONDS = 30, 0.08
+_GATHERING_PER_SECOND_MIN = 30
+_GATHERING_SECONDS = 0.08
 _RECEIVE_BUFFER_BYTES = 4 << 20  # one heartbeat from each of 5,000 hosts
-_RETRY_SECONDS_FIRST, _RETRY_SECONDS_MAX = 0.5, 30.0
+_RETRY_SECONDS_FIRST = 0.5
+_RETRY_SECONDS_MAX = 30.0
 
 # linux/in.h and linux/in6.h; Python's socket module names few of them.
-_IP_PKTINFO, _IPV6_RECVPKTINFO, _IPV6_PKTINFO = 8, 49, 50
-_IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER = 10, 23
-_DISCOVER_DONT, _DISCOVER_PROBE = 0, 3  # never DF; always DF, whatever the kernel knows of the path
+_IP_PKTINFO = 8
+_IPV6_RECVPKTINFO = 49
+_IPV6_PKTINFO = 50
+_IP_MTU_DISCOVER = 10
+_IPV6_MTU_DISCOVER = 23
+_DISCOVER_DONT = 0  # never DF
+_DISCOVER_PROBE = 3  # always DF, whatever the kernel knows of the path
 _IPV6_DONTFRAG = 62
 _SO_RCVBUFFORCE = 33
-_INFO_4, _INFO_6 = struct.Struct("=I4s4s"), struct.Struct("=16sI")
+_INFO_4 = struct.Struct("=I4s4s")
+_INFO_6 = struct.Struct("=16sI")
 
 _UNREACHABLE = (
     errno.EMSGSIZE,
@@ -197,7 +204,8 @@ class ProbeSocket:
             self._answer_waiting(responder)
             if (passed_s := time.monotonic() - since_s) >= 1:
                 gathering = self._note_count - since_count >= _GATHERING_PER_SECOND_MIN * passed_s
-                since_s, since_count = since_s + passed_s, self._note_count
+                since_s = since_s + passed_s
+                since_count = self._note_count
 
     def _answer_waiting(self, responder: plain_socket.socket) -> None:
         """Answers a bounded number of pending requests without yielding to other tasks."""

@@ -20,7 +20,10 @@ from spec.http.files import text_in
 from spec.http.htpasswd import SHA1, read_users
 
 AUTH_MS_MAX = 5_000
-CHECKER_CONNECTIONS_MAX, CHECKER_WAITING_MAX = 256, 10_000  # per file, so that none starves another
+# These limits are per file, so that none starves another.
+CHECKER_CONNECTIONS_MAX = 256
+CHECKER_WAITING_MAX = 10_000
+
 FILES_KEPT_MAX = 256
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 _ABOUT_THE_REQUEST = {

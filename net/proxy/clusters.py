@@ -23,7 +23,10 @@ EJECT_MS = 10_000
 REQUESTS_MAX = 10_000
 BUFFER_BYTES_MAX = 64 << 10  # of a connection to a task
 RETRIES_ALWAYS = 32  # at once, whatever the budget
-CANARY, ADDRESS = "canary", "address"  # metadata of endpoints, and of requests that choose
+# Metadata keys of endpoints, and of requests that choose one.
+CANARY = "canary"
+ADDRESS = "address"
+
 TCP_BUFFER_BYTES_MAX = 256 << 10
 # Finds a peer that is gone, and keeps a silent connection in the tables of NAT gateways. In seconds.
 KEEPALIVE = {"keepalive_time": 60, "keepalive_interval": 15, "keepalive_probes": 8}

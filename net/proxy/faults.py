@@ -31,7 +31,8 @@ from spec.http.routes import CLUSTER_ISSUER
 from spec.http.service import route_name
 
 PLANNER = "proxy"
-_MESH, _EXPERIMENTS = "mesh", "experiment"
+_MESH = "mesh"
+_EXPERIMENTS = "experiment"
 _HARMLESS = ClosedRoute(Frontend(), Route(), "harmless")
 
 
@@ -96,13 +97,15 @@ class ProxyPlanner:
 def _parts(desired: DesiredProxy) -> dict[Part, _Input]:
     """Splits the input into parts, with callers before their targets and routes before their certificates."""
     apps: dict[tuple[str, str], list[Frontend]] = defaultdict(list)
-    for each in desired.services:
-        apps[each.tenant, each.app].append(each)
+    for service in desired.services:
+        apps[service.tenant, service.app].append(service)
     services = [(service, _Input(apps[service.tenant, service.app])) for service in desired.services]
     parts = {Part(service.service_id): app for service, app in services}
     parts |= {Part(service.service_id, _MESH): app for service, app in services if service.http.HasField("mesh")}
-    for each, app in services:
-        parts |= {_of_route(each, index): app._replace(route=route) for index, route in enumerate(each.http.routes)}
+    for service, app in services:
+        parts |= {
+            _of_route(service, index): app._replace(route=route) for index, route in enumerate(service.http.routes)
+        }
     parts |= {_of_offer(offer): _Input(offer.target) for offer in desired.offers}
     parts |= {_of_crossing(crossing): _Input(crossing.caller) for crossing in desired.crossings}
     parts |= {Part(fault.service_id, _EXPERIMENTS): _Input(desired.faults) for fault in desired.faults}

@@ -21,7 +21,8 @@ from proto import http_pb2 as http
 from spec.http.certificates import served_pem
 from spec.http.service import HTTP_PORT, HTTPS_PORT
 
-ACME_PATH, ACME_PROTOCOL = "/.well-known/acme-challenge/", "acme-tls/1"
+ACME_PATH = "/.well-known/acme-challenge/"
+ACME_PROTOCOL = "acme-tls/1"
 Table = Mapping[str, Sequence[Entry]]
 _CLOSED = answer(503, "this route cannot be served\n")
 _TO_HTTPS = {"redirect": {"https_redirect": True, "response_code": "PERMANENT_REDIRECT"}}

@@ -14,7 +14,8 @@ from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, http_filter, seconds, share, typed
 from proto.http_pb2 import Route
 
-PAUSE, SOCKET = "pause", "sockets/pause"
+PAUSE = "pause"
+SOCKET = "sockets/pause"
 PAUSE_MS = 500
 SMALL_BYTES_MAX = 16 << 10  # such a body has been written before the answer arrives
 # Matches the requests whose body may be larger, and spares the others the script.

@@ -16,7 +16,9 @@ from net.proxy.model import INGRESS
 from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, http_filter, socket_address, typed
 
-SILENCE_MAX, HANDSHAKE_TIME_MAX, NEVER = "3600s", "15s", "0s"
+SILENCE_MAX = "3600s"
+HANDSHAKE_TIME_MAX = "15s"
+NEVER = "0s"
 BUFFER_BYTES_MAX = 256 << 10  # of a connection
 # The kernel spreads connections by hash, which leaves threads idle if a CDN or the mesh opens only a few.
 EVEN_THREADS: Json = {"connection_balance_config": {"exact_balance": {}}}

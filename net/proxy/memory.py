@@ -7,11 +7,13 @@ from collections.abc import Sequence
 
 from net.proxy.syntax import Json, extension, typed
 
-HOST_SHARE, BYTES_MIN = 4, 256 << 20  # by default a quarter of the host's memory
+HOST_SHARE = 4  # by default a quarter of the host's memory
+BYTES_MIN = 256 << 20
 DRAIN_S = 600  # for connections of the previous process, and of a removed host name
 RELEASE_EVERY = "10s"  # then up to 100 MiB of free memory go back to the kernel
 # Fractions of the limit. Above the first, Envoy increasingly sheds load. Above the second, it refuses requests.
-SHEDDING, FULL = 0.8, 0.95
+SHEDDING = 0.8
+FULL = 0.95
 SILENCE_WHEN_FULL = "5s"
 HELD_PER_BYTE = 5  # Envoy's memory for a replaced listener, by the size of its JSON; measured with 60 host names
 _HEAP = "envoy.resource_monitors.fixed_heap"

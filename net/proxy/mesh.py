@@ -29,7 +29,8 @@ from proto.objects_pb2 import Frontend
 from spec.http.paths import LEAVING
 from spec.http.service import targets_of
 
-OUT, IN = "mesh-out", "mesh-in"
+OUT = "mesh-out"
+IN = "mesh-in"
 ORIGINAL_DESTINATION = extension("filters.listener.original_dst.v3.OriginalDst")
 _PROBED: Json = {"tcp_keepalive": KEEPALIVE}  # no timeout ends the connections of a peer that is gone
 _DENIED = {"match": routes.EVERY_PATH, **answer(403, "no network or policy allows this call\n")}

@@ -32,7 +32,8 @@ NOTE_REFERER = syntax.replaced({syntax.REFERER: "%REQ(referer)%"})
 RESTORE_REFERER = {"append": header("referer", f"%REQ({syntax.REFERER})%", "ADD_IF_ABSENT")}  # in the first filter
 # A number: 1, the first digits of the body's length, and a duration if the request has ended with its headers, which in
 # HTTP/2 no header tells. So it is 1 alone where a body of unknown length follows.
-STREAMED, LENGTH_DIGITS_MAX = "1", 5
+STREAMED = "1"
+LENGTH_DIGITS_MAX = 5
 NOTE_BODY = {"append": header(syntax.BODY, f"{STREAMED}%REQ(content-length):{LENGTH_DIGITS_MAX}%%REQUEST_DURATION%")}
 # Envoy holds back all that follows the headers until the server has switched, so one that waits for a body would hang.
 _NO_BODY = http_filter(

@@ -17,7 +17,8 @@ from spec.app import DEFAULT_TENANT
 
 INGRESS = "ingress"  # in place of a service, as a caller in the mesh
 # A route that fails over calls under its service's name, with a key that the mesh does not accept.
-ROUTES_OF, ROUTES_SUFFIX = "routes/", "/routes"  # before the service's id in a SecretName; after its SPIFFE ID
+ROUTES_OF = "routes/"  # before the service's id in a SecretName
+ROUTES_SUFFIX = "/routes"  # after the service's SPIFFE ID
 
 
 class SecretName(NamedTuple):

@@ -17,7 +17,8 @@ from net.proxy.syntax import Json, answer, extension, header, typed
 from proto.http_pb2 import Route
 from spec.http.paths import Spelling, normalized, refused
 
-NORMALIZER, SOCKET = "normalizer", "sockets/paths"
+NORMALIZER = "normalizer"
+SOCKET = "sockets/paths"
 REFUSAL = "servers could read this path in several ways\n"
 REQUESTS_MAX = 100_000
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"

@@ -15,7 +15,9 @@ from proto import http_pb2 as http
 from spec.http.patterns import destinations, pieces, sees_path_only
 
 URL_BYTES_MAX = 7800  # of path and query; with the host name they must fit the 8 KiB of Envoy's metadata
-_URL, _PATH, _RESULTS = "x-fairway-url", "x-fairway-path", "fairway.replaced"
+_URL = "x-fairway-url"
+_PATH = "x-fairway-path"
+_RESULTS = "fairway.replaced"
 _COMMON = f"""
 local function results(request)
   request:headers():remove("{_URL}")

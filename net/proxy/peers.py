@@ -96,7 +96,9 @@ def _gateways(parts: Parts, remote: Remote) -> list[tuple[str, int]]:
     """Picks this host's gateways by rendezvous hashing, so that adding or removing one changes little."""
     own = parts.desired.tunnel_address
     known = {(gateway.address, gateway.port) for gateway in remote.peer.gateways}
-    return sorted(sorted(known, key=lambda each: hashlib.sha256(f"{own} {each}".encode()).digest())[:GATEWAYS_MAX])
+    return sorted(
+        sorted(known, key=lambda gateway: hashlib.sha256(f"{own} {gateway}".encode()).digest())[:GATEWAYS_MAX]
+    )
 
 
 def fails_over(parts: Parts, target: Frontend, port: int, caller: Frontend | None) -> bool:

@@ -19,7 +19,8 @@ from net.proxy.planned_hosts import PlannedHosts
 from net.proxy.syntax import Json
 from net.proxy.table import route_table
 
-CLUSTERS, LISTENERS = "clusters", "listeners"
+CLUSTERS = "clusters"
+LISTENERS = "listeners"
 ADMIN_SOCKET = "sockets/admin"
 HANG_TIME_MAX = "120s"  # of a thread; then Envoy ends, and the daemon starts it again
 LATENCY_BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 3_600_000)

@@ -27,11 +27,14 @@ from net.proxy.model import ProxySettings
 from net.proxy.plan import ADMIN_SOCKET, bootstrap
 from spec.http.service import PROXY_PROGRAM
 
-START_S_MAX, STOP_S_MAX, ADMIN_S_MAX = 20.0, 5.0, 3.0
+START_S_MAX = 20.0
+STOP_S_MAX = 5.0
+ADMIN_S_MAX = 3.0
 REGIONS_DRAIN_S = 1
 THREADS_MAX = 8  # unless the settings ask for more
 ANSWER_BYTES_MAX = 64 << 20
-ACCESS_LOG, OWN_LOG = "access.log", "proxy.log"
+ACCESS_LOG = "access.log"
+OWN_LOG = "proxy.log"
 # Envoy ends when its parent does, so it starts only after setsid has gone; and after its id is on record.
 # It does not inherit the daemon's protection from the OOM killer, which would then end tasks in its place.
 _LAUNCH = 'echo 0 >/proc/self/oom_score_adj; echo $$; read go && exec "$@" </dev/null >>"$ACCESS_LOG" 2>>"$OWN_LOG"'

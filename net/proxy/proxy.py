@@ -26,7 +26,10 @@ from proto.process.fault_boundary import Inconclusive
 TAKEN_S_MAX = 5.0
 POLL_S = 0.005
 OFFER_AGAIN_S = 15.0  # until rejected listeners are retried, since their port may be free by then
-ABORTS_AT_ONCE_MAX, BETWEEN_ABORTS_S = 8, 0.02  # so that their retries stay within the budget of their clusters
+# Aborts are paced so that their retries stay within the budget of their clusters.
+ABORTS_AT_ONCE_MAX = 8
+BETWEEN_ABORTS_S = 0.02
+
 ABORTS_MAX = 200  # any others wait for their timeout
 _VERSIONS = "/stats?format=json&type=TextReadouts"
 

@@ -37,7 +37,8 @@ def route_table(services: Iterable[Frontend], closed: Iterable[ClosedRoute] = ()
     for closed_route in closed:  # first among those of equal rank
         for host in hosts_of(closed_route.route):
             table.setdefault(host, []).append(Entry(*closed_route, closed=True))
-    for service in sorted((service for service in services if service.http.routes), key=full_name):
+    routed = (service for service in services if service.http.routes)
+    for service in sorted(routed, key=full_name):
         for index, route in enumerate(service.http.routes):
             for host in hosts_of(route):
                 table.setdefault(host, []).append(Entry(service, route, route_name(route, index)))

@@ -22,15 +22,19 @@ def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[
     """Returns the filter chains, and the fields of their listener that choose among them."""
     chains: list[Json] = []
     chosen: dict[str, dict[str, Json]] = {}  # by the address that is called, and that of the caller
-    for target in (member for member in members if member.http.mesh.transparent):
-        for caller in (member for member in local if parts.desired.reaches(member, target)):
+    for target in members:
+        if not target.http.mesh.transparent:
+            continue
+        for caller in local:
+            if not parts.desired.reaches(caller, target):
+                continue
             sources = parts.both_families(*parts.desired.members[caller.service_id])
             with contextlib.suppress(Lacking):
                 for address, chain in _chains(parts, target, caller).items():
                     chains.append(chain)
                     taken = dict.fromkeys(sources, taking(chain["name"]))
-                    for each in parts.both_families(address):
-                        chosen.setdefault(each, {}).update(taken)
+                    for destination in parts.both_families(address):
+                        chosen.setdefault(destination, {}).update(taken)
     by_target = {address: {"matcher": chosen_by("SourceIPInput", taken)} for address, taken in chosen.items() if taken}
     return (chains, {"filter_chain_matcher": chosen_by("DestinationIPInput", by_target)}) if by_target else ([], {})
 

@@ -21,8 +21,9 @@ class VouchedHeaders:
         self._of_service: dict[tuple[str, str, str], set[str]] = defaultdict(set)
         routes = [(service, route) for service in services for route in service.http.routes]
         for service, route in (*routes, *((closed_route.service, closed_route.route) for closed_route in closed)):
-            for receiver in _receivers(service, route) if (names := vouched_by(route)) else ():
-                self._of_service[receiver] |= names
+            if names := vouched_by(route):
+                for receiver in _receivers(service, route):
+                    self._of_service[receiver] |= names
 
     def removed_on(self, service: Frontend, route: Route) -> list[str]:
         """Returns the headers to remove from client requests on one of the service's routes."""

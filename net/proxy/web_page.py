@@ -21,7 +21,8 @@ def page_frontends(cluster: objects.Cluster | None) -> list[objects.Frontend]:
         return []
     page = cluster.web_page
     route = Route(hosts=[page.host], tls=RouteTls(issuer=page.issuer), allow_from=page.allow_from)
-    route.idle_timeout_ms, route.access_log = DAY_MS, True  # a followed log may be silent for long
+    route.idle_timeout_ms = DAY_MS  # a followed log may be silent for long
+    route.access_log = True
     if page.issuer != CLUSTER_ISSUER:  # with HSTS, a browser that lacks the CA would allow no exception
         route.response_headers.set["strict-transport-security"] = f"max-age={HSTS_S}"
     http = Http(port=WEB_PAGE_PORT, routes=[route], sticky_cookie="fairway-voter")  # a session is on one voter
@@ -32,6 +33,6 @@ def page_endpoints(nodes: Iterable[objects.Node]) -> list[objects.Endpoint]:
     """Returns an endpoint for each voter. Hosts do not know which are down, so the proxy retries on another."""
     return [
         objects.Endpoint(service_id=WEB_PAGE, node_id=node.meta.id, address=node.network.tunnel_address, ready=True)
-        for node in sorted(nodes, key=lambda each: each.meta.id)
+        for node in sorted(nodes, key=lambda node: node.meta.id)
         if node.role == objects.NODE_ROLE_VOTER and node.network.tunnel_address
     ]

@@ -43,7 +43,8 @@ def _look_at_host_end(netlink: Netlink, end: TaskEnd) -> None:
     if answer is None:
         return
     link = links.read_link(answer)
-    end.interface_there, end.interface_up = True, link.up
+    end.interface_there = True
+    end.interface_up = link.up
     end.route_to_task = look_up(netlink, end.address).device == end.interface
     for reply in netlink.dump(routes.list_neighbours(link.number)):
         neighbour = routes.read_neighbour(reply)

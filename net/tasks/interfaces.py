@@ -39,7 +39,8 @@ from net.netlink.socket import NETLINK_ROUTE, Netlink, Request
 log = logging.getLogger(__name__)
 
 # The default routes, which lead through the link-local gateway.
-_DEFAULT, _DEFAULT_IPV6 = "0.0.0.0/0", "::/0"
+_DEFAULT = "0.0.0.0/0"
+_DEFAULT_IPV6 = "::/0"
 _MOUNTED_FOLDER = "netns"
 # A task's interface needs no link-local address, and uses no router but ours.
 _INSIDE_IPV6 = (("addr_gen_mode", 1), ("accept_ra", 0), ("accept_dad", 0))

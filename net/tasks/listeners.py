@@ -12,7 +12,11 @@ from net.netlink.sock_diag import IPV6_ONLY, LISTEN, MESSAGE_BYTES, NETLINK_SOCK
 from net.netlink.socket import Netlink, Reply, attribute_map
 
 _PROTOCOLS = {"tcp": (socket.IPPROTO_TCP, 1 << LISTEN), "udp": (socket.IPPROTO_UDP, 1 << UNCONNECTED)}
-_PORT_OFFSET, _ADDRESS_OFFSET, _INODE_OFFSET = 4, 8, 68  # of struct inet_diag_msg
+# Offsets in struct inet_diag_msg.
+_PORT_OFFSET = 4
+_ADDRESS_OFFSET = 8
+_INODE_OFFSET = 68
+
 LISTENERS_MAX = 256
 _COUNTS = ("/proc/thread-self/net/sockstat", "/proc/thread-self/net/sockstat6")
 _COUNTS_BYTES_MAX = 4096

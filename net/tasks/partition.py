@@ -14,7 +14,8 @@ from net.nftables.expressions import DROP, compare, host_word, meta, verdict
 from net.nftables.ruleset import INPUT, OUTPUT, Chain, Hook, Rule
 from net.nftables.table_messages import new_chain
 
-_META_IIF, _META_OIF = 4, 5
+_META_IIF = 4
+_META_OIF = 5
 _LOOPBACK_INDEX = 1
 
 

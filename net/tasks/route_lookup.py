@@ -16,10 +16,16 @@ from net.netlink.routes import GETROUTE
 from net.netlink.socket import Netlink, Request, attribute, attribute_map, u32
 
 _HEADER = struct.Struct("=BBBBBBBBI")
-_DESTINATION, _SOURCE, _IN_DEVICE, _OUT_DEVICE, _GATEWAY, _METRICS, _TABLE = 1, 2, 3, 4, 5, 8, 15
+_DESTINATION = 1
+_SOURCE = 2
+_IN_DEVICE = 3
+_OUT_DEVICE = 4
+_GATEWAY = 5
+_METRICS = 8
+_TABLE = 15
 _METRIC_MTU = 2
 _KINDS = {6: "blackhole", 7: "unreachable", 8: "prohibited"}
-_WORDS = {
+_ERROR_MESSAGES = {
     errno.ENETUNREACH: "there is no route",
     errno.EHOSTUNREACH: "a route says that it is unreachable",
     errno.EACCES: "a route or rule prohibits it",
@@ -57,9 +63,9 @@ def look_up(netlink: Netlink, address: str, source: str = "", in_device: str = "
     try:
         answer = netlink.get(Request(GETROUTE, 0, body, f"look up the route to {address}"))
     except KernelError as error:
-        return Decision(address, error=_WORDS.get(error.code) or os.strerror(error.code))
+        return Decision(address, error=_ERROR_MESSAGES.get(error.code) or os.strerror(error.code))
     if answer is None:
-        return Decision(address, error=_WORDS[errno.ENETUNREACH])
+        return Decision(address, error=_ERROR_MESSAGES[errno.ENETUNREACH])
     return _read(address, family, answer.body)
 
 

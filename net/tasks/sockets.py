@@ -30,7 +30,8 @@ from net.netlink.sock_diag import (
 )
 from net.netlink.socket import attribute_map
 
-NLMSG_ERROR, NLMSG_DONE = 2, 3
+NLMSG_ERROR = 2
+NLMSG_DONE = 3
 REQUEST_DUMP = 0x001 | 0x300
 ANSWER_S_MAX = 1.0
 _RECEIVE_BYTES = 1 << 16

@@ -19,8 +19,10 @@ from spec.http.htpasswd import SHA1, sha1_of
 REMEMBERED_S = 300.0
 WRONG_REMEMBERED_MAX = 1024  # of a file
 PASSWORD_BYTES_MAX = 1024  # SHA-crypt takes quadratic time in the length
-CHECKS_AT_ONCE_MAX, TENANT_CHECKS_AT_ONCE_MAX = 4, 2  # and one of each file
-FILE_WAITING_MAX, CLIENT_WAITING_MAX = 128, 32  # different logins
+CHECKS_AT_ONCE_MAX = 4  # each file is also limited to one
+TENANT_CHECKS_AT_ONCE_MAX = 2
+FILE_WAITING_MAX = 128  # different logins
+CLIENT_WAITING_MAX = 32  # different logins
 Compare = Callable[[bytes, str], Awaitable[bool]]  # password and hash; raises OSError
 
 

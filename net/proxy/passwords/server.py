@@ -25,7 +25,11 @@ from net.proxy.passwords.checker import Checker, UsersFile
 
 REQUEST_BYTES_MAX = 256 << 10
 NICENESS = 5  # of hashing, so that Envoy comes first
-_MATCHES, _DIFFERS, _FAILED = 10, 11, 12  # exit statuses
+# Exit statuses.
+_MATCHES = 10
+_DIFFERS = 11
+_FAILED = 12
+
 Headers = list[tuple[bytes, bytes]]
 
 
@@ -70,7 +74,8 @@ class Server:
             file = self._file(tenant, name)
         except (OSError, ValueError):
             return HTTPStatus.SERVICE_UNAVAILABLE, []
-        status, (user, colon, password) = HTTPStatus.UNAUTHORIZED, _login(asked).partition(b":")
+        status = HTTPStatus.UNAUTHORIZED
+        (user, colon, password) = _login(asked).partition(b":")
         if colon:
             status = await self._checker.decide(file, _client(address), user, password)
         if status == HTTPStatus.OK:
