@@ -24,7 +24,8 @@ log = logging.getLogger(__name__)
 
 CONTAINERD_VERSION_MIN = (1, 6)
 RUNC_VERSION_MIN = (1, 1)
-APPARMOR, USER_NAMESPACES = "AppArmor", "user namespaces"
+APPARMOR = "AppArmor"
+USER_NAMESPACES = "user namespaces"
 PROGRAM_TIMEOUT_S = 10
 _ENABLE_MEMORY = (
     ": add cgroup_enable=memory to the kernel's command line (on Raspberry Pi OS, in /boot/firmware/cmdline.txt) "

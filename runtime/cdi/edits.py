@@ -43,7 +43,8 @@ def _filled(node: CdiNode) -> CdiNode:
 
 def apply(oci: dict[str, Any], edits: CdiEdits) -> None:
     """Applies edits returned by `filled` to `oci` (see runtime/oci/build.py) in place. Does no I/O."""
-    process, linux = oci["process"], oci["linux"]
+    process = oci["process"]
+    linux = oci["linux"]
     process["env"] = _environment(process["env"], edits.environment)
     user = process["user"]
     devices = tuple(_device(node, user["uid"], user["gid"]) for node in edits.nodes)

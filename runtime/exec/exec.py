@@ -32,7 +32,8 @@ log = logging.getLogger(__name__)
 OUTPUT_CHUNKS_MAX = 16
 CLOSE_WAIT_MS_MAX = 10_000
 DRAIN_WAIT_MS_MAX = 1_000
-STDERR, STDOUT = "stderr", "stdout"
+STDERR = "stderr"
+STDOUT = "stdout"
 
 
 @dataclass(frozen=True)

@@ -44,7 +44,8 @@ async def get(
 
 
 async def _answer(stream: trio.abc.Stream, connection: h11.Connection, body_bytes_max: int) -> tuple[int, bytes]:
-    status, body = 0, b""
+    status = 0
+    body = b""
     while True:
         event = connection.next_event()
         if event is h11.NEED_DATA:

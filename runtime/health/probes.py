@@ -25,7 +25,8 @@ log = logging.getLogger(__name__)
 
 AT_ONCE_MAX = 64  # concurrent probes per host
 WORDS_CHARACTERS_MAX = 300
-STATUS_MIN, STATUS_MAX = 200, 399
+STATUS_MIN = 200
+STATUS_MAX = 399
 
 # connects to a port from within the task's network; raises OSError
 Connect = Callable[[int], Awaitable[trio.abc.Stream]]

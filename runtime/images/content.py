@@ -164,7 +164,8 @@ class ContentStore:
                     gathered_bytes += len(chunk)
                     if gathered_bytes >= FILE_CHUNK_BYTES:
                         await trio.to_thread.run_sync(_append, file, gathered)
-                        gathered, gathered_bytes = [], 0
+                        gathered = []
+                        gathered_bytes = 0
             await trio.to_thread.run_sync(_append, file, gathered)
         _check_size(blob, offset, whole=True)
 

@@ -21,7 +21,11 @@ import trio
 T = TypeVar("T")
 
 CLONE_NEWNS = 0x0002_0000  # linux/sched.h
-MS_RDONLY, MS_BIND, MS_REC, MS_PRIVATE = 0x1, 0x1000, 0x4000, 0x4_0000  # linux/mount.h
+# linux/mount.h
+MS_RDONLY = 0x1
+MS_BIND = 0x1000
+MS_REC = 0x4000
+MS_PRIVATE = 0x4_0000
 FILE_BYTES_MAX = 256 * 1024
 LINKS_MAX = 16
 

@@ -162,7 +162,9 @@ def _written_folders(mounts: Iterable[api.Mount]) -> list[Path]:
 def _empty(folders: Iterable[Path]) -> None:
     """Empties the folders, skipping entries that cannot be removed."""
     for folder in folders:
-        for entry in folder.iterdir() if folder.is_dir() else ():
+        if not folder.is_dir():
+            continue
+        for entry in folder.iterdir():
             if entry.is_dir() and not entry.is_symlink():
                 shutil.rmtree(entry, ignore_errors=True)
             else:

@@ -20,7 +20,7 @@ T = TypeVar("T")
 Receive = Callable[[], Awaitable[bytes | None]]
 
 COPIES_MAX = 16
-_WORDS = {
+_ERROR_MESSAGES = {
     errno.ENOENT: "there is no such file or folder",
     errno.ENOTDIR: "something on the way to it is no folder, or a folder was to replace a file",
     errno.EISDIR: "a folder is there, and a file does not replace one",
@@ -66,7 +66,7 @@ class Copying:
         return await self._while_it_runs(target.task_id, copy)
 
     async def _run(self, function: Callable[[], T], path: str) -> T:
-        with _in_words(path):
+        with _as_runtime_failures(path):
             return await trio.to_thread.run_sync(function, limiter=self._threads)
 
     async def _while_it_runs(self, task_id: str, work: Callable[[ContainerFiles], Awaitable[T]]) -> T:
@@ -123,7 +123,7 @@ class _FromTrio:
 
 
 @contextmanager
-def _in_words(path: str) -> Iterator[None]:
+def _as_runtime_failures(path: str) -> Iterator[None]:
     """Converts file errors to RuntimeFailure."""
     try:
         yield
@@ -138,5 +138,5 @@ def _failure(error: OSError, path: str) -> RuntimeFailure:
     where = str(error.filename) if error.filename else path
     if number in (errno.ENOSPC, errno.EDQUOT):
         return NoSpace(f"{where}: no space is left there, in the volume or on the disk of the task's host")
-    message = f"{where}: {_WORDS.get(number, os.strerror(number))}"
+    message = f"{where}: {_ERROR_MESSAGES.get(number, os.strerror(number))}"
     return NotFound(message) if number == errno.ENOENT else NotPossible(message)

@@ -22,7 +22,13 @@ PROCESSES_MAX = 1_000
 SAMPLE_MS = 300
 COMMAND_BYTES_MAX = 4096
 PASSWD_BYTES_MAX = 256 * 1024
-_STATE, _PPID, _UTIME, _STIME, _STARTTIME = 0, 1, 11, 12, 19  # fields of /proc/PID/stat after the name
+# Fields of /proc/PID/stat after the name.
+_STATE = 0
+_PPID = 1
+_UTIME = 11
+_STIME = 12
+_STARTTIME = 19
+
 _ZOMBIE = "Z"
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
@@ -86,7 +92,8 @@ def describe(pids: Iterable[int], before: CpuSample, after: CpuSample, init_pid:
     span_ns = max(after.when_ns - before.when_ns, 1)
     uptime_s = float((PROC / "uptime").read_text().split()[0])
     for pid in pids:
-        fields, status = stat_fields(pid), _status(pid)
+        fields = stat_fields(pid)
+        status = _status(pid)
         if not fields or not status:
             continue
         container_pids[pid] = int(status.get("NSpid", str(pid)).split()[-1])

@@ -100,7 +100,8 @@ def read_counters(groups: Groups, container_id: str, process_id: int) -> Counter
     """
     read = groups.reader(container_id)
     v2 = groups.host.version == "v2"
-    cpu, memory = read("cpu.stat"), read("memory.stat")
+    cpu = read("cpu.stat")
+    memory = read("memory.stat")
     limit = _number(read("memory.max" if v2 else "memory.limit_in_bytes"))
     read_bytes, written_bytes = _disk_v2(read) if v2 else _disk_v1(read)
     interfaces = dict(interfaces_of(groups.interfaces(process_id))) if process_id else {}

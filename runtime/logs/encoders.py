@@ -14,7 +14,9 @@ from proto import otlp_logs_pb2 as otlp
 from proto.host_pb2 import LogLine
 from proto.rules.log_receivers import FACILITIES
 
-_ERROR, _INFORMATION = 3, 6  # RFC 5424 section 6.2.1
+# RFC 5424 section 6.2.1
+_ERROR = 3
+_INFORMATION = 6
 _OTLP_SEVERITY = {True: (17, "ERROR"), False: (9, "INFO")}
 _EVENT_TIME = 0  # the extension type of the forward protocol
 

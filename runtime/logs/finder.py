@@ -33,7 +33,8 @@ class Finder:
         self._value = _required_value(search.filters)
         self._sieve: Sieve | None = None
         if search.pattern is not None and not search.invert:
-            self._sieve, self._value = Sieve(search.pattern), ""
+            self._sieve = Sieve(search.pattern)
+            self._value = ""
         elif self._value:
             self._sieve = Sieve(LogPattern(self._value))
             self._sieve_with_escapes = Sieve(LogPattern(rf"{self._value}|\\u|\x00"))
@@ -72,7 +73,8 @@ class Sieve:
     """Picks from a block all records that match a pattern, and few others."""
 
     def __init__(self, pattern: LogPattern) -> None:
-        anywhere, later = _relaxed(pattern.tokens, "(?:)"), _relaxed(pattern.tokens, _NEVER)
+        anywhere = _relaxed(pattern.tokens, "(?:)")
+        later = _relaxed(pattern.tokens, _NEVER)
         literal = _required_literal(pattern.tokens)
         self._is_plain = bool(literal) and log_pattern.INVALID not in literal  # so invalid UTF-8 does not matter
         # Readers see a prefix before a note that the files lack. Adding it costs a pass over the block.

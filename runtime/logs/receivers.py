@@ -52,7 +52,9 @@ def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
     if not driver:
         return None
     labels = {name.rpartition(".")[2]: value for name, value in request.labels.items()}
-    app, service, name = labels.get("app", ""), labels.get("service", ""), labels.get("task", task_id)
+    app = labels.get("app", "")
+    service = labels.get("service", "")
+    name = labels.get("task", task_id)
     words = {
         "Name": ".".join(filter(None, (app, name))),
         "ID": task_id[:12],

@@ -92,7 +92,8 @@ class Scan:
 
     def _before_last_hits(self, snapshot: Snapshot) -> Iterator[Position]:
         """Goes back until it has passed enough hits. The last position is where to begin."""
-        hits, beyond_lines = 0, 0  # lines before the block of the oldest hit so far
+        hits = 0
+        beyond_lines = 0  # lines before the block of the oldest hit so far
         start = Position(0, 0)
         for block in blocks.newest_first(self._folder, snapshot, self._choice.since_unix_ms):
             records = self._in_time(blocks.joined(block.records))
@@ -100,7 +101,8 @@ class Scan:
             is_needed = start == Position(0, 0) or (found and hits < self._choice.tail_lines)
             lacks_context = beyond_lines < self._finder.search.context_lines
             if is_needed or lacks_context:
-                start, self._joiner = block.start, blocks.ForwardJoiner(block.lead)
+                start = block.start
+                self._joiner = blocks.ForwardJoiner(block.lead)
                 hits += found
                 counted = 0 if is_needed else sum(map(self._choice.has_whole_record, records.split(b"\n")))
                 beyond_lines = 0 if is_needed else beyond_lines + counted

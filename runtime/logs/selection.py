@@ -21,7 +21,8 @@ class Selection:
         """Prepares to skip the first `skipped` matches and select the next `wanted`."""
         self._finder = finder
         self._choice = choice
-        self._skipped, self._wanted = skipped, wanted
+        self._skipped = skipped
+        self._wanted = wanted
         self._context_lines = finder.search.context_lines
         self._backwards = finder.search.newest_first
         self._waiting: deque[bytes] = deque(maxlen=self._context_lines)  # records since the last one that was chosen
@@ -109,4 +110,5 @@ class Selection:
         if self._group:
             self._group[-1].begins_group = True
             self._ready.append(self._group[::-1])
-            self._group, self._group_bytes = [], 0
+            self._group = []
+            self._group_bytes = 0

@@ -121,7 +121,8 @@ class _Datagrams:
         if address.scheme == "udp":
             host, *_ = await _hosts(self._receiver)
             found = await trio.socket.getaddrinfo(host, address.port, type=socket.SOCK_DGRAM)
-            family, target = found[0][0], found[0][4]
+            family = found[0][0]
+            target = found[0][4]
         channel = trio.socket.socket(family, socket.SOCK_DGRAM)
         try:
             await channel.connect(target)
@@ -238,7 +239,8 @@ class _Otlp:
         """Does nothing, since each request has its own connection."""
 
     def _post(self, body: bytes, host: str) -> None:
-        address, options = self._receiver.address, self._receiver.options
+        address = self._receiver.address
+        options = self._receiver.options
         headers = {**log_receivers.headers_of(options), "Content-Type": "application/x-protobuf"}
         connection: http.client.HTTPConnection
         context = None

@@ -23,7 +23,8 @@ from runtime.logs.sending import HTTP_THREADS_MAX, Rejected, Sender, sender_to
 log = logging.getLogger(__name__)
 
 SEND_S_MAX = 15.0
-RETRY_S_MIN, RETRY_S_MAX = 0.5, 30.0
+RETRY_S_MIN = 0.5
+RETRY_S_MAX = 30.0
 GATHER_S = 0.2  # delay that lets lines accumulate into a batch
 LINES_MAX = 1_000  # per message
 READER_THREADS_MAX = 2

@@ -59,7 +59,8 @@ class Snapshot:
 
     def release_before(self, number: int) -> None:
         """Closes older files, so that a follower does not keep deleted ones on the disk."""
-        for file_number in [file_number for file_number in self._held if file_number < number]:
+        older = [file_number for file_number in self._held if file_number < number]
+        for file_number in older:
             self._held.pop(file_number)[0].close()
         self.numbers = [file_number for file_number in self.numbers if file_number >= number]
 

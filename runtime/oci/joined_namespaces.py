@@ -25,7 +25,10 @@ from runtime.oci.user_namespaces import make_network_within, path_for_runtime
 
 log = logging.getLogger(__name__)
 
-NETWORK, PROCESSES, IPC, USERS = "network", "pid", "ipc", "user"
+NETWORK = "network"
+PROCESSES = "pid"
+IPC = "ipc"
+USERS = "user"
 ALL = (NETWORK, PROCESSES, IPC)
 SHM = "/dev/shm"  # noqa: S108 the container's
 _FILES = {NETWORK: "net"}
@@ -132,7 +135,10 @@ class Joined:
             log.warning("%s is left: %s", self._folder, error)
 
     def _open(self, process_id: int) -> None:
-        for kind in [*self._kinds, *(["mnt"] if IPC in self._kinds else [])]:
+        needed = list(self._kinds)
+        if IPC in self._kinds:
+            needed.append("mnt")
+        for kind in needed:
             path = f"/proc/{process_id}/ns/{_FILES.get(kind, kind)}"
             self._descriptors[kind] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 

@@ -64,7 +64,8 @@ def _cpu_shares(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares)
 
 def memory(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, int]:
     """Builds the `memory` section. Raises InvalidRequest if limits conflict or are too small."""
-    limit, reserved = wanted.memory_limit_bytes, wanted.memory_reserved_bytes
+    limit = wanted.memory_limit_bytes
+    reserved = wanted.memory_reserved_bytes
     if 0 < limit < MEMORY_BYTES_MIN:
         raise InvalidRequest(f"memory limit of {limit} bytes: at least {MEMORY_BYTES_MIN} are needed to start")
     if 0 < limit < reserved:

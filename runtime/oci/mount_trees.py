@@ -7,12 +7,20 @@ import os
 from pathlib import Path
 
 # The same on every architecture.
-_SYS_OPEN_TREE, _SYS_MOVE_MOUNT = 428, 429
-_OPEN_TREE_CLONE, _OPEN_TREE_CLOEXEC = 1, os.O_CLOEXEC  # linux/mount.h
-AT_FDCWD, AT_EMPTY_PATH, AT_RECURSIVE = -100, 0x1000, 0x8000
+_SYS_OPEN_TREE = 428
+_SYS_MOVE_MOUNT = 429
+# linux/mount.h
+_OPEN_TREE_CLONE = 1
+_OPEN_TREE_CLOEXEC = os.O_CLOEXEC
+AT_FDCWD = -100
+AT_EMPTY_PATH = 0x1000
+AT_RECURSIVE = 0x8000
 _MOVE_MOUNT_F_EMPTY_PATH = 0x4
-_MS_BIND, _MNT_DETACH = 0x1000, 2
-_CLONE_FS, _CLONE_NEWNS = 0x200, 0x20000  # linux/sched.h
+_MS_BIND = 0x1000
+_MNT_DETACH = 2
+# linux/sched.h
+_CLONE_FS = 0x200
+_CLONE_NEWNS = 0x20000
 
 libc = ctypes.CDLL(None, use_errno=True)
 libc.syscall.restype = ctypes.c_long

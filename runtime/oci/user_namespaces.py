@@ -32,7 +32,9 @@ from runtime.oci import mount_trees as trees
 log = logging.getLogger(__name__)
 
 IDS = 65_536  # users and groups of a container
-_FOLDERS, _FILES, _FILE = "m", "f", "file"  # prefixes for staged folders and files, and a file's mount point
+_FOLDERS = "m"  # prefix of staged folders
+_FILES = "f"  # prefix of staged files
+_FILE = "file"  # a file's mount point
 _OCTAL = re.compile(r"\\([0-7]{3})")  # how mountinfo writes spaces: proc_pid_mountinfo(5)
 _PINGS = "net.ipv4.ping_group_range"
 _MAKING_S_MAX = 10.0
@@ -79,7 +81,9 @@ class Staging:
 
     def clear(self) -> None:
         """Removes the staged mounts that an earlier daemon left. Blocks."""
-        for stage in self._folder.iterdir() if self._folder.is_dir() else ():
+        if not self._folder.is_dir():
+            return
+        for stage in self._folder.iterdir():
             try:
                 _remove(stage)
             except OSError as error:

@@ -45,7 +45,9 @@ RESUMES_MAX = 50  # download attempts per blob
 CONNECTIONS_MAX = 8
 HOSTS_MAX = 1_000  # that one registry redirects to during one pull
 ASKED_MAX = 2  # authentication attempts per request, since a token may have expired
-TAGS_PER_PAGE, TAG_PAGES_MAX, TAGS_BYTES_MAX = 1_000, 1_000, 16 << 20
+TAGS_PER_PAGE = 1_000
+TAG_PAGES_MAX = 1_000
+TAGS_BYTES_MAX = 16 << 20
 _TAG = re.compile(r"\w[\w.-]{0,127}", re.ASCII)
 _chance = random.SystemRandom().random
 MANIFEST_ACCEPT = ", ".join((*image_model.MANIFEST_TYPES, *image_model.INDEX_TYPES))
@@ -194,7 +196,8 @@ class RegistryClient:
             skipped = 0 if response.status_code == 206 else offset  # a server may not know ranges
             if response.status_code == 206 and not _begins_at(response, offset):
                 raise Unavailable(f"registry {self.endpoint.name} sent another part of {blob.digest} than was asked")
-            gathered, gathered_bytes = list[bytes](), 0
+            gathered = list[bytes]()
+            gathered_bytes = 0
             try:
                 async for chunk in response.aiter_raw():  # with a size it would lose what came before a break
                     gathered.append(chunk[skipped:])
@@ -202,7 +205,8 @@ class RegistryClient:
                     skipped = max(0, skipped - len(chunk))
                     if gathered_bytes >= CHUNK_BYTES:
                         yield b"".join(gathered)
-                        gathered, gathered_bytes = [], 0
+                        gathered = []
+                        gathered_bytes = 0
             except httpx.HTTPError:
                 if gathered_bytes:
                     yield b"".join(gathered)
@@ -237,7 +241,7 @@ class RegistryClient:
                 raise self._unreachable(error) from error
             if response.status_code in (200, 206):
                 break
-            message = await _words(response)
+            message = await _read_error_text(response)
             wait_s = retry_plan.repeat_after_s(
                 response.status_code, response.headers.get("Retry-After", ""), attempt, _chance(), time.time()
             )
@@ -258,15 +262,15 @@ class RegistryClient:
                     break
                 challenges = parse_challenges(response.headers.get_list("WWW-Authenticate"))
                 if asked == 0 and sent and not find(challenges, "bearer") and permission.forget_token(scope):
-                    await _words(response)  # Harbor says where to get a token only to a request without one
+                    await _read_error_text(response)  # Harbor says where to get a token only to a request without one
                 elif permission.can_answer(challenges, sent):
-                    await _words(response)
+                    await _read_error_text(response)
                     await permission.ask(challenges, scope, sent, redirected=hop > 0)
                 else:
                     break
             if response.next_request is None:
                 return response
-            await _words(response)
+            await _read_error_text(response)
             url = response.next_request.url
         raise Unavailable(f"registry {self.endpoint.name} redirects a request more than {REDIRECTS_MAX} times")
 
@@ -287,7 +291,8 @@ class RegistryClient:
         return known if url.scheme == "https" or known.plain_http else Endpoint(name, plain_http=True)
 
     def _refusal(self, response: httpx.Response, what: str, words: str) -> Exception:
-        name, status = self.endpoint.name, response.status_code
+        name = self.endpoint.name
+        status = response.status_code
         detail = f" ({words})" if words else ""
         if status in (401, 403):
             permission = self._permission_for(response.url)
@@ -340,7 +345,7 @@ def _begins_at(response: httpx.Response, offset: int) -> bool:
     return text.removeprefix("bytes").strip().partition("-")[0] == str(offset)
 
 
-async def _words(response: httpx.Response) -> str:
+async def _read_error_text(response: httpx.Response) -> str:
     """Returns a response's error messages (distribution-spec, "Error Codes") and closes it."""
     data = b""
     with contextlib.suppress(httpx.HTTPError):

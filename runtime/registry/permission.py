@@ -42,7 +42,8 @@ class Permission:
 
     def __init__(self, endpoint: Endpoint, http: httpx.AsyncClient) -> None:
         self.endpoint = endpoint
-        self.user, self._password = endpoint.user, endpoint.password
+        self.user = endpoint.user
+        self._password = endpoint.password
         self._http = http
         self._tokens: dict[str, _Token] = {}
         self._basic = False
