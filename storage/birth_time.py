@@ -7,7 +7,10 @@ import os
 import struct
 from pathlib import Path
 
-_AT_FDCWD, _AT_SYMLINK_NOFOLLOW, _STATX_BTIME = -100, 0x100, 0x800  # statx(2)
+# statx(2)
+_AT_FDCWD = -100
+_AT_SYMLINK_NOFOLLOW = 0x100
+_STATX_BTIME = 0x800
 _STATX = struct.Struct("=I76xqI164x")  # stx_mask, and the seconds and nanoseconds of stx_btime
 _libc = ctypes.CDLL(None, use_errno=True)
 

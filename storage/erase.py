@@ -21,7 +21,10 @@ from storage.mounting import run
 
 REMOVING = ".removing-"
 _SCRATCH = (REMOVING, ".data.importing", ".data.fill", ".incoming", ".received", ".convert", "incoming")
-_GET_FLAGS, _SET_FLAGS, _IMMUTABLE_OR_APPEND = 0x80086601, 0x40086602, 0x30  # <linux/fs.h>
+# <linux/fs.h>
+_GET_FLAGS = 0x80086601
+_SET_FLAGS = 0x40086602
+_IMMUTABLE_OR_APPEND = 0x30
 _SET_SUBVOLUME_FLAGS = 0x4008941A  # <linux/btrfs.h>
 
 

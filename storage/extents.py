@@ -24,9 +24,17 @@ from typing import IO
 
 CHUNK_BYTES = 1 << 20
 EXTENTS_A_CALL = 4096
-FICLONE, FIFREEZE, FITHAW, _FIEMAP = 0x40049409, 0xC0045877, 0xC0045878, 0xC020660B  # <linux/fs.h>
-_MAP, _EXTENT = struct.Struct("QQIII4x"), struct.Struct("QQQ16xI12x")  # <linux/fiemap.h>
-_SYNC, _UNWRITTEN, _PLACE_UNKNOWN = 0x1, 0x800, 0x2 | 0x4 | 0x8 | 0x100
+# <linux/fs.h>
+FICLONE = 0x40049409
+FIFREEZE = 0xC0045877
+FITHAW = 0xC0045878
+_FIEMAP = 0xC020660B
+# <linux/fiemap.h>
+_MAP = struct.Struct("QQIII4x")
+_EXTENT = struct.Struct("QQQ16xI12x")
+_SYNC = 0x1
+_UNWRITTEN = 0x800
+_PLACE_UNKNOWN = 0x2 | 0x4 | 0x8 | 0x100
 _PUNCH_HOLE = 0x3
 RANGE = struct.Struct("!QQ?")
 Extent = tuple[int, int, int | None]  # start, end, physical offset minus start (None if unknown)

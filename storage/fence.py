@@ -25,14 +25,17 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
-HOLDS, LOCK, ARMED = "holds.json", "fence.lock", "fence.armed"
+HOLDS = "holds.json"
+LOCK = "fence.lock"
+ARMED = "fence.armed"
 FENCED = ".fenced"  # suffix after a volume's id; the file says when the fence last acted, and on which tasks
 LOOK_S = 0.25
 WATCHDOG_S = 5
 _CGROUPS = Path("/sys/fs/cgroup")
 _WDIOC_SETTIMEOUT = 0xC0045706  # <linux/watchdog.h>
 _FITHAW = 0xC0045878  # <linux/fs.h>
-_MNT_DETACH, _MCL_CURRENT = 2, 1
+_MNT_DETACH = 2
+_MCL_CURRENT = 1
 _libc = ctypes.CDLL(None, use_errno=True)
 
 

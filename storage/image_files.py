@@ -14,7 +14,8 @@ from pathlib import Path
 from spec.formatting import bytes_text
 from storage.errors import InUse, NoSpace
 
-IMAGE, INCOMING = "image", "incoming"  # in the folder of a volume; the second is not complete
+IMAGE = "image"  # in the folder of a volume
+INCOMING = "incoming"  # an incomplete image, in the same folder
 DETACH_S_MAX = 5.0
 _libc = ctypes.CDLL(None, use_errno=True)
 

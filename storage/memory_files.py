@@ -9,7 +9,10 @@ from pathlib import Path
 
 from storage.errors import StorageFailure
 
-_MS_NOSUID, _MS_NODEV, _MS_NOEXEC = 0x2, 0x4, 0x8  # <sys/mount.h>
+# <sys/mount.h>
+_MS_NOSUID = 0x2
+_MS_NODEV = 0x4
+_MS_NOEXEC = 0x8
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -45,8 +48,9 @@ def mount_memory(folder: Path, group_id: int = 0) -> None:
     mounted = folder.stat().st_dev != folder.parent.stat().st_dev
     if not mounted and _libc.mount(b"fairway", os.fsencode(folder), b"ramfs", flags, b"mode=700"):
         raise StorageFailure(f"no secret can be kept in memory: a ramfs at {folder}: {os.strerror(ctypes.get_errno())}")
-    for path in (folder, *folder.iterdir()) if group_id else ():
-        os.chown(path, -1, group_id, follow_symlinks=False)
+    if group_id:
+        for path in (folder, *folder.iterdir()):
+            os.chown(path, -1, group_id, follow_symlinks=False)
     folder.chmod(0o750 if group_id else 0o700)
 
 

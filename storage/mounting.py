@@ -25,11 +25,18 @@ Command = Sequence[str | Path]
 ATTACH_TRIES_MAX = 100
 MESSAGE_BYTES_MAX = 300
 PIPE_BYTES = 1 << 20
-MS_NODEV, MS_REMOUNT = 0x4, 0x20  # <sys/mount.h>
-_LOOP_SET_CAPACITY, _LOOP_CONFIGURE, _LOOP_CTL_GET_FREE = 0x4C07, 0x4C0A, 0x4C82  # <linux/loop.h>
-_AUTOCLEAR, _DIRECT_IO = 4, 16
+# <sys/mount.h>
+MS_NODEV = 0x4
+MS_REMOUNT = 0x20
+# <linux/loop.h>
+_LOOP_SET_CAPACITY = 0x4C07
+_LOOP_CONFIGURE = 0x4C0A
+_LOOP_CTL_GET_FREE = 0x4C82
+_AUTOCLEAR = 4
+_DIRECT_IO = 16
 _LOOP_CONFIG = struct.Struct("II52xI240x")  # file, block size, flags
-_LOOP_GET_STATUS64, _LOOP_INFO = 0x4C05, struct.Struct("QQ216x")  # device and inode of the file
+_LOOP_GET_STATUS64 = 0x4C05
+_LOOP_INFO = struct.Struct("QQ216x")  # device and inode of the file
 _libc = ctypes.CDLL(None, use_errno=True)
 
 

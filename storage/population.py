@@ -25,7 +25,8 @@ from storage.errors import InvalidMount, VolumeFull
 from storage.trees import is_empty, unpack_folder
 
 LINKS_MAX = 16
-FILLING, FILLED = ".data.filling", ".data.filled"  # beside the volume's folder: the copy, and the complete copy
+FILLING = ".data.filling"  # beside the volume's folder: the copy in progress
+FILLED = ".data.filled"  # the complete copy
 _locks: weakref.WeakValueDictionary[Path, threading.Lock] = weakref.WeakValueDictionary()
 _finding_lock = threading.Lock()
 

@@ -20,8 +20,10 @@ from storage.server_folders import postgres_folders
 from storage.trees import is_empty
 
 FILE_BYTES_MAX = 1 << 20
-SHOWN_MAX, NAME_CHARACTERS_MAX = 20, 100
-_VERSION, _MAIN = "PG_VERSION", "postgresql.conf"
+SHOWN_MAX = 20
+NAME_CHARACTERS_MAX = 100
+_VERSION = "PG_VERSION"
+_MAIN = "postgresql.conf"
 _LEFTOVERS = "leftovers"
 _RULES = ("pg_hba.conf", "pg_ident.conf")
 _LOCATIONS = ("data_directory", "hba_file", "ident_file", "external_pid_file")
@@ -76,7 +78,8 @@ def put_back(top: Path, settings: HeldSettings) -> list[str]:
             left_out += _adapt(held, names, known)
         left_out += _move(held, names, top, target)
     if (held := top.with_name(_LEFTOVERS)).exists():
-        for path in [path for path in held.iterdir() if not os.path.lexists(top / path.name)]:
+        missing = [path for path in held.iterdir() if not os.path.lexists(top / path.name)]
+        for path in missing:
             path.rename(top / path.name)
     shown = ["".join(filter(str.isprintable, item[:NAME_CHARACTERS_MAX])) for item in left_out]
     warning = "these settings do not fit the server's present version or folder, and were not put back"
@@ -119,9 +122,10 @@ def _move(held: Path, names: Collection[str], top: Path, folder: PurePosixPath) 
     with opened_top(top) as root, opened_folder(root, [*map(os.fsencode, folder.parts)]) as target:
         old = (held / _VERSION).lstat()
         new = os.lstat(_VERSION, dir_fd=target)
-        for path in _below(held) if old.st_uid != new.st_uid else ():
-            if path.lstat().st_uid == old.st_uid:
-                os.lchown(path, new.st_uid, new.st_gid)
+        if old.st_uid != new.st_uid:
+            for path in _below(held):
+                if path.lstat().st_uid == old.st_uid:
+                    os.lchown(path, new.st_uid, new.st_gid)
         for name in names:
             try:
                 os.rename(held / name, name, dst_dir_fd=target)

@@ -133,7 +133,9 @@ class Replica:
 
     async def activate(self) -> CsiVolume | None:
         """Makes it the primary under the volume's claim."""
-        driver, volume, record = self.driver, self.driver.volume, await self.record()
+        driver = self.driver
+        volume = self.driver.volume
+        record = await self.record()
         found = None
         if not record.primary and record.point and volume.claim.state != Claim.STATE_ACTIVE:
             await trio.to_thread.run_sync(erase.record, driver.folder / SENT)
@@ -152,7 +154,8 @@ class Replica:
 
     async def newest(self) -> str:
         """Returns the copy's newest point, even if the host stopped between a full transfer and recording it."""
-        point, points = (await self.record()).point, await self.driver.points()
+        point = (await self.record()).point
+        points = await self.driver.points()
         if not point or point in points:
             return point
         return max((name for name in points if name.startswith(COPY_PREFIX)), default=point)
@@ -177,7 +180,8 @@ class Replica:
 
     async def receive(self, header: CopyHeader, stream: AsyncIterable[bytes], snapshots: Collection[str]) -> None:
         """Receives a point. The previous one stays current until `stream` ends, which must raise if it is cut short."""
-        driver, record = self.driver, await self.record()
+        driver = self.driver
+        record = await self.record()
         points = await driver.points()
         known_parent = header.parent in points if header.parent else not header.snapshot
         if not _POINT.fullmatch(header.point) or not known_parent:

@@ -17,7 +17,9 @@ from pathlib import Path, PurePosixPath
 from spec.volumes.backups import literal_pattern
 from storage.beneath import opened_folder, opened_top
 
-DEPTH_MAX, FOLDERS_MAX, ENTRIES_MAX = 4, 1000, 10_000  # search limits; the last is per folder
+DEPTH_MAX = 4  # search limit
+FOLDERS_MAX = 1000  # search limit
+ENTRIES_MAX = 10_000  # search limit per folder
 TABLESPACES_MAX = 100  # the files of further ones are copied beside the dump
 _POSTGRES = "PG_VERSION"
 _MARKERS = {_POSTGRES: "postgres", "ibdata1": "mariadb", "WiredTiger": "mongodb"}

@@ -22,7 +22,8 @@ from storage.mount_sources import checked_folder, checked_source
 from storage.trees import is_empty, unpack_folder
 
 BESIDE = ".data.importing"
-_ROOT, _OLD = "data", "old"
+_ROOT = "data"
+_OLD = "old"
 
 
 def make_beside(path: Path) -> Path:

@@ -292,8 +292,11 @@ def _list_folder(folder: Path, named: bool) -> tuple[Sequence[LocalVolume], Sequ
         return [], []
     found = []
     left = []
-    # Only the ids of volumes that began as anonymous ones have a dash.
-    for entry in (folder / name for name in sorted(os.listdir(folder)) if named or "-" in name):  # noqa: PTH208
+    for name in sorted(os.listdir(folder)):  # noqa: PTH208
+        # Only the ids of volumes that began as anonymous ones have a dash.
+        if not named and "-" not in name:
+            continue
+        entry = folder / name
         if entry.name.startswith(erase.REMOVING):
             left.append(entry)
         if entry.name.startswith("."):

@@ -205,8 +205,10 @@ class Csi(Driver):
         NOT_FOUND normally counts as a refusal, because a driver that is sure that the disk is detached answers OK (CSI
         specification, ControllerUnpublishVolume).
         """
+        if not plugin.attaches:
+            return
         refusals = []
-        for node_id in sorted(filter(None, node_ids)) if plugin.attaches else ():
+        for node_id in sorted(filter(None, node_ids)):
             request = csi.ControllerUnpublishVolumeRequest(volume_id=self._disk.handle, node_id=node_id)
             try:
                 await plugin.controller.do(request)

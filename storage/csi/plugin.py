@@ -10,8 +10,10 @@ from proto.storage_pb2 import CsiPlugin
 from storage.csi.calls import Service, read_secrets
 from storage.errors import StorageFailure
 
-_SERVICE, _EXPANSION = csi.PluginCapability.Service, csi.PluginCapability.VolumeExpansion
-_CONTROLLER, _NODE = csi.ControllerServiceCapability.RPC, csi.NodeServiceCapability.RPC
+_SERVICE = csi.PluginCapability.Service
+_EXPANSION = csi.PluginCapability.VolumeExpansion
+_CONTROLLER = csi.ControllerServiceCapability.RPC
+_NODE = csi.NodeServiceCapability.RPC
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,9 @@ from storage.errors import StorageFailure
 from storage.mount_sources import checked_source
 from storage.mounting import Command, run, unmount
 
-_LIVE, _NEXT, _OLD = "live", "next", "old"
+_LIVE = "live"
+_NEXT = "next"
+_OLD = "old"
 INNER_NAMED_MAX = 5
 
 

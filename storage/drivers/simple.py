@@ -27,7 +27,8 @@ _EXTRACT = (
 )
 # tar only warns of an attribute that the file system does not take.
 _WARNINGS_FAIL = ("sh", "-c", 'said=$("$@" 2>&1) && test -z "$said" || { echo "$said" >&2; exit 1; }', "sh")
-_INCOMING, _RECEIVED = ".incoming", ".received"
+_INCOMING = ".incoming"
+_RECEIVED = ".received"
 CONTENT = ("data", following.RECORD, population.FILLED)
 
 

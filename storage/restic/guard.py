@@ -16,8 +16,16 @@ import sys
 
 STOP_S_MAX = 10.0
 NOT_STARTED = 127
-_CLONE_NEWNS, _PR_SET_PDEATHSIG = 0x20000, 1
-_RDONLY, _REMOUNT, _NOSYMFOLLOW, _BIND, _REC, _SLAVE = 0x1, 0x20, 0x100, 0x1000, 0x4000, 0x80000  # <sys/mount.h>
+_CLONE_NEWNS = 0x20000
+_PR_SET_PDEATHSIG = 1
+
+# <sys/mount.h>
+_RDONLY = 0x1
+_REMOUNT = 0x20
+_NOSYMFOLLOW = 0x100
+_BIND = 0x1000
+_REC = 0x4000
+_SLAVE = 0x80000
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -46,7 +54,8 @@ def _start(folder: str, command: list[str]) -> int:
 
 
 def main() -> int:
-    lifeline, held = int(sys.argv[1]), int(sys.argv[2])
+    lifeline = int(sys.argv[1])
+    held = int(sys.argv[2])
     for descriptor in {lifeline, held} - {-1}:
         os.set_inheritable(descriptor, False)
     child = _start(sys.argv[3], sys.argv[4:])

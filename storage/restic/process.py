@@ -25,10 +25,12 @@ from spec.volumes.backups import secrets_of
 from storage.errors import StorageFailure
 
 MISSING = "restic is not installed: apt-get install restic"
-INCOMPLETE, _LOCKED = 3, 11  # exit codes
+INCOMPLETE = 3  # exit code
+_LOCKED = 11  # exit code
 LINE_BYTES_MAX = 1 << 20
 ERRORS_MAX = 10_000  # per-file errors that are examined
-SAID_LINES_MAX, MESSAGE_CHARACTERS_MAX = 20, 300
+SAID_LINES_MAX = 20
+MESSAGE_CHARACTERS_MAX = 300
 PIPE_BYTES = 1 << 20
 STOP_S_MAX = 15.0
 _GUARD = Path(__file__).with_name("guard.py")

@@ -30,14 +30,16 @@ T = TypeVar("T")
 ANSWER_S_MAX = 180.0  # for what reads or writes only a few small files
 PROBE_S_MAX = 60.0  # for reading one
 RETRY_S_MAX = 15.0  # of a probe that has failed once; since 0.17, restic itself would retry for 15 minutes
-PROBE_INTERVAL_S, PROBE_FAILURES_MAX = 60.0, 2  # while a transfer makes no progress
+PROBE_INTERVAL_S = 60.0  # while a transfer makes no progress
+PROBE_FAILURES_MAX = 2
 CHECK_GRACE_S = 3.0  # for a check to end by itself after its first complaint
 FOLDER_S_MAX = 30.0
 STALL_S_MAX = 1800.0
 ANSWER_BYTES_MAX = 256 << 20
 IDS_AT_ONCE_MAX = 1000
 PACKS_REPAIRED_MAX = 100  # at a time
-_SPARSE_SINCE, _REPAIR_SINCE = (0, 15), (0, 17)
+_SPARSE_SINCE = (0, 15)
+_REPAIR_SINCE = (0, 17)
 
 Progress = Callable[[int, int], None]  # takes bytes done and total bytes (0 if unknown)
 
@@ -299,7 +301,8 @@ class Repository:
     async def repair(self, suspects: Collection[str]) -> list[str]:
         """Makes restic forget the data that are lost, so that the next backup stores them again. `suspects`: ids from a
         failed check. Returns the corrupt packs among them that restic still relies on."""
-        repairs, present = await self._version() >= _REPAIR_SINCE, await self.packs()
+        repairs = await self._version() >= _REPAIR_SINCE
+        present = await self.packs()
         command = ("repair", "index") if repairs else ("rebuild-index",)
         try:
             await self._maintain(*command)

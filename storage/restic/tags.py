@@ -9,10 +9,13 @@ from typing import Any
 from proto.data_backups_pb2 import BackupSnapshot
 from spec.volumes.backups import FILES
 
-OURS, INCOMPLETE, MANUAL, BEHIND = "fairway", "incomplete", "manual", "behind"
+OURS = "fairway"
+INCOMPLETE = "incomplete"
+MANUAL = "manual"
+BEHIND = "behind"
 _NUMBERS = {"stamp": "stamp_unix_ms", "disk": "disk_bytes"}
 _DIGITS_MAX = 18  # that fit into 64 bits
-_FIELDS = {"cluster": "cluster_id"} | {each: each for each in ("kind", "tenant", "volume", "series", "history", "link")}
+_FIELDS = {"cluster": "cluster_id"} | {name: name for name in ("kind", "tenant", "volume", "series", "history", "link")}
 
 
 def tags_of(snapshot: BackupSnapshot) -> list[str]:
@@ -37,7 +40,8 @@ def snapshot_of(listed: Mapping[str, Any]) -> BackupSnapshot:
     snapshot.manual = MANUAL in tags
     snapshot.behind = BEHIND in tags
     summary = listed.get("summary") or {}  # since restic 0.17
-    snapshot.bytes, snapshot.files = summary.get("total_bytes_processed", 0), summary.get("total_files_processed", 0)
+    snapshot.bytes = summary.get("total_bytes_processed", 0)
+    snapshot.files = summary.get("total_files_processed", 0)
     for key, _, value in (tag.partition("=") for tag in tags):
         if key == "image":
             snapshot.images.append(value)

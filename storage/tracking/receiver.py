@@ -20,7 +20,8 @@ from storage.image_files import IMAGE, INCOMING, detached, reserve
 from storage.tracking import marks, stream
 from storage.tracking.blocks import BLOCK_BYTES, Blocks
 
-PATCHING, JOURNAL = "patching", ".journal"
+PATCHING = "patching"
+JOURNAL = ".journal"
 
 Parts = Iterable[tuple[int, bytes]]  # offsets and their data
 

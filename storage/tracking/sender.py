@@ -27,9 +27,12 @@ from storage.tracking import client, marks, stream
 from storage.tracking.blocks import Blocks, Span
 
 READERS = 4
-LAST_ROUND_BYTES, LAST_ROUND_BYTES_MAX = 1 << 20, 1 << 30
+LAST_ROUND_BYTES = 1 << 20
+LAST_ROUND_BYTES_MAX = 1 << 30
 SHRINKING = 0.7  # a round is worth making if it has at most this share of the one before
-PAUSE_S_MAX, BETWEEN_PAUSES_S, PAUSES_MAX = 1.0, 0.05, 30
+PAUSE_S_MAX = 1.0
+BETWEEN_PAUSES_S = 0.05
+PAUSES_MAX = 30
 
 Write = Callable[[bytes], object]
 

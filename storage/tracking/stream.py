@@ -16,7 +16,10 @@ from storage.errors import NoSpace, StorageFailure
 from storage.extents import read_exactly, read_ranges
 
 MAGIC = b"fairway tracked 1"
-RESERVE_BYTES, RESERVE_SHARE = 1 << 30, 0.02  # the smaller of them stays free on the disk
+# The smaller of these two stays free on the disk.
+RESERVE_BYTES = 1 << 30
+RESERVE_SHARE = 0.02
+
 UNCHECKED_BYTES_MAX = 8 << 20
 
 

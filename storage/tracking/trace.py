@@ -14,14 +14,26 @@ from pathlib import Path
 
 from storage.tracking.blocks import Blocks
 
-BUFFERS_KIB, CPU_BUFFER_KIB_MIN, CPU_BUFFER_KIB_MAX = 16384, 512, 16384  # an event takes about 60 bytes
-READ_BYTES, READS_AT_ONCE_MAX = 1 << 16, 20_000
+BUFFERS_KIB = 16384  # an event takes about 60 bytes
+CPU_BUFFER_KIB_MIN = 512
+CPU_BUFFER_KIB_MAX = 16384
+
+READ_BYTES = 1 << 16
+READS_AT_ONCE_MAX = 20_000
 SECTOR_BYTES = 512
 PREFIX = "fairway-"
 _EVENT = "events/block/block_rq_complete"  # only once a write is complete does a read return its data
 _LINE = re.compile(rb"\(\) (\d+) \+ (\d+) ")
-_WRITTEN, _DISCARDED = 6, 13  # columns of sectors, see the kernel's Documentation/block/stat.rst
-_FSOPEN, _FSCONFIG, _FSMOUNT, _CMD_CREATE = 430, 431, 432, 6  # the same on amd64 and arm64
+# Columns of sectors; see the kernel's Documentation/block/stat.rst.
+_WRITTEN = 6
+_DISCARDED = 13
+
+# The same on amd64 and arm64.
+_FSOPEN = 430
+_FSCONFIG = 431
+_FSMOUNT = 432
+_CMD_CREATE = 6
+
 _MINOR_BITS = 20  # within the kernel
 
 

@@ -26,8 +26,10 @@ from storage.tracking.blocks import Blocks
 from storage.tracking.client import READY, socket_path
 from storage.tracking.trace import Trace
 
-BUSY_POLL_S, IDLE_POLL_S = 0.05, 0.2
-SETTLE_S, SETTLE_TRIES_MAX = 0.01, 50
+BUSY_POLL_S = 0.05
+IDLE_POLL_S = 0.2
+SETTLE_S = 0.01
+SETTLE_TRIES_MAX = 50
 FROZEN_S_MAX = 10.0  # for a sender that hangs
 NICENESS = -10
 
@@ -187,7 +189,8 @@ def _track(image: Path, mount_point: Path, device: str) -> None:
         number = os.fstat(stack.enter_context(Path(device).open("rb", 0)).fileno()).st_rdev
         file = stack.enter_context(image.open("rb", 0)).fileno()
         stack.callback(os.close, place := os.open(image.parent, os.O_PATH))
-        folder, mount = Path(f"/proc/self/fd/{place}"), Mount(mount_point, number)  # the folder may be renamed
+        folder = Path(f"/proc/self/fd/{place}")  # the folder may be renamed
+        mount = Mount(mount_point, number)
         if _is_mounted(device):
             mount.thaw()  # the tracker before may have been killed during a freeze
             tracker = Tracker(Trace(tracing, number), mount, marks.Marks())
