@@ -18,7 +18,10 @@ from proto.process.packet_filter import accept_only
 CAPTURED_BYTES_MAX = 512 << 20
 _BUFFER_BYTES = 64 << 20
 _QUIET_SECONDS = 0.05
-_ETH_P_IP, _SO_RCVBUFFORCE, _SOL_PACKET, _PACKET_STATISTICS = 0x0800, 33, 263, 6
+_ETH_P_IP = 0x0800
+_SO_RCVBUFFORCE = 33
+_SOL_PACKET = 263
+_PACKET_STATISTICS = 6
 _PROTOCOLS = {1: "icmp", 6: "tcp", 17: "udp"}
 
 

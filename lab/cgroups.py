@@ -84,10 +84,15 @@ def limit_memory(group: str, memory_bytes: int) -> None:
     """Limits all processes in and below `group` together, and keeps them from swapping. Raises OSError."""
     if _is_v2():
         _write(_ROOT, f"{group}/..", "cgroup.subtree_control", "+memory")
-        root, limit, swap, swap_bytes = _ROOT, "memory.max", "memory.swap.max", 0
+        root = _ROOT
+        limit = "memory.max"
+        swap = "memory.swap.max"
+        swap_bytes = 0
     else:
-        root, limit = _ROOT / "memory", "memory.limit_in_bytes"
-        swap, swap_bytes = "memory.memsw.limit_in_bytes", memory_bytes
+        root = _ROOT / "memory"
+        limit = "memory.limit_in_bytes"
+        swap = "memory.memsw.limit_in_bytes"
+        swap_bytes = memory_bytes
     _write(root, group, limit, memory_bytes)
     with contextlib.suppress(OSError):  # the kernel does not count swap
         _write(root, group, swap, swap_bytes)

@@ -217,7 +217,8 @@ def resume(arguments: argparse.Namespace) -> int:
 
 
 def throttle(arguments: argparse.Namespace) -> int:
-    lab, cpu_millis = Lab.open(arguments.name), arguments.cpu_millis
+    lab = Lab.open(arguments.name)
+    cpu_millis = arguments.cpu_millis
     for host in arguments.hosts:
         lab.throttle(host, cpu_millis)
         print(f"{host} is throttled to {cpu_millis / 10:g}% of a core" if cpu_millis else f"{host} is not throttled")

@@ -19,9 +19,13 @@ HELD_BYTES_MAX = 32 << 20  # more is dropped, as by a router with a full buffer
 _PACKET_BYTES_MAX = 1 << 17
 _BATCH_PACKETS_MAX = 64
 # <linux/if_tun.h>. With a virtio header and offloads, a burst of TCP passes as one packet of up to 64 KiB.
-_TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
-_IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x1, 0x1000, 0x4000
-_TUN_F_CSUM, _TUN_F_TSO4 = 0x1, 0x2
+_TUNSETIFF = 0x400454CA
+_TUNSETOFFLOAD = 0x400454D0
+_IFF_TUN = 0x1
+_IFF_NO_PI = 0x1000
+_IFF_VNET_HDR = 0x4000
+_TUN_F_CSUM = 0x1
+_TUN_F_TSO4 = 0x2
 
 
 def _open(name: str) -> int:

@@ -14,7 +14,10 @@ from lab.layout import LabError
 XFS_BYTES_MIN = 300 << 20  # smaller disks are ext4
 RELEASE_SECONDS_MAX = 10.0
 COMMAND_SECONDS_MAX = 60.0
-_SHUTDOWN, _COMMIT_JOURNAL, _DROP_JOURNAL = 0x8004587D, 1, 2  # ioctl_xfs_goingdown(2); ext4 has the same
+# From ioctl_xfs_goingdown(2); ext4 has the same.
+_SHUTDOWN = 0x8004587D
+_COMMIT_JOURNAL = 1
+_DROP_JOURNAL = 2
 
 
 def make(folder: Path, size_bytes: int) -> None:

@@ -93,7 +93,7 @@ def wait_for_daemon(socket: Path, host: str, check: Callable[[], None]) -> contr
                 with grpc.insecure_channel(f"unix:{socket}") as channel:
                     return control_pb2_grpc.LocalStub(channel).Status(control_pb2.LocalStatusRequest(), timeout=2.0)
             except grpc.RpcError as error:
-                last_error = _words(error)
+                last_error = _error_text(error)
         time.sleep(_POLL_SECONDS)
     raise LabError(f"fairwayd on {host} did not answer within {DAEMON_TIMEOUT_SECONDS:.0f} s: {last_error}")
 
@@ -123,7 +123,7 @@ def initialise(
         try:
             reply = control_pb2_grpc.LocalStub(channel).Initialise(request, timeout=CALL_TIMEOUT_SECONDS)
         except grpc.RpcError as error:
-            raise LabError(f"the cluster could not be made on {host}: {_words(error)}") from error
+            raise LabError(f"the cluster could not be made on {host}: {_error_text(error)}") from error
     formed = FormedCluster(
         reply.cluster_id,
         reply.address,
@@ -154,7 +154,7 @@ def join(
                 return
             except grpc.RpcError as error:
                 if _code(error) != grpc.StatusCode.UNAVAILABLE or time.monotonic() > deadline:
-                    raise LabError(f"{host} could not join: {_words(error)}") from error
+                    raise LabError(f"{host} could not join: {_error_text(error)}") from error
             time.sleep(_POLL_SECONDS)
 
 
@@ -167,7 +167,7 @@ def wait_until_ready(socket: Path, host_count: int, timeout_seconds: float = REA
             try:
                 reply = control_pb2_grpc.ControlStub(channel).ListNodes(control_pb2.ListNodesRequest(), timeout=2.0)
             except grpc.RpcError as error:
-                last_status = _words(error)
+                last_status = _error_text(error)
             else:
                 nodes = [view.node for view in reply.nodes]
                 if sum(node.state == objects_pb2.NODE_STATE_READY for node in nodes) >= host_count:
@@ -184,7 +184,7 @@ def _labels(zone: str) -> dict[str, str]:
     return {"zone": zone} if zone else {}
 
 
-def _words(error: grpc.RpcError) -> str:
+def _error_text(error: grpc.RpcError) -> str:
     # The error is also a grpc.Call, which the type stubs do not express.
     details = getattr(error, "details", None)
     return (details() if callable(details) else "") or str(error)

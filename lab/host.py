@@ -226,13 +226,15 @@ def throttle(record: LabRecord, host: str, cpu_millis: int) -> None:
 
 def lift_limits(record: LabRecord, host: str) -> None:
     """Lets the host's processes run freely, since they need a processor to die."""
-    entry, group = record.hosts[host], cgroups.cgroup_parent(record.name, host)
+    entry = record.hosts[host]
+    group = cgroups.cgroup_parent(record.name, host)
     with contextlib.suppress(OSError):
         cgroups.freeze(group, frozen=False)
     if entry.cpu_millis_max:
         with contextlib.suppress(OSError):
             cgroups.limit_cpu(group, 0)
-    entry.paused, entry.cpu_millis_max = False, 0
+    entry.paused = False
+    entry.cpu_millis_max = 0
 
 
 def _set_silent(record: LabRecord, host: str, *, silent: bool) -> None:
@@ -248,9 +250,10 @@ def end_processes(init: ProcessMark, then: Callable[[], None] = lambda: None) ->
     """
     volumes = []
     with contextlib.suppress(OSError):
-        for path in Path(f"/proc/{init.pid}/root/run/fairway-volumes").iterdir() if alive(init) else ():
-            with contextlib.suppress(OSError):
-                volumes.append(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
+        if alive(init):
+            for path in Path(f"/proc/{init.pid}/root/run/fairway-volumes").iterdir():
+                with contextlib.suppress(OSError):
+                    volumes.append(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
     try:
         kill_and_wait(init, thaw=volumes)
         then()

@@ -14,10 +14,12 @@ from lab.processes import ProcessMark
 from lab.record import SiteRecord
 from lab.sites import HOME, NAT, public_prefix
 
-MTU_BYTES_MIN, MTU_BYTES_MAX = 576, 1500
+MTU_BYTES_MIN = 576
+MTU_BYTES_MAX = 1500
 _UPLINK = "wan"  # in a router
 _TRANSIT_FIRST = 100  # uplinks have the blocks from this one on
-_DELAY_DEVICE, _DELAY_TABLE = "delay", 100
+_DELAY_DEVICE = "delay"
+_DELAY_TABLE = 100
 _DELAY_QUEUE_PACKETS = 10000
 # rp_filter is off because delayed packets arrive on the tun device instead of their sender's link.
 _ROUTING = "cd /proc/sys/net/ipv4; echo 1 > ip_forward; echo 0 | tee conf/*/rp_filter conf/*/send_redirects"
@@ -61,7 +63,8 @@ def wire(core: ProcessMark, site: SiteRecord) -> None:
 
 
 def _translation(site: SiteRecord) -> str:
-    lan, block = f"{site.lan_prefix}.0/24", f"{public_prefix(site.number)}.0/24"
+    lan = f"{site.lan_prefix}.0/24"
+    block = f"{public_prefix(site.number)}.0/24"
     if site.kind == NAT:
         return f"""table ip router {{
             chain inbound {{

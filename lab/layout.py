@@ -20,8 +20,10 @@ CLIENT_COUNT_MAX = 50
 DEFAULT_NAME = "lab"
 
 # All of these exist in the lab's own network namespaces only, so labs may use the same ones.
-UNDERLAY_CIDR, UNDERLAY_IPV6_CIDR = "10.99.0.0/24", "fd10:99::/64"
-UNDERLAY_PREFIX_BITS, UNDERLAY_IPV6_PREFIX_BITS = 24, 64
+UNDERLAY_CIDR = "10.99.0.0/24"
+UNDERLAY_IPV6_CIDR = "fd10:99::/64"
+UNDERLAY_PREFIX_BITS = 24
+UNDERLAY_IPV6_PREFIX_BITS = 64
 SWITCH_ADDRESS = "10.99.0.1"  # the hosts' gateway and name server; it reports the outside as unreachable
 CLUSTER_POOLS = ("10.112.0.0/13", "10.120.0.0/16")  # fairwayd's defaults: hosts' blocks, VIPs
 

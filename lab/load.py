@@ -158,7 +158,8 @@ class _Client:
         self._plan = plan
         found = socket.getaddrinfo(plan.host, plan.port, type=socket.SOCK_STREAM)
         family, _, _, _, address = min(found, key=lambda info: info[0] != socket.AF_INET)
-        self._family, self._address = family, address
+        self._family = family
+        self._address = address
         self._idle: list[socket.socket] = []
         connection = "keep-alive" if plan.keep_alive else "close"
         self._request = (

@@ -17,7 +17,10 @@ CONNECTION_IDLE_S_MAX = 2.0
 MESSAGE_BYTES_MAX = 65535
 _IP_FREEBIND = 15  # <linux/in.h>
 _HEADER = struct.Struct("!6H")  # RFC 1035, 4.1.1
-_RESPONSE, _RECURSION_DESIRED, _RECURSION_AVAILABLE, _NAME_ERROR = 0x8000, 0x100, 0x80, 3
+_RESPONSE = 0x8000
+_RECURSION_DESIRED = 0x100
+_RECURSION_AVAILABLE = 0x80
+_NAME_ERROR = 3
 _TYPE_AND_CLASS_BYTES = 4
 
 
@@ -61,7 +64,8 @@ def _serve_tcp(server: socket.socket) -> None:
 
 
 def main() -> None:
-    udp, tcp = _bound(socket.SOCK_DGRAM, sys.argv[1]), _bound(socket.SOCK_STREAM, sys.argv[1])
+    udp = _bound(socket.SOCK_DGRAM, sys.argv[1])
+    tcp = _bound(socket.SOCK_STREAM, sys.argv[1])
     tcp.listen()
     threading.Thread(target=_serve_tcp, args=[tcp], daemon=True).start()
     print("ready", flush=True)

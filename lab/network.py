@@ -128,7 +128,8 @@ class LabNetwork:
     def heal(self, site: str = "") -> None:
         """Ends all partitions and cuts, or only one site's cut."""
         with self._changing() as record:
-            for entry in [self._site(site)] if site else record.sites.values():
+            entries = [self._site(site)] if site else record.sites.values()
+            for entry in entries:
                 internet.set_cut(self._switch(), entry, cut=False)
                 entry.cut = False
             present = switch.ports(self._switch())
@@ -155,7 +156,8 @@ class LabNetwork:
         with self._changing() as record:
             if not record.sites:
                 raise LabError(f"lab {self.name!r} has no sites; make one that has: fairway lab up --sites ...")
-            for entry in [self._site(site)] if site else record.sites.values():
+            entries = [self._site(site)] if site else record.sites.values()
+            for entry in entries:
                 internet.set_mtu(self._switch(), entry, mtu_bytes, silent)
 
     def client(self, name: str = "client", via: Sequence[str] = (), site: str = "") -> str:

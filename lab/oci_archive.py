@@ -55,7 +55,8 @@ class RootFilesystem:
                 tar.addfile(entry)
             for path, target in sorted(self.links.items()):
                 entry = _entry(path, 0o777)
-                entry.type, entry.linkname = tarfile.SYMTYPE, target
+                entry.type = tarfile.SYMTYPE
+                entry.linkname = target
                 tar.addfile(entry)
             for path, (content, mode) in sorted(self.files.items()):
                 entry = _entry(path, mode)

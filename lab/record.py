@@ -124,7 +124,8 @@ def load(name: str) -> tuple[LabRecord, LabPaths]:
     record.delay_line = _mark(value.get("delay_line"))
     if record.boot_id != boot_id():
         record.switch = record.page = record.delay_line = None
-        record.clients, record.sites = {}, {}
+        record.clients = {}
+        record.sites = {}
         for host_record in record.hosts.values():
             host_record.init = None
     return record, LabPaths(RUN_ROOT / name, Path(record.state_folder))

@@ -13,8 +13,12 @@ NAT = "nat"  # each host has a private address, and a public one that the router
 HOME = "home"  # hosts share the router's address, and only replies get in
 KINDS = (PUBLIC, NAT, HOME)
 SITE_COUNT_MAX = 20
-DELAY_MS_DEFAULT, DELAY_MS_MAX = 40, 2000  # of a round trip between two sites
-FIRST_HOST, FIRST_CLIENT = 11, 201  # last bytes of addresses in a site
+DELAY_MS_DEFAULT = 40  # of a round trip between two sites
+DELAY_MS_MAX = 2000
+# The last bytes of addresses in a site.
+FIRST_HOST = 11
+FIRST_CLIENT = 201
+
 FIRST_ROUTER_ADDRESS = 2  # last byte of a home router's public address
 SYNTAX = "[REGION/]ZONE=KIND[:HOSTS]"
 _SITE = re.compile(r"(?:(?P<region>[^/=]+)/)?(?P<name>[^/=]+)=(?P<kind>[^:]+)(?::(?P<hosts>[0-9]{1,4}))?")

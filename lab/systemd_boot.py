@@ -74,8 +74,9 @@ def _join(root: Path, group: Path) -> None:
     for part in group.parts:
         folder /= part
         folder.mkdir(exist_ok=True)
-        for name in ("cpuset.cpus", "cpuset.mems") if root.name == "cpuset" else ():
-            (folder / name).write_text((root / name).read_text())
+        if root.name == "cpuset":
+            for name in ("cpuset.cpus", "cpuset.mems"):
+                (folder / name).write_text((root / name).read_text())
     (folder / "cgroup.procs").write_text("0")
 
 

@@ -27,7 +27,7 @@ class TaskSight:
     address: str
     host: str  # empty while it waits for one
     ready: bool
-    words: str  # state, and why
+    state_text: str  # state, and why
 
 
 @dataclass(frozen=True)
@@ -50,14 +50,14 @@ class ClusterSight:
         )
 
 
-def _state_words(status: objects_pb2.TaskStatus) -> str:
+def _state_text(status: objects_pb2.TaskStatus) -> str:
     """Formats the state and message, such as "pending no host has 8 GiB of memory"."""
     state = objects_pb2.TaskState.Name(status.state).removeprefix("TASK_STATE_").lower()
     return f"{state} {status.message}".strip()
 
 
 @contextlib.contextmanager
-def _refusals_in_words() -> Iterator[None]:
+def _as_lab_errors() -> Iterator[None]:
     try:
         yield
     except grpc.RpcError as error:
@@ -76,7 +76,7 @@ class Observer:
     def close(self) -> None:
         self._channel.close()
 
-    @_refusals_in_words()
+    @_as_lab_errors()
     def look(self) -> ClusterSight:
         """Returns the cluster's state. Raises LabError if it cannot answer, as without a leader."""
         reply = self._control.ListTasks(control_pb2.ListTasksRequest(app=self._app), timeout=_CALL_TIMEOUT_SECONDS)
@@ -90,7 +90,7 @@ class Observer:
                 address=task.address,
                 host=names.get(task.node_id, ""),
                 ready=task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING,
-                words=_state_words(task.status),
+                state_text=_state_text(task.status),
             )
             for task in reply.tasks
         ]
@@ -98,13 +98,13 @@ class Observer:
         ready = {view.node.meta.name: view.node.state == objects_pb2.NODE_STATE_READY for view in nodes}
         return ClusterSight(tasks, wanted, ready)
 
-    @_refusals_in_words()
+    @_as_lab_errors()
     def leader(self) -> str:
         """Returns the leader's name, or "" if unknown."""
         reply = self._control.GetCluster(control_pb2.GetClusterRequest(), timeout=_CALL_TIMEOUT_SECONDS)
         return next((node.meta.name for node in reply.nodes if node.meta.id == reply.leader_id), "")
 
-    @_refusals_in_words()
+    @_as_lab_errors()
     def vips(self) -> dict[str, str]:
         """Maps service names to their virtual addresses."""
         reply = self._control.ListServices(
@@ -126,7 +126,7 @@ class Observer:
             else:
                 if condition(sight):
                     return sight, time.monotonic() - began
-                waiting = [f"{task.name}: {task.words}" for task in sight.tasks if not task.ready]
+                waiting = [f"{task.name}: {task.state_text}" for task in sight.tasks if not task.ready]
                 last = "; ".join(waiting) or f"hosts ready: {sight.hosts}"
             time.sleep(_POLL_SECONDS)
         raise LabError(f"{what}: not within {timeout_seconds:.0f} s. Seen last: {last}")
