@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
@@ -24,7 +25,7 @@ class TaskSpecPlugin(Plugin):
 
 
 def _report(context: AttributeContext) -> Type:
-    if _reads_the_store(context.api.path):
+    if _reads_the_store(os.path.relpath(context.api.path)):  # it is absolute for a module that is only imported
         context.api.fail("A stored task only refers to its spec: use spec_of(task)", context.context)
     return context.default_attr_type
 

@@ -31,7 +31,8 @@ _ROUTE_FILES: list[tuple[Any, Callable[[Route], objects.FileMount]]] = [
 def files_of_route(route: Route) -> list[objects.FileMount]:
     """Returns the route's secrets and configs, except its certificate and key, which belong to the host name."""
     files = [get(route) for field, get in _ROUTE_FILES if route.HasField(field)]
-    files += [way.backend_tls.ca for way in (route, *route.backends, *route.mirrors) if way.HasField("backend_tls")]
+    ways: list[Route | RouteBackend | RouteMirror] = [route, *route.backends, *route.mirrors]
+    files += [way.backend_tls.ca for way in ways if way.HasField("backend_tls")]
     files += [entry.page for entry in route.error_pages]
     return [file for file in files if file.name]
 
