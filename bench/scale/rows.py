@@ -185,7 +185,7 @@ class Rows:
         pids = [cluster.pid(host) for host in (*VOTERS, WORKER)]
         if self._profiles:
             for pid in pids[:-1]:
-                os.kill(pid, signal.SIGUSR1)
+                _signal(pid, signal.SIGUSR1)
         before = cluster.fleet()
         began_s = time.monotonic()
         cpu_before = {pid: exact_cpu_seconds(pid) for pid in pids}
@@ -211,7 +211,7 @@ class Rows:
 
     def _keep_profile(self, leader: str, stem: Path) -> None:
         file = self._cluster.lab.paths.log(leader, "fairwayd").with_name(profiled.FILE.name)
-        os.kill(self._cluster.pid(leader), signal.SIGUSR2)
+        _signal(self._cluster.pid(leader), signal.SIGUSR2)
         wait(file.exists, "the leader writes its profile")
         stem.parent.mkdir(parents=True, exist_ok=True)
         stem.with_suffix(".prof").write_bytes(file.read_bytes())
@@ -224,9 +224,15 @@ class Rows:
 
 def _starve_for_a_second(pid: int) -> None:
     for _ in range(round(1 / STARVED_PERIOD_SECONDS)):
-        os.kill(pid, signal.SIGSTOP)
+        _signal(pid, signal.SIGSTOP)
         try:
             time.sleep(STARVED_PERIOD_SECONDS * (1 - STARVED_SHARE))
         finally:
-            os.kill(pid, signal.SIGCONT)
+            _signal(pid, signal.SIGCONT)
         time.sleep(STARVED_PERIOD_SECONDS * STARVED_SHARE)
+
+
+def _signal(pid: int, number: signal.Signals) -> None:
+    """Signals a daemon if it runs. Its id is 0 otherwise, which would signal the benchmark's own process group."""
+    if pid:
+        os.kill(pid, number)
