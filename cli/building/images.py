@@ -19,7 +19,7 @@ from cli.boundary import without_tokens
 from cli.building.builders import Builder
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.image_names import whole_names
+from cli.image_names import whole_names, with_tag
 from cli.printing import words
 from proto import control_pb2
 from proto.control_pb2 import LoadImageRequest
@@ -52,7 +52,8 @@ def build(builder: Builder, order: Order, stream: TextIO) -> str:
         code = _shown([*command, order.context], order, stream)
         if code != 0:
             raise CommandFailed(f"build {order.image}", f"{builder.kind.value} failed (exit code {code}); see above")
-        return order.image if builder.is_docker else id_file.read_text().strip()
+        # Without a tag, `docker save` would export every tag of the repository.
+        return with_tag(order.image) if builder.is_docker else id_file.read_text().strip()
 
 
 def _shown(command: Sequence[str], order: Order, stream: TextIO) -> int:
