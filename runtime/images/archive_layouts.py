@@ -16,6 +16,8 @@ IMAGES_MAX = 1_000
 INDEX_DEPTH_MAX = 4
 # The annotations that name an image. containerd and Docker write the first, and other tools the second.
 NAME_ANNOTATIONS = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
+# The annotations of attestations and signatures, which Docker lists beside the image that they describe.
+REFERRER_ANNOTATIONS = ("io.containerd.manifest.subject", "vnd.docker.reference.digest")
 
 
 class Members(Protocol):
@@ -64,10 +66,9 @@ def _from_layout(archive: Members, architecture: str) -> list[Found]:
     entries = index.get("manifests")
     if not isinstance(entries, list) or len(entries) > IMAGES_MAX:
         raise InvalidImage("index.json lists no images, or too many")
-    entries = [entry for entry in entries if isinstance(entry, dict)]
     tags = _docker_tags(archive)
     groups: dict[str, list[dict[str, Any]]] = {}
-    for entry in entries:
+    for entry in _image_entries(entries):
         groups.setdefault(_name_in(entry), []).append(entry)
     found = []
     for name, group in groups.items():
@@ -76,6 +77,15 @@ def _from_layout(archive: Members, architecture: str) -> list[Found]:
         names = [name] if name else tags.get(image.manifest.config.digest, [""])
         found += [replace(image, name=tag) for tag in names]
     return found
+
+
+def _image_entries(entries: list[Any]) -> list[dict[str, Any]]:
+    return [entry for entry in entries if isinstance(entry, dict) and not _is_referrer(entry)]
+
+
+def _is_referrer(entry: dict[str, Any]) -> bool:
+    annotations = entry.get("annotations")
+    return isinstance(annotations, dict) and any(key in annotations for key in REFERRER_ANNOTATIONS)
 
 
 def _name_in(entry: dict[str, Any]) -> str:
@@ -106,13 +116,24 @@ def _of_entry(archive: Members, entry: dict[str, Any], architecture: str, depth_
     if kind in image_model.INDEX_TYPES or "manifests" in document:
         if depth_left == 0:
             raise InvalidImage(f"the archive's indexes are nested deeper than {INDEX_DEPTH_MAX}")
-        inner = [item for item in document.get("manifests") or [] if isinstance(item, dict)]
-        chosen = image_model.choose_platform(inner, architecture)
+        inner = _image_entries(document.get("manifests") or [])
+        exported = [item for item in inner if _is_exported(archive, item)]
+        chosen = image_model.choose_platform(exported or inner, architecture)
         return _of_entry(archive, chosen, architecture, depth_left - 1)
     manifest = image_model.parse_manifest(data, blob.media_type)
     documents = {manifest.digest: data, manifest.config.digest: _checked_document(archive, manifest.config)}
     members = {layer.digest: _member(layer.digest) for layer in manifest.layers}
     return Found("", manifest, documents, members)
+
+
+def _is_exported(archive: Members, entry: dict[str, Any]) -> bool:
+    """Returns whether the archive has the entry's image. Docker saves the index of all platforms, perhaps with their
+    manifests, but the configuration and layers of only those that it has pulled."""
+    member = _member(str(entry.get("digest")))
+    if not archive.has(member):
+        return False
+    config = image_model.parse_document(archive.document(member), member).get("config")
+    return not isinstance(config, dict) or archive.has(_member(str(config.get("digest"))))
 
 
 def _member(digest: str) -> str:
