@@ -18,7 +18,7 @@ jobs:
     permissions:
       contents: read
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Check that the tag names this version
@@ -39,7 +39,7 @@ jobs:
           fi
           unset RELEASE_KEY UPGRADE_KEY
           ./run release "${options[@]}"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist
@@ -53,11 +53,11 @@ jobs:
     permissions:
       contents: read
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: ./run docs
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: manual
           path: dist/manual
@@ -73,11 +73,11 @@ jobs:
       pages: write
       id-token: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: dist
           path: dist
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: manual
           path: dist/apt/manual
@@ -92,7 +92,7 @@ jobs:
           else
             gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." dist/fairway* dist/SHA256SUMS*
           fi
-      - uses: actions/upload-pages-artifact@v3
+      - uses: actions/upload-pages-artifact@v5
         with:
           path: dist/apt
-      - uses: actions/deploy-pages@v4
+      - uses: actions/deploy-pages@v5
