@@ -36,7 +36,7 @@ from proto import objects_pb2 as objects
 from proto.process import clock, durable
 from proto.process.background_loops import keep_running
 from proto.process.grpc_trio import Portal
-from proto.rules.callers import ServedBy
+from proto.rules.callers import Scope, ServedBy
 from proto.store_pb2 import Transaction
 
 logger = logging.getLogger(__name__)
@@ -293,8 +293,11 @@ class Fairwayd:
     ) -> bool:
         parts = self._require_parts()
         runs, voter = method.rule.served_by, parts.voter
-        # Without a vote, the store may be too old to know an account's rights.
-        if voter is not None and runs is ServedBy.ANY_VOTER and (not caller.has_account or voter.has_vote):
+        # Without a vote, the store may be too old to know tenants and an account's rights. It then serves only an
+        # operator's diagnosis of the cluster, or an operator who has no leader to ask.
+        is_diagnosis = method.rule.scope is Scope.CLUSTER or not parts.link.connection.connected
+        may_be_stale = is_diagnosis and not caller.has_account
+        if voter is not None and runs is ServedBy.ANY_VOTER and (may_be_stale or voter.has_vote):
             return False
         if voter is not None and runs is ServedBy.CURRENT_VOTER and await voter.is_up_to_date():
             return False

@@ -220,3 +220,13 @@ def test_present_use_asks_only_the_current_hosts_and_skips_what_is_gone(
     anna = add_account(cluster, "anna", grant("viewer", "blue")).control()
     request = ReadHistoryRequest(targets=[app.meta.id, task.service_id], current_hosts=True)
     assert not cluster.call(anna.ReadHistory, request).lines
+
+
+def test_a_host_without_a_vote_knows_a_tenant_that_was_created_after_it_joined(
+    make_cluster: Callable[..., Cluster],
+) -> None:
+    cluster = make_cluster(hosts=2)
+    (second,) = (host for host in cluster.hosts if not cluster.node(host).voter)
+    cluster.sleep(60)
+    cluster.fairway("tenant", "create", "late")
+    assert cluster.json("stats", "--since", "5m", "--tenant", "late", host=second)["lines"] == []
