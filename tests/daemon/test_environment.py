@@ -18,7 +18,7 @@ assert "numpy" in sys.modules
 
 
 def test_no_module_that_is_loaded_later_sets_a_variable():
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("OPENBLAS_")}
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("OPENBLAS_", "GOTOBLAS_"))}
     done = subprocess.run(
         [sys.executable, "-c", LOAD_THE_REST], env=environment, capture_output=True, text=True, check=False
     )

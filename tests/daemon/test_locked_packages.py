@@ -11,15 +11,16 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
+from lab.trees import for_python
 from tests.packaging.requirements import macos, required_on
 
 ROOT = Path(__file__).parents[2]
 
 
-def locked(name: str) -> dict[str, list[str]]:
-    """Package -> its versions (by Python's there may be several); each has hashes."""
+def locked(name: str, minor: int = 11) -> dict[str, list[str]]:
+    """Returns the versions of each package for Python 3.`minor`, and asserts that each has hashes."""
     found: dict[str, list[str]] = {}
-    text = re.sub(r"^#.*\n", "", (ROOT / "packaging" / name).read_text(), flags=re.MULTILINE)
+    text = re.sub(r"^#.*\n", "", for_python((ROOT / "packaging" / name).read_text(), minor), flags=re.MULTILINE)
     for entry in text.replace("\\\n", " ").splitlines():
         package, version = re.match(r"([a-zA-Z0-9._-]+)==([^ ;]+)", entry).groups()  # type: ignore[union-attr]
         assert re.search(r"--hash=sha256:[0-9a-f]{64}", entry), entry
@@ -27,9 +28,10 @@ def locked(name: str) -> dict[str, list[str]]:
     return found
 
 
-def test_the_lock_has_what_setup_cfg_asks_for() -> None:
-    versions = locked("requirements.lock")
-    for name, wanted in required_on(sys_platform="linux").items():
+@pytest.mark.parametrize("minor", range(11, 16))
+def test_the_lock_has_what_setup_cfg_asks_for(minor: int) -> None:
+    versions = locked("requirements.lock", minor)
+    for name, wanted in required_on(sys_platform="linux", python_version=f"3.{minor}").items():
         assert all(wanted.specifier.contains(version) for version in versions[name]), wanted
     assert "setuptools" in locked("build.lock")
 
