@@ -8,6 +8,7 @@ import logging
 import os
 import signal
 import sys
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import trio
@@ -19,13 +20,14 @@ from daemon.node.host.description import fairway_version
 from daemon.node.identity.identity import IdentityBroken
 from daemon.node.process import memory, watchdog
 from daemon.node.process.systemd import notify
-from daemon.server.cleanup import clean
+from daemon.server.cleanup import clean, shut_down
 from daemon.server.fairwayd import Fairwayd
 from daemon.server.machine import Machine
 from net.errors import NetworkError
 from proto.process import grpc_trio, umask
 from raft import interpreter
 from raft.errors import MemberFault
+from runtime.errors import RuntimeFailure
 
 # The gRPC port also accepts TLS 1.2. gRPC lets the client choose, so only one cipher is offered for that version.
 TLS_CIPHERS = "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:ECDHE-ECDSA-AES128-GCM-SHA256"
@@ -43,7 +45,11 @@ def main() -> int:
     try:
         config = load(arguments.config)
     except configuration.ConfigError as error:
-        return _fail(str(error), EXIT_CONFIGURATION)
+        if arguments.check or not arguments.shutdown:
+            return _fail(str(error), EXIT_CONFIGURATION)
+        # This error may be why no daemon runs, and the tasks need their signals all the same.
+        logging.getLogger(__name__).warning("using the default settings: %s", error)
+        config = configuration.Config()
     if arguments.check:
         return 0
     if os.geteuid() != 0:
@@ -53,8 +59,8 @@ def main() -> int:
     os.environ.setdefault("GRPC_SSL_CIPHER_SUITES", TLS_CIPHERS)
     # Otherwise gRPC logs every failed handshake: one a second for a host whose certificate has expired.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
-    if arguments.clean:
-        return _clean(config)
+    if arguments.clean or arguments.shutdown:
+        return _run_once(clean if arguments.clean else shut_down, config)
     interpreter.tune()
     memory.limit_arenas()
     failure = ""
@@ -65,10 +71,10 @@ def main() -> int:
     return _fail(failure, 1) if failure else 0
 
 
-def _clean(config: configuration.Config) -> int:
+def _run_once(job: Callable[[configuration.Config, Machine], Awaitable[None]], config: configuration.Config) -> int:
     try:
-        grpc_trio.run(clean, config)
-    except* (Refused, NetworkError, OSError) as group:
+        grpc_trio.run(job, config, Machine(config))
+    except* (Refused, NetworkError, RuntimeFailure, OSError) as group:
         failure = "; ".join(str(error) for error in _leaves(group))
     else:
         return 0
@@ -87,7 +93,7 @@ async def _run(config: configuration.Config) -> None:
             nursery.start_soon(watchdog.feed, daemon.consensus_stalled_s)
             nursery.start_soon(memory.trim_periodically)
             async for _ in signals:
-                logging.getLogger(__name__).info("stopping; containers go on running")
+                logging.getLogger(__name__).info("stopping; containers go on running unless the host shuts down")
                 notify("STOPPING=1")
                 await daemon.hand_over()
                 nursery.cancel_scope.cancel()
@@ -100,10 +106,12 @@ def _parser() -> argparse.ArgumentParser:
         prog="fairwayd", description="The Fairway daemon: one on every host of a cluster, run by systemd."
     )
     parser.add_argument("--config", type=Path, help=f"settings; default {configuration.DEFAULT_PATH}")
-    parser.add_argument("--check", action="store_true", help="only say whether the settings are right")
-    parser.add_argument(
+    job = parser.add_mutually_exclusive_group()
+    job.add_argument("--shutdown", action="store_true", help="for systemd: at a shutdown, stop the remaining tasks")
+    job.add_argument(
         "--clean", action="store_true", help="end this host's tasks and take its network away; state and data stay"
     )
+    parser.add_argument("--check", action="store_true", help="only say whether the settings are right")
     parser.add_argument(
         "--log-level", default="info", choices=["debug", "info", "warning", "error"], help="default info"
     )

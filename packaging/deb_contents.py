@@ -23,6 +23,7 @@ from proto.formats.packages import BUILT_ON_HOST
 PROGRAMS = {"fairway": "usr/bin", "fairwayd": "usr/sbin", "fairway-upgrade-host": "usr/sbin"}
 COPIED = {
     "fairwayd.service": "usr/lib/systemd/system/fairwayd.service",
+    "fairway-shutdown.service": "usr/lib/systemd/system/fairway-shutdown.service",
     "fairwayd.toml": "usr/lib/fairway/fairwayd.toml",
     "start.sh": "usr/lib/fairway/start.sh",
     "debian/sysctl.conf": "usr/lib/sysctl.d/30-fairway.conf",

@@ -11,6 +11,7 @@ set -euo pipefail
 
 prefix=/opt/fairway
 unit=/etc/systemd/system/fairwayd.service
+shutdown_unit=/etc/systemd/system/fairway-shutdown.service
 config=/etc/fairway/fairwayd.toml
 versions=/var/lib/fairway-versions # `fairway upgrade` puts other builds there
 programs=(fairway fairwayd fairway-upgrade-host)
@@ -81,6 +82,8 @@ install_fairway() {
     [ -e "$config" ] || install -m 0644 "$package_folder/packaging/fairwayd.toml" "$config"
     install -m 0644 "$package_folder/packaging/fairwayd.service" "$unit"
     sed -i "s|/usr/lib/fairway/|$prefix/|" "$unit"
+    rm -f "$shutdown_unit" # versions before 0.19 have none
+    [ ! -e "$package_folder/packaging/${shutdown_unit##*/}" ] || install -m 0644 "$package_folder/packaging/${shutdown_unit##*/}" "$shutdown_unit"
     for name in "${!host_files[@]}"; do
         [ ! -e "$package_folder/packaging/host/$name" ] || install -D -m 0644 "$package_folder/packaging/host/$name" "${host_files[$name]}"
     done
@@ -148,7 +151,10 @@ uninstall_fairway() {
     local purge=${1:-} daemon=$versions/current/bin/fairwayd
     [ -x "$daemon" ] || daemon=$prefix/bin/fairwayd
     if has_systemd && [ -e "$unit" ]; then
+        systemctl show --value --property MainPID fairwayd.service >/run/fairwayd.uninstalling || true # as in debian/prerm
         systemctl disable --quiet --now fairwayd.service || true
+        rm -f /run/fairwayd.uninstalling
+        [ ! -e "$shutdown_unit" ] || systemctl stop "${shutdown_unit##*/}" || true
     fi
     if [ -x "$daemon" ]; then
         say "ending this host's tasks and taking its network away"
@@ -160,7 +166,7 @@ uninstall_fairway() {
         ctr -n fairway images ls -q 2>/dev/null | xargs -r ctr -n fairway images rm >/dev/null 2>&1 || true
         ctr namespaces rm fairway >/dev/null 2>&1 || true
     fi
-    rm -f "$unit" "${programs[@]/#//usr/local/bin/}" "${completions[@]}" "${host_files[@]}"
+    rm -f "$unit" "$shutdown_unit" "${programs[@]/#//usr/local/bin/}" "${completions[@]}" "${host_files[@]}"
     ! has_systemd || systemctl daemon-reload
     rm -rf "$prefix" "$versions" "$docs" /run/fairway /run/fairwayd.started
     if [ "$purge" = --purge ]; then

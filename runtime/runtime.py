@@ -281,6 +281,10 @@ class Runtime:
                 return self._exit(container_id, event.exit_code, event.unix_ms)
         raise AssertionError("subscriptions do not end")
 
+    async def wait_logged(self, container_id: str) -> None:
+        """Waits briefly until the last output of an exited container is in its log."""
+        await self._task_logs().ended(container_id)
+
     async def delete(self, container_id: str) -> None:
         """Kills and removes a container, except for its log and a kept layer.
 

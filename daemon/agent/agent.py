@@ -32,12 +32,12 @@ from daemon.agent.tasks.layers import LayerRemover
 from daemon.agent.tasks.plan import ENDED
 from daemon.agent.tasks.runner import TaskHost, TaskRunner
 from daemon.agent.tasks.saved_state import SavedTaskState
+from daemon.agent.tasks.stopping import stop_in_order
 from daemon.agent.volumes.removal import VolumeRemover
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.saved_view import SavedView
 from daemon.node.host.view import HostView
 from daemon.node.process.watchdog import watched
-from daemon.state.stop_order import dependants_of, needs_of
 from daemon.state.volumes import uses
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostReport, HostState
@@ -307,30 +307,14 @@ class Agent:
         with contextlib.suppress(RuntimeFailure):
             await self._runtime.layers.release_all()
 
-    async def stop_for_shutdown(self) -> None:
-        """Stops the running containers, each after those that depend on it, and starts no others."""
+    async def stop_for_shutdown(self, began_s: float) -> None:
+        """Stops the running containers in order, and starts no others. `began_s` is when the shutdown began."""
         self._shuts_down = True
         if self._boot is not None:
             self._boot.shuts_down = True
-        apps: dict[tuple[str, str], list[TaskRunner]] = {}
-        for runner in self._runners.values():
-            apps.setdefault((runner.task.meta.tenant, runner.task.app), []).append(runner)
-        stopped = {runner: trio.Event() for runner in self._runners.values()}
-
-        async def stop(runner: TaskRunner, earlier: Sequence[TaskRunner]) -> None:
-            for other in earlier:
-                await stopped[other].wait()
-            await runner.end_with_host()
-            stopped[runner].set()
-
-        async with trio.open_nursery() as nursery:
-            for app, runners in apps.items():
-                needs = needs_of((each.task.service, each.task.spec) for each in runners)
-                for frontend in self.view.frontends_of(*app):  # a link of the chain may run on another host
-                    needs.setdefault(frontend.service, set(frontend.depends_on))
-                for runner in runners:
-                    names = dependants_of(runner.task.service, needs)
-                    nursery.start_soon(stop, runner, [each for each in runners if each.task.service in names])
+        runners = dict(self._runners)
+        tasks = [runner.task for runner in runners.values()]
+        await stop_in_order(tasks, self.view, lambda task: runners[task.meta.id].end_with_host(), began_s)
 
     def _view_changed(self, kinds: Collection[str]) -> None:
         self._network.changed()  # even if the network is unchanged: it must report the new revision

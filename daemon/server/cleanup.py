@@ -1,64 +1,127 @@
-"""Implements `fairwayd --clean`, which stops the tasks and removes the network of a host whose daemon is stopped.
+"""Stops the tasks of a host whose daemon is not running, for `fairwayd --shutdown` and `fairwayd --clean`.
 
-State and data stay, so that a daemon that starts again finds its cluster.
+`--clean` also removes containers and network. State and data stay, so that a later daemon finds its cluster.
 """
 
 from __future__ import annotations
 
 import logging
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
 import trio
 
+from daemon.agent.tasks.etc_files import TaskFolders
+from daemon.agent.tasks.hooks import TaskHooks
+from daemon.agent.tasks.stopping import stop_container, stop_in_order
 from daemon.agent.volumes.disks import holds_of, unmount_all
 from daemon.network.ingress.agent import remove_proxy
 from daemon.node.config.sections import Config
-from daemon.node.config.settings import proxy_settings, runtime_settings
+from daemon.node.config.settings import proxy_settings
+from daemon.node.host.saved_view import SavedView, view_cipher
+from daemon.node.host.view import HostView
+from daemon.node.identity.identity import Identity, IdentityBroken
+from daemon.node.identity.variable_sealing import NO_CIPHER
 from daemon.node.process.instance_lock import lock_instance
-from daemon.node.process.systemd import DescriptorStore
-from net.network import Network
+from daemon.server.machine import Machine
+from proto.objects_pb2 import Task
 from runtime.errors import RuntimeFailure
+from runtime.model import ObservedContainer
 from runtime.oci.mount_trees import unmount
-from runtime.runtime import Runtime
+from runtime.runtime import IMAGE_LABEL, Runtime
 
 log = logging.getLogger(__name__)
 
 CONTAINERD_S_MAX = 10.0
-GRACE_MS = 10_000
 
 
-async def clean(config: Config) -> None:
-    """Cleans up the host. Raises Refused while a daemon runs, and NetworkError if part of the network remains."""
+async def shut_down(config: Config, machine: Machine) -> None:
+    """Stops the tasks that still run, if the host shuts down. Raises Refused while a daemon runs, and RuntimeFailure.
+
+    The containers stay, because a host that boots without a leader starts only tasks whose containers it has.
+    """
+    if not await machine.system.shuts_down():
+        log.info("this host is not shutting down, so its tasks keep running")
+        return
     with lock_instance(config.host.run_folder):
-        async with trio.open_nursery() as nursery:
-            runtime = Runtime(runtime_settings(config), DescriptorStore())
-            await nursery.start(runtime.run)
-            with trio.move_on_after(CONTAINERD_S_MAX) as waiting:
-                await runtime.wait_healthy()
-            if waiting.cancelled_caught:
-                log.error("containerd does not answer: containers of tasks, if there are any, stay: %s", runtime.error)
-            else:
-                await _end_containers(runtime)
+        async with _connected(machine.runtime()) as runtime:
+            if runtime.healthy:
+                await _stop_tasks(config, runtime)
+
+
+async def clean(config: Config, machine: Machine) -> None:
+    """Cleans up the host. Raises Refused while a daemon runs, RuntimeFailure, and NetworkError."""
+    with lock_instance(config.host.run_folder):
+        async with _connected(machine.runtime()) as runtime:
+            if runtime.healthy:
+                await _stop_tasks(config, runtime)
+                await _delete_containers(runtime)
                 await unmount_all(holds_of(config))
-            nursery.cancel_scope.cancel()
         await trio.to_thread.run_sync(remove_proxy, proxy_settings(config))
-        network = Network(config.host.state_folder, config.host.run_folder, config.network.interface_prefix)
-        await network.remove()
+        await machine.network(None).remove()
         await trio.to_thread.run_sync(partial(_unmount, config.host.run_folder))
 
 
-async def _end_containers(runtime: Runtime) -> None:
-    async def end(container_id: str) -> None:
-        try:
-            await runtime.stop(container_id, "", GRACE_MS)
-        except RuntimeFailure as error:
-            log.info("container %s: %s", container_id, error)  # it had ended, or never begun
-        await runtime.delete(container_id)
+@asynccontextmanager
+async def _connected(runtime: Runtime) -> AsyncIterator[Runtime]:
+    """Runs the runtime. It is not `healthy` if containerd has not answered in time."""
+    async with trio.open_nursery() as nursery:
+        await nursery.start(runtime.run)
+        with trio.move_on_after(CONTAINERD_S_MAX):
+            await runtime.wait_healthy()
+        if not runtime.healthy:
+            log.error("containerd does not answer: containers of tasks, if there are any, stay: %s", runtime.error)
+        yield runtime
+        nursery.cancel_scope.cancel()
 
+
+async def _stop_tasks(config: Config, runtime: Runtime) -> None:
+    running = [container for container in await runtime.list() if container.state in ("running", "paused")]
+    if not running:
+        return
+    view = await trio.to_thread.run_sync(_saved_view, config)
+    saved = {task.meta.id: task for task in view.tasks}
+    hooks = TaskHooks(runtime, TaskFolders.of(config.host).notes)
+
+    async def stop(task: Task) -> None:
+        log.info("stopping task %s", task.meta.name)
+        try:
+            await stop_container(runtime, hooks, task)
+            await runtime.wait_logged(task.meta.id)
+        except (RuntimeFailure, OSError) as error:
+            log.warning("task %s: %s", task.meta.name, error)
+
+    await stop_in_order([_task_of(container, saved) for container in running], view, stop, trio.current_time())
+
+
+def _saved_view(config: Config) -> HostView:
+    """Loads what the last daemon knew. Without the host's key, only the variables of hooks are missing. Blocks."""
+    try:
+        identity = Identity.load(config.identity_folder)
+    except IdentityBroken as error:
+        log.warning("%s", error)
+        identity = None
+    cipher = NO_CIPHER if identity is None else view_cipher(identity.key)
+    view = HostView()
+    view.restore(*SavedView(config.host.state_folder, cipher).load())
+    return view
+
+
+def _task_of(container: ObservedContainer, saved: Mapping[str, Task]) -> Task:
+    """Returns the container's task. An unknown one gets its image's stop signal and the default grace period."""
+    if container.id in saved:
+        return saved[container.id]
+    task = Task(image_digest=container.labels.get(IMAGE_LABEL, ""))
+    task.meta.id = task.meta.name = container.id
+    return task
+
+
+async def _delete_containers(runtime: Runtime) -> None:
     async with trio.open_nursery() as nursery:
         for container in await runtime.list():
-            nursery.start_soon(end, container.id)
+            nursery.start_soon(runtime.delete, container.id)
     await runtime.layers.release_all()
 
 

@@ -17,13 +17,15 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.2
 LEADERLESS_S_MAX = 10.0  # longer than an election; when all hosts shut down, nobody is left to move tasks
-STOP_TASKS_S_MAX = 300
-AFTER_DRAIN_S_MAX = 20  # as TimeoutStopSec= of the unit
+EXTEND_INTERVAL_S = 5.0
+SILENT_S_MAX = 60  # then systemd kills the daemon, and fairway-shutdown.service stops the remaining tasks
 
 
 async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
     """Reports the stop to the leader in bounded time. If the host shuts down, its tasks move or stop first."""
-    view, drain_ms_max = parts.agent.view, parts.config.host.shutdown_drain_ms_max
+    began_s = trio.current_time()
+    view = parts.agent.view
+    drain_ms_max = parts.config.host.shutdown_drain_ms_max
     stop = DaemonLife.STOP_DAEMON
     if await parts.machine.system.shuts_down():
         stop = DaemonLife.STOP_HOST_DRAINED if drain_ms_max and len(list(view.nodes)) > 1 else DaemonLife.STOP_HOST
@@ -34,19 +36,23 @@ async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
     stop_id = await life.report_stop(stop, parts.reports, view, parts.identity.node_id)
     if stop == DaemonLife.STOP_DAEMON:
         await parts.host_volumes.renewer.extend(stop_id)
-    if stop == DaemonLife.STOP_HOST_DRAINED:
-        await _wait_drained(parts, drain_ms_max / 1000)
-    if stop != DaemonLife.STOP_DAEMON:
-        await _stop_tasks(parts)
-
-
-async def _stop_tasks(parts: Parts) -> None:
-    """Otherwise systemd would send SIGTERM to all their processes at once, after the network has gone."""
-    notify(f"EXTEND_TIMEOUT_USEC={(STOP_TASKS_S_MAX + AFTER_DRAIN_S_MAX) * 1_000_000}\nSTATUS=stopping tasks")
-    with trio.move_on_after(STOP_TASKS_S_MAX):
-        await parts.agent.stop_for_shutdown()
         return
-    logger.warning("shutting down after %d s, although some tasks have not stopped", STOP_TASKS_S_MAX)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_keep_systemd_waiting)
+        if stop == DaemonLife.STOP_HOST_DRAINED:
+            await _wait_drained(parts, drain_ms_max / 1000)
+        # Otherwise systemd would send SIGTERM to all their processes at once, after the network has gone.
+        logger.info("stopping this host's tasks")
+        notify("STATUS=stopping tasks")
+        await parts.agent.stop_for_shutdown(began_s)
+        nursery.cancel_scope.cancel()
+
+
+async def _keep_systemd_waiting() -> None:
+    """Extends the unit's TimeoutStopSec= until cancelled."""
+    while True:
+        notify(f"EXTEND_TIMEOUT_USEC={SILENT_S_MAX * 1_000_000}")
+        await trio.sleep(EXTEND_INTERVAL_S)
 
 
 async def _wait_drained(parts: Parts, seconds_max: float) -> None:
@@ -60,6 +66,6 @@ async def _wait_drained(parts: Parts, seconds_max: float) -> None:
         if now_s - began_s >= seconds_max or now_s - heard_s >= LEADERLESS_S_MAX:
             logger.warning("shutting down after %.0f s; tasks that have not moved: %d", now_s - began_s, left)
             return
-        notify(f"EXTEND_TIMEOUT_USEC={AFTER_DRAIN_S_MAX * 1_000_000}\nSTATUS=draining; tasks left: {left}")
+        notify(f"STATUS=draining; tasks left: {left}")
         await trio.sleep(POLL_INTERVAL_S)
     logger.info("this host is drained")

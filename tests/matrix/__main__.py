@@ -24,6 +24,7 @@ from tests.matrix import (
     neighbours,
     over_ssh,
     short,
+    shutdown,
     tutorial,
     user_mode,
     walk,
@@ -66,6 +67,7 @@ ROWS |= {
 }
 ROWS |= {
     "12-ssh": Row("a release; init and node add over ssh, also after failures", partial(over_ssh.run, "12")),
+    "12-shutdown": Row("PostgreSQL through reboots and the removal of the package", partial(shutdown.run, "12")),
     "12-tutorial": Row("the tutorial's commands, and the examples", partial(tutorial.run, "12")),
     "12-uml-runtime": Row("containers with cgroup v2 and AppArmor", partial(user_mode.run, user_mode.RUNTIME)),
     "12-uml-volumes": Row("network volumes on NFS and SMB servers", partial(user_mode.run, user_mode.VOLUMES)),

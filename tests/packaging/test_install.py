@@ -35,6 +35,7 @@ INSTALLED = (
     "/etc/needrestart/conf.d/fairway.conf",
     "/etc/NetworkManager/conf.d/fairway.conf",
     "/etc/systemd/networkd.conf.d/fairway.conf",
+    "/etc/systemd/system/fairway-shutdown.service",
     "/etc/systemd/system/fairwayd.service",
     "/opt/fairway/install.sh",
     "/usr/local/bin/fairway",
@@ -42,6 +43,7 @@ INSTALLED = (
     "/usr/local/share/bash-completion/completions/fairway",
     "/usr/local/share/zsh/site-functions/_fairway",
     "/usr/share/doc/fairway/compose.schema.json",
+    "/usr/share/doc/fairway/envoy-licenses.txt",
     "/usr/share/doc/fairway/reference/operations.md",
 )
 

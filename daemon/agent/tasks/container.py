@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import posixpath
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
@@ -29,6 +28,7 @@ from daemon.agent.tasks.restore_gate import RestoreGate
 from daemon.agent.tasks.runner import Readiness
 from daemon.agent.tasks.saved_state import SavedTaskState
 from daemon.agent.tasks.shared_namespaces import joined_by, network_maker, network_owner, wait_for_owner
+from daemon.agent.tasks.stopping import stop_container
 from daemon.agent.tasks.templates import expand_templates
 from daemon.agent.tasks.volumes import (
     AnonymousFolders,
@@ -45,7 +45,7 @@ from daemon.agent.volume_names import volume_ids
 from daemon.node.host.view import HostView
 from daemon.node.identity.variable_sealing import is_sealed
 from daemon.state.services import is_job
-from daemon.state.tasks import gone, layer_of, stop_grace_ms
+from daemon.state.tasks import gone, layer_of
 from net.addresses import GATEWAY_ADDRESS
 from net.errors import NetworkError
 from net.network import Network
@@ -55,7 +55,6 @@ from runtime.health.healthcheck import effective
 from runtime.health.probes import AT_ONCE_MAX as PROBES_AT_ONCE_MAX
 from runtime.health.probes import Way
 from runtime.model import BindMount, ContainerExit, ContainerRequest, ObservedContainer, TmpfsMount
-from runtime.oci import build as oci_spec
 from runtime.runtime import Runtime
 from runtime.written import Written
 from spec.volumes.anonymous import anonymous_targets
@@ -64,9 +63,6 @@ from storage import mount_plan
 from storage.errors import StorageFailure, VolumeFull
 from storage.volumes import LocalVolumes
 
-logger = logging.getLogger(__name__)
-
-AFTER_HOOKS_MS_MIN = 2_000  # of the grace period, however long the pre_stop hooks took
 HOST_GATEWAY = "host-gateway"  # in extra_hosts: the host, whichever runs the task
 IDLE_POLL_S = 0.1
 ADMISSION_S_USUAL = 1.0
@@ -409,22 +405,14 @@ class ContainerHost:
 
     async def stop(self, task: objects.Task) -> ObservedContainer | None:
         """See TaskHost."""
-        grace_ms = stop_grace_ms(task.spec)
-        left_ms = max(grace_ms - await self._hooks.pre_stop(task, grace_ms), min(grace_ms, AFTER_HOOKS_MS_MIN))
         try:
-            exit = await self._runtime.stop(task.meta.id, await self._stop_signal(task), left_ms)
+            return ended(task.meta.id, await stop_container(self._runtime, self._hooks, task))
         except NotFound:
             return None
-        return ended(task.meta.id, exit)
 
-    async def _stop_signal(self, task: objects.Task) -> int | str:
-        """Returns the service's stop signal, else the image's, else SIGTERM."""
-        spec = task.spec.container
-        try:
-            return oci_spec.stop_signal(spec, await self._runtime.images.config(task.image_digest))
-        except RuntimeFailure as error:  # an image that was removed meanwhile must not keep its task
-            logger.warning("task %s: its image does not tell its stop signal: %s", task.meta.name, error)
-            return spec.stop_signal
+    async def wait_logged(self, task: objects.Task) -> None:
+        """See TaskHost."""
+        await self._runtime.wait_logged(task.meta.id)
 
     async def losses(self, task: objects.Task) -> str:
         """See TaskHost."""

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from daemon.node.config.sections import HostConfig
 from runtime.model import BindMount
 
 NAMES = ("resolv.conf", "hosts", "hostname")
@@ -26,6 +27,10 @@ class TaskFolders:
 
     notes: Path  # in memory: what has been done for the task; an earlier version kept the files there, too
     files: Path  # on disk: root in a container can grow these files without limit, and memory is shared
+
+    @classmethod
+    def of(cls, host: HostConfig) -> TaskFolders:
+        return cls(host.run_folder / "tasks", host.state_folder / "task-files")
 
     def remove(self, task_id: str) -> None:
         """Removes the task's subfolders. Safe to repeat."""

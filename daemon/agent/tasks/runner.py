@@ -27,7 +27,8 @@ from daemon.agent.tasks.start_progress import StartProgress
 from daemon.agent.tasks.volumes import FenceKill
 from daemon.state.disk_use import stop_message
 from daemon.state.layers import is_worth_keeping
-from daemon.state.tasks import Restart
+from daemon.state.stop_order import OVERDUE_MS
+from daemon.state.tasks import Restart, stop_grace_ms
 from proto import objects_pb2 as objects
 from proto.disk_pb2 import DiskStop
 from proto.process.backoff import Backoff
@@ -82,6 +83,9 @@ class TaskHost(RoleHost, ScanHost, Protocol):
 
     async def stop(self, task: objects.Task) -> ObservedContainer | None:
         """Signals the container, kills it after its grace period, and returns its final state."""
+
+    async def wait_logged(self, task: objects.Task) -> None:
+        """Waits briefly until the last output of a stopped container is in its log."""
 
     async def losses(self, task: objects.Task) -> str:
         """Returns a message about data that is discarded with an ended task, or "" if there is none of note."""
@@ -212,7 +216,8 @@ class TaskRunner:
         self._ends_with_host = True
         self._wake.set()
         if self._container is Container.RUNNING:
-            await self.over.wait()
+            with trio.move_on_after(self._withdraw_wait_s_max + (stop_grace_ms(self.task.spec) + OVERDUE_MS) / 1000):
+                await self.over.wait()
 
     async def _stop_with_host(self) -> None:
         with contextlib.suppress(RuntimeFailure):
@@ -223,6 +228,7 @@ class TaskRunner:
             if self._was_ready:
                 await self._await_withdrawal()
             await self._host.stop(self.task)
+            await self._host.wait_logged(self.task)
         finally:
             self.over.set()
         await trio.sleep_forever()

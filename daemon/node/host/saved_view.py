@@ -19,6 +19,8 @@ import trio
 from google.protobuf.message import DecodeError
 
 from daemon.node.host.view import HostView
+from daemon.node.identity.keys import PrivateKey, private_key_pem
+from daemon.node.identity.sealing import derived_key
 from daemon.node.identity.variable_sealing import NO_CIPHER, VariableCipher
 from proto.host_pb2 import HostState
 from proto.process import durable
@@ -30,6 +32,11 @@ SNAPSHOT_FILE, JOURNAL_FILE = FILES = ("host-state.pb", "host-state.journal")
 SMALL_BYTES_MAX = 256 << 10
 # Record header: the length, and a CRC-32 seeded with the snapshot's, which ties the record to that snapshot.
 _RECORD = struct.Struct(">II")
+
+
+def view_cipher(host_key: PrivateKey) -> VariableCipher:
+    """Returns the cipher for the variables in a host's saved view."""
+    return VariableCipher(derived_key(private_key_pem(host_key), "fairway/view"))
 
 
 class SavedView:

@@ -23,7 +23,7 @@ from daemon.node.host.description import describe_host
 from daemon.node.host.facts import Disk
 from daemon.node.host.listeners import HostListeners
 from daemon.node.host.other_programs import OtherPrograms
-from daemon.node.process.systemd import is_shutting_down
+from daemon.node.process.systemd import is_being_uninstalled, is_shutting_down
 from net import features as network_features
 from net.neighbours.filters import other_filters
 from net.neighbours.firewalls import in_the_way
@@ -111,7 +111,8 @@ class System:
         await wait_addresses_changed(self._prefix, known)
 
     async def shuts_down(self) -> bool:
-        return await is_shutting_down()
+        """Returns whether the tasks must stop with the daemon."""
+        return is_being_uninstalled() or await is_shutting_down()
 
     # ---- ports ---------------------------------------------------------------------------------------
 

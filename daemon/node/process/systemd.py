@@ -16,6 +16,7 @@ logger = logging.getLogger(__name__)
 
 SEND_S_MAX = 1.0
 ASK_S_MAX = 5.0
+UNINSTALLING = Path("/run/fairwayd.uninstalling")  # by debian/prerm and install.sh: the process id of the daemon
 _FIRST_DESCRIPTOR = 3  # sd_listen_fds(3)
 
 
@@ -47,6 +48,13 @@ async def is_shutting_down() -> bool:
         with trio.move_on_after(ASK_S_MAX), contextlib.suppress(OSError):
             asked = await trio.run_process(["systemctl", "is-system-running"], capture_stdout=True, check=False)
             return asked.stdout.strip() == b"stopping"
+    return False
+
+
+def is_being_uninstalled() -> bool:
+    """Returns whether this daemon is stopped for good. The marker of an earlier process does not count."""
+    with contextlib.suppress(OSError):
+        return UNINSTALLING.read_bytes().strip() == b"%d" % os.getpid()
     return False
 
 

@@ -59,15 +59,13 @@ from daemon.node.config.settings import proxy_settings
 from daemon.node.errors import Refused
 from daemon.node.host.description import own_permissions
 from daemon.node.host.disk_space import ImageSpace
-from daemon.node.host.saved_view import SavedView
+from daemon.node.host.saved_view import SavedView, view_cipher
 from daemon.node.host.view import HostView
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.keys import private_key_pem
 from daemon.node.identity.own_renewal import is_out_of_date, sign_own
 from daemon.node.identity.renewal import Renewal
-from daemon.node.identity.sealing import derived_key
 from daemon.node.identity.site_key import public_site_key
-from daemon.node.identity.variable_sealing import VariableCipher
 from daemon.node.metrics import Registry
 from daemon.node.rpc.peers import Peers
 from daemon.node.rpc.trust import Trust
@@ -130,7 +128,7 @@ class Parts:
         self.revocations = RevocationCache(config.host.state_folder, identity.cluster_id, view)
         self.exchanges: dict[str, Exchange] = {}  # of all features, for the join port
         self.attachments = Attachments()
-        self.task_folders = TaskFolders(config.host.run_folder / "tasks", config.host.state_folder / "task-files")
+        self.task_folders = TaskFolders.of(config.host)
         self.runtime = runtime = machine.runtime()
         self.network = network = machine.network(voter.leadership.answer_heartbeat if voter is not None else None)
         self.volumes = volumes = machine.volumes()
@@ -162,9 +160,7 @@ class Parts:
             LoadAgent(view, reports, runtime.cgroups, network.inside),
             view,
             reports,
-            SavedView(
-                config.host.state_folder, VariableCipher(derived_key(private_key_pem(identity.key), "fairway/view"))
-            ),
+            SavedView(config.host.state_folder, view_cipher(identity.key)),
             SavedTaskState(self.task_folders.notes),
             places.own_address,
             clock.unix_ms,

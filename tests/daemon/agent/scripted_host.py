@@ -75,6 +75,9 @@ class ScriptedHost:
         self.withdrawn_s = trio.current_time()
         return 1.2
 
+    async def wait_logged(self, task: objects.Task) -> None:
+        pass
+
     async def wait_idle(self, task: objects.Task, pid: int) -> None:
         self.lingered_s = trio.current_time() - self.withdrawn_s
         self.pids.append(pid)

@@ -57,6 +57,8 @@ class Endpoints:
             return  # no planned stop
         if record.cluster.node(life.host) is None:
             return  # a host that was removed hears nothing of the others
+        if life.host.kernel.system.shutting_down and not life.host.daemon_runs:
+            return  # `fairwayd --shutdown` stops what is left, and only a daemon can withdraw a task
         if self._wait_may_be_over(life):
             return
         withdrawn_s = self._withdrawn_s.get(identifier, record.now_s)

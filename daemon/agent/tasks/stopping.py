@@ -1,0 +1,71 @@
+"""Stops containers as their services ask: one with its hooks, signal and grace period, and many in order."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+
+import trio
+
+from daemon.agent.tasks.hooks import TaskHooks
+from daemon.node.host.view import HostView
+from daemon.state.stop_order import dependants_of, needs_of
+from daemon.state.tasks import stop_grace_ms
+from proto.objects_pb2 import Task
+from runtime.errors import RuntimeFailure
+from runtime.model import ContainerExit
+from runtime.oci import build as oci_spec
+from runtime.runtime import Runtime
+
+logger = logging.getLogger(__name__)
+
+AFTER_HOOKS_MS_MIN = 2_000  # of the grace period, however long the pre_stop hooks took
+# systemd forces a shutdown after 30 minutes (JobTimeoutSec= of reboot.target). A database needs its signal before that.
+ORDER_S_MAX = 25 * 60
+
+
+async def stop_container(runtime: Runtime, hooks: TaskHooks, task: Task) -> ContainerExit:
+    """Runs the pre_stop hooks, sends the stop signal, and kills after the grace period. Raises RuntimeFailure."""
+    grace_ms = stop_grace_ms(task.spec)
+    left_ms = max(grace_ms - await hooks.pre_stop(task, grace_ms), min(grace_ms, AFTER_HOOKS_MS_MIN))
+    return await runtime.stop(task.meta.id, await _stop_signal(runtime, task), left_ms)
+
+
+async def _stop_signal(runtime: Runtime, task: Task) -> int | str:
+    """Returns the service's stop signal, else the image's, else SIGTERM."""
+    spec = task.spec.container
+    try:
+        return oci_spec.stop_signal(spec, await runtime.images.config(task.image_digest))
+    except RuntimeFailure as error:  # an image that was removed meanwhile must not keep its task
+        logger.warning("task %s: its image does not tell its stop signal: %s", task.meta.name, error)
+        return spec.stop_signal
+
+
+async def stop_in_order(
+    tasks: Iterable[Task], view: HostView, stop: Callable[[Task], Awaitable[None]], began_s: float
+) -> None:
+    """Calls `stop` for each task, once it has returned for those that depend on the task.
+
+    The order ends ORDER_S_MAX after `began_s`, the time on trio's clock at which the host began to stop.
+    """
+    apps: dict[tuple[str, str], list[Task]] = {}
+    stopped: dict[str, trio.Event] = {}
+    for task in tasks:
+        apps.setdefault((task.meta.tenant, task.app), []).append(task)
+        stopped[task.meta.id] = trio.Event()
+
+    async def stop_after(task: Task, dependants: Sequence[Task]) -> None:
+        with trio.move_on_at(began_s + ORDER_S_MAX):
+            for dependant in dependants:
+                await stopped[dependant.meta.id].wait()
+        await stop(task)
+        stopped[task.meta.id].set()
+
+    async with trio.open_nursery() as nursery:
+        for app, members in apps.items():
+            needs = needs_of((task.service, task.spec) for task in members)
+            for frontend in view.frontends_of(*app):  # a link of the chain may run on another host
+                needs.setdefault(frontend.service, set(frontend.depends_on))
+            for task in members:
+                names = dependants_of(task.service, needs)
+                nursery.start_soon(stop_after, task, [other for other in members if other.service in names])
