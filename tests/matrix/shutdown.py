@@ -155,7 +155,7 @@ def reboot_without_leader(first: Shop) -> None:
     hosts = first.hosts
     token = hosts.shell("host-1", "fairway token create -q --role worker").strip()
     hosts.shell("host-2", f"fairway join {hosts.lab.address('host-1')} --token {token}")
-    hosts.wait_whole()
+    hosts.wait(lambda: hosts.node("host-2")["state"] == "ready", "host-2 is ready")
     shop = Shop(hosts, "host-2")
 
     def stop_and_start() -> None:
