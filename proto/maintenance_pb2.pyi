@@ -94,9 +94,11 @@ class _MaintenanceStepEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Maint
     """the operator's own"""
     MAINTENANCE_STEP_UNCORDON: _MaintenanceStep.ValueType  # 100
     """until the tasks that waited for it are ready"""
+    MAINTENANCE_STEP_CONFIRM: _MaintenanceStep.ValueType  # 110
+    """that a patch is in effect, and that the apps are as healthy as before"""
 
 class MaintenanceStep(_MaintenanceStep, metaclass=_MaintenanceStepEnumTypeWrapper):
-    """in their order"""
+    """in their order, unless the action runs before the drain"""
 
 MAINTENANCE_STEP_UNSPECIFIED: MaintenanceStep.ValueType  # 0
 MAINTENANCE_STEP_PREFLIGHT: MaintenanceStep.ValueType  # 10
@@ -116,6 +118,8 @@ MAINTENANCE_STEP_CHECK: MaintenanceStep.ValueType  # 90
 """the operator's own"""
 MAINTENANCE_STEP_UNCORDON: MaintenanceStep.ValueType  # 100
 """until the tasks that waited for it are ready"""
+MAINTENANCE_STEP_CONFIRM: MaintenanceStep.ValueType  # 110
+"""that a patch is in effect, and that the apps are as healthy as before"""
 Global___MaintenanceStep: _TypeAlias = MaintenanceStep  # noqa: Y015
 
 @_typing.final
@@ -139,6 +143,7 @@ class MaintenanceSpec(_message.Message):
     ON_BLOCKED_FIELD_NUMBER: _builtins.int
     DEADLINE_MS_FIELD_NUMBER: _builtins.int
     PACKAGE_FIELD_NUMBER: _builtins.int
+    PATCH_FIELD_NUMBER: _builtins.int
     only_if: Global___OnlyIf.ValueType
     command: _builtins.str
     script_name: _builtins.str
@@ -156,6 +161,8 @@ class MaintenanceSpec(_message.Message):
     on_blocked: Global___OnBlocked.ValueType
     deadline_ms: _builtins.int
     """0: an hour"""
+    patch: _builtins.bool
+    """installs the host's updates, in place of a command or script"""
     @_builtins.property
     def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -180,10 +187,11 @@ class MaintenanceSpec(_message.Message):
         on_blocked: Global___OnBlocked.ValueType = ...,
         deadline_ms: _builtins.int = ...,
         package: _packages_pb2.FairwayPackage | None = ...,
+        patch: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_canary", b"_canary", "canary", b"canary", "package", b"package"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_canary", b"_canary", "allow_downtime", b"allow_downtime", "canary", b"canary", "check", b"check", "command", b"command", "deadline_ms", b"deadline_ms", "hosts", b"hosts", "no_drain", b"no_drain", "on_blocked", b"on_blocked", "only_if", b"only_if", "package", b"package", "pause_between_ms", b"pause_between_ms", "reboot", b"reboot", "reboot_if_needed", b"reboot_if_needed", "script_name", b"script_name", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_canary", b"_canary", "allow_downtime", b"allow_downtime", "canary", b"canary", "check", b"check", "command", b"command", "deadline_ms", b"deadline_ms", "hosts", b"hosts", "no_drain", b"no_drain", "on_blocked", b"on_blocked", "only_if", b"only_if", "package", b"package", "patch", b"patch", "pause_between_ms", b"pause_between_ms", "reboot", b"reboot", "reboot_if_needed", b"reboot_if_needed", "script_name", b"script_name", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__canary: _TypeAlias = _typing.Literal["canary"]  # noqa: Y015
     _WhichOneofArgType__canary: _TypeAlias = _typing.Literal["_canary", b"_canary"]  # noqa: Y015
@@ -240,6 +248,28 @@ class SlotOfService(_message.Message):
 Global___SlotOfService: _TypeAlias = SlotOfService  # noqa: Y015
 
 @_typing.final
+class HealthyCount(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    service_id: _builtins.str
+    count: _builtins.int
+    def __init__(
+        self,
+        *,
+        service_id: _builtins.str = ...,
+        count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "service_id", b"service_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HealthyCount: _TypeAlias = HealthyCount  # noqa: Y015
+
+@_typing.final
 class MaintenanceHost(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -273,6 +303,9 @@ class MaintenanceHost(_message.Message):
     PROGRAMS_ENDED_FIELD_NUMBER: _builtins.int
     SLOTS_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
+    HEALTHY_BEFORE_FIELD_NUMBER: _builtins.int
+    HEALTHY_SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     name: _builtins.str
     state: Global___MaintenanceHost.State.ValueType
@@ -285,6 +318,10 @@ class MaintenanceHost(_message.Message):
     """part of the number of its next program, which a host starts only once"""
     failure: _builtins.bool
     """it was skipped because a step failed or was refused"""
+    healthy_since_unix_ms: _builtins.int
+    """since when they have been as healthy again; 0: they are not"""
+    warning: _builtins.str
+    """what is left to do on it, although it is done"""
     @_builtins.property
     def steps(self) -> _containers.RepeatedCompositeFieldContainer[Global___StepRecord]:
         """of its last attempt; the last one is the current one"""
@@ -296,6 +333,10 @@ class MaintenanceHost(_message.Message):
     @_builtins.property
     def slots(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlotOfService]:
         """that had a ready task on it before the drain; until it is done"""
+
+    @_builtins.property
+    def healthy_before(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthyCount]:
+        """of its apps before a patch; until it is done"""
 
     def __init__(
         self,
@@ -311,10 +352,13 @@ class MaintenanceHost(_message.Message):
         programs_ended: _builtins.int = ...,
         slots: _abc.Iterable[Global___SlotOfService] | None = ...,
         failure: _builtins.bool = ...,
+        healthy_before: _abc.Iterable[Global___HealthyCount] | None = ...,
+        healthy_since_unix_ms: _builtins.int = ...,
+        warning: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_since_unix_ms", b"blocked_since_unix_ms", "completed", b"completed", "ended_unix_ms", b"ended_unix_ms", "failure", b"failure", "message", b"message", "name", b"name", "node_id", b"node_id", "programs_ended", b"programs_ended", "slots", b"slots", "state", b"state", "steps", b"steps"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_since_unix_ms", b"blocked_since_unix_ms", "completed", b"completed", "ended_unix_ms", b"ended_unix_ms", "failure", b"failure", "healthy_before", b"healthy_before", "healthy_since_unix_ms", b"healthy_since_unix_ms", "message", b"message", "name", b"name", "node_id", b"node_id", "programs_ended", b"programs_ended", "slots", b"slots", "state", b"state", "steps", b"steps", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -688,16 +732,22 @@ class SetScheduleReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SCHEDULE_FIELD_NUMBER: _builtins.int
+    HOSTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def schedule(self) -> Global___MaintenanceSchedule: ...
+    @_builtins.property
+    def hosts(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostForecast]:
+        """for a run that started now, and that every host needed"""
+
     def __init__(
         self,
         *,
         schedule: Global___MaintenanceSchedule | None = ...,
+        hosts: _abc.Iterable[Global___HostForecast] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["schedule", b"schedule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["schedule", b"schedule"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts", b"hosts", "schedule", b"schedule"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -754,6 +804,7 @@ class RunProgramRequest(_message.Message):
     SCRIPT_FIELD_NUMBER: _builtins.int
     REBOOT_FIELD_NUMBER: _builtins.int
     PACKAGE_FIELD_NUMBER: _builtins.int
+    PATCH_FIELD_NUMBER: _builtins.int
     run_id: _builtins.str
     run_name: _builtins.str
     number: _builtins.int
@@ -763,6 +814,7 @@ class RunProgramRequest(_message.Message):
     command: _builtins.str
     script: _builtins.bytes
     reboot: _builtins.bool
+    patch: _builtins.bool
     @_builtins.property
     def package(self) -> _packages_pb2.FairwayPackage: ...
     def __init__(
@@ -777,12 +829,13 @@ class RunProgramRequest(_message.Message):
         script: _builtins.bytes = ...,
         reboot: _builtins.bool = ...,
         package: _packages_pb2.FairwayPackage | None = ...,
+        patch: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "package", b"package", "program", b"program", "reboot", b"reboot", "script", b"script"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "package", b"package", "patch", b"patch", "program", b"program", "reboot", b"reboot", "script", b"script"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "number", b"number", "package", b"package", "program", b"program", "reboot", b"reboot", "run_id", b"run_id", "run_name", b"run_name", "script", b"script", "status_only", b"status_only", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "number", b"number", "package", b"package", "patch", b"patch", "program", b"program", "reboot", b"reboot", "run_id", b"run_id", "run_name", b"run_name", "script", b"script", "status_only", b"status_only", "timeout_ms", b"timeout_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_program: _TypeAlias = _typing.Literal["command", "script", "reboot", "package"]  # noqa: Y015
+    _WhichOneofReturnType_program: _TypeAlias = _typing.Literal["command", "script", "reboot", "package", "patch"]  # noqa: Y015
     _WhichOneofArgType_program: _TypeAlias = _typing.Literal["program", b"program"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_program) -> _WhichOneofReturnType_program | None: ...
 
@@ -857,19 +910,79 @@ class VerifyHostReply(_message.Message):
 
     PROBLEMS_FIELD_NUMBER: _builtins.int
     REBOOT_NEEDED_FIELD_NUMBER: _builtins.int
+    NEWER_KERNEL_FIELD_NUMBER: _builtins.int
+    REBOOT_REQUESTED_FIELD_NUMBER: _builtins.int
+    OLD_LIBRARIES_FIELD_NUMBER: _builtins.int
+    RUNNING_KERNEL_FIELD_NUMBER: _builtins.int
+    UPDATES_FIELD_NUMBER: _builtins.int
     reboot_needed: _builtins.bool
+    """for any of the next three reasons"""
+    newer_kernel: _builtins.str
+    """installed and not running; empty: there is none"""
+    reboot_requested: _builtins.bool
+    """by a package"""
+    running_kernel: _builtins.str
     @_builtins.property
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def old_libraries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """replaced, and still in use"""
+
+    @_builtins.property
+    def updates(self) -> Global___SecurityUpdates: ...
     def __init__(
         self,
         *,
         problems: _abc.Iterable[_builtins.str] | None = ...,
         reboot_needed: _builtins.bool = ...,
+        newer_kernel: _builtins.str = ...,
+        reboot_requested: _builtins.bool = ...,
+        old_libraries: _abc.Iterable[_builtins.str] | None = ...,
+        running_kernel: _builtins.str = ...,
+        updates: Global___SecurityUpdates | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["updates", b"updates"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["problems", b"problems", "reboot_needed", b"reboot_needed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["newer_kernel", b"newer_kernel", "old_libraries", b"old_libraries", "problems", b"problems", "reboot_needed", b"reboot_needed", "reboot_requested", b"reboot_requested", "running_kernel", b"running_kernel", "updates", b"updates"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___VerifyHostReply: _TypeAlias = VerifyHostReply  # noqa: Y015
+
+@_typing.final
+class SecurityUpdates(_message.Message):
+    """by the host's current package lists"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHECKING_FIELD_NUMBER: _builtins.int
+    PENDING_FIELD_NUMBER: _builtins.int
+    HELD_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    checking: _builtins.bool
+    """packages have changed, and the other fields are not known yet"""
+    error: _builtins.str
+    """why apt cannot tell"""
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """names of packages"""
+
+    @_builtins.property
+    def held(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """likewise, of those that `apt-mark hold` keeps back"""
+
+    def __init__(
+        self,
+        *,
+        checking: _builtins.bool = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
+        held: _abc.Iterable[_builtins.str] | None = ...,
+        error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checking", b"checking", "error", b"error", "held", b"held", "pending", b"pending"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SecurityUpdates: _TypeAlias = SecurityUpdates  # noqa: Y015

@@ -82,6 +82,7 @@ LOGS_LOST = _declare("logs-lost", 0, 60, harms=False, reported=True, ignorable=T
 NO_PRIMARY = _declare("no-primary", 45, 15, ignorable=True)
 SEVERAL_PRIMARIES = _declare("several-primaries", 15, 15, ignorable=True)
 LEADER_OVERLOADED = _declare("leader-overloaded", 30, 30)
+UPDATES_PENDING = _declare("updates-pending", 60, 60, harms=False)
 
 HOST_SILENT = _declare_without_alert("host-silent", "its tasks keep running, and it is soon either ready or down")
 VOLUME_NOTICE = _declare_without_alert(

@@ -58,7 +58,7 @@ FEATURES = {
     ),
     "maintenance": Feature(
         "drains, maintenance runs and disruption budgets",
-        "maintenance budget upkeep upgrade",
+        "maintenance patching budget upkeep upgrade",
     ),
     "monitoring": Feature(
         "logs, metrics, events, alerts, doctor and why",

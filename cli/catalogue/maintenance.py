@@ -24,10 +24,10 @@ MAINTENANCE: tuple[Command, ...] = (
     UPGRADE,
     _command(
         "run",
-        "Patch or reboot hosts one after the other. Each is drained first and verified afterwards.",
+        "Patch or reboot hosts one after the other. Each is drained before a reboot, and verified afterwards.",
         (
+            "--patch",
             "--reboot --dry-run",
-            "--command 'apt-get -y upgrade' --reboot-if-needed",
             "--hosts zone=a --script patch.sh --reboot --check 'systemctl is-active ssh'",
         ),
         UPGRADE_FAIRWAY,
@@ -60,8 +60,8 @@ MAINTENANCE: tuple[Command, ...] = (
     _command("abort", "End a run and remove its cordons. Commands that have started finish.", ("",), _RUN, OUTPUT),
     _command(
         "schedule set",
-        "Create or replace a schedule, which starts a run in each of its windows.",
-        ("monthly --window 'second Tuesday 02:00-05:00' --time-zone Europe/Berlin --reboot-if-needed",),
+        "Create or replace a schedule, which starts a run in each of its windows, and show what a run would do.",
+        ("monthly --window 'second Tuesday 02:00-05:00' --time-zone Europe/Berlin --patch",),
         option("name", metavar="SCHEDULE", help="name of the schedule"),
         OUTPUT,
         form="spec.maintenance.runs:SCHEDULE",

@@ -6,13 +6,13 @@ import argparse
 import sys
 import time
 import uuid
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from google.protobuf.message import Message
 
 from cli.commands.inspect import fetch
-from cli.connection import Cluster, connect
+from cli.connection import Cluster, connect, require_levels
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_PAUSED, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.progress import maintenance as progress
@@ -38,17 +38,18 @@ def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, option
     """Starts a run and follows its progress, honouring the `dry_run`, `detach` and `output` options."""
     add_package(cluster, request, options)
     _refuse(rules.run_problems(request.spec, request.script))
+    require_levels(cluster, "start maintenance", rules.needed_levels(request.spec))
     request.dry_run, request.request_id = options.dry_run, uuid.uuid4().hex
     reply = cluster.ask("start maintenance", repeatable=True).StartMaintenance(request)
     if not reply.HasField("run"):
         if options.output == "json":
             output.print_json(output.plain(reply))
         else:
-            _print_forecast(reply.hosts, request.spec)
+            for line in _forecast_lines(reply.hosts, request.spec):
+                print(line)
+            print("Nothing was changed." if reply.hosts else "No host needs it.")
         return EXIT_FAILED if any(host.obstacles for host in reply.hosts) else EXIT_OK
-    for host in reply.hosts:
-        for text in (*host.interruptions, *(f"blocked: {obstacle}" for obstacle in host.obstacles)):
-            output.warn(f"{host.name}: {text}")
+    _warn_of_forecast(reply.hosts, request.spec)
     message = (
         f"Started {reply.run.meta.name} on {words.plural(len(reply.hosts), 'host')}: {rules.work_text(request.spec)}"
     )
@@ -59,16 +60,34 @@ def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, option
     )
 
 
-def _print_forecast(hosts: Sequence[maintenance.HostForecast], spec: maintenance.MaintenanceSpec) -> None:
+def _forecast_lines(hosts: Sequence[maintenance.HostForecast], spec: maintenance.MaintenanceSpec) -> Iterator[str]:
+    if hosts and _may_not_drain(spec):
+        yield "Tasks keep running unless their host needs a reboot. If it does:"
+    never_drains = spec.no_drain and not rules.may_reboot(spec)
     for host in hosts:
         moves = f"{words.plural(host.moved_count, 'task')} would move without interruption"
-        print(f"{host.name}: {'its tasks would keep running' if spec.no_drain else moves}")
-        for text in (*host.interruptions, *(f"blocked: {obstacle}" for obstacle in host.obstacles)):
-            print(f"  {text}")
+        yield f"{host.name}: {'its tasks would keep running' if never_drains else moves}"
+        yield from (f"  {text}" for text in _troubles(host))
     if blocked := [host.name for host in hosts if host.obstacles]:
-        skips = spec.on_blocked == maintenance.ON_BLOCKED_SKIP
-        print(f"The run would skip {', '.join(blocked)}." if skips else f"The run would pause before {blocked[0]}.")
-    print("Nothing was changed." if hosts else "No host needs it.")
+        if spec.on_blocked == maintenance.ON_BLOCKED_SKIP:
+            yield f"The run would skip {', '.join(blocked)}."
+        else:
+            yield f"The run would pause {'at' if rules.drains_only_for_reboot(spec) else 'before'} {blocked[0]}."
+
+
+def _warn_of_forecast(hosts: Sequence[maintenance.HostForecast], spec: maintenance.MaintenanceSpec) -> None:
+    condition = ", if it needs a reboot" if _may_not_drain(spec) else ""
+    for host in hosts:
+        for text in _troubles(host):
+            output.warn(f"{host.name}{condition}: {text}")
+
+
+def _troubles(host: maintenance.HostForecast) -> list[str]:
+    return [*host.interruptions, *(f"blocked: {obstacle}" for obstacle in host.obstacles)]
+
+
+def _may_not_drain(spec: maintenance.MaintenanceSpec) -> bool:
+    return rules.drains_only_for_reboot(spec) and not spec.reboot
 
 
 def _follow(cluster: Cluster, options: argparse.Namespace, started: Maintenance, said: str) -> int:
@@ -78,6 +97,9 @@ def _follow(cluster: Cluster, options: argparse.Namespace, started: Maintenance,
     with waiting(cluster, name, None, f"The run continues; 'fairway maintenance pause {name}' pauses it.") as wait:
         last = progress.follow(wait, started, stream)
     output.print_result(options, last, _summary(last))
+    for host in rules.hosts_in(last, MaintenanceHost.STATE_DONE):
+        if host.warning:
+            output.warn(f"{host.name}: {host.warning}")
     if last.state == Maintenance.STATE_PAUSED:
         return EXIT_PAUSED
     succeeded = last.state == Maintenance.STATE_DONE and not any(host.failure for host in last.hosts)
@@ -182,10 +204,17 @@ def schedule_set(options: argparse.Namespace) -> int:
     read_options(rules.SCHEDULE, options, request.schedule)
     request.schedule.sealed_script = _script(request.schedule.spec)
     _refuse(rules.schedule_problems(request.schedule))
-    reply = connect(options, all_tenants=True).ask(f"set schedule {options.name}").SetSchedule(request)
-    return output.print_result(
-        options, reply.schedule, f"The next window of {options.name} opens {_next(reply.schedule)}."
-    )
+    cluster = connect(options, all_tenants=True)
+    operation = f"set schedule {options.name}"
+    spec = request.schedule.spec
+    require_levels(cluster, operation, rules.needed_levels(spec))
+    reply = cluster.ask(operation).SetSchedule(request)
+    lines = [f"The next window of {options.name} opens {_next(reply.schedule)}."]
+    if options.output == "json":
+        _warn_of_forecast(reply.hosts, spec)
+    elif reply.hosts:  # an older cluster sends none
+        lines += ["This is what a run would do now.", *_forecast_lines(reply.hosts, spec)]
+    return output.print_result(options, reply.schedule, "\n".join(lines))
 
 
 def schedule_ls(options: argparse.Namespace) -> int:

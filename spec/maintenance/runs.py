@@ -8,6 +8,7 @@ from dataclasses import replace
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule, MaintenanceSpec
 from proto.rules.cron import parse_zone
+from proto.rules.levels import PATCHING_LEVEL
 from spec.formatting import bytes_text
 from spec.forms import Form
 from spec.kinds import Choice, Duration, Flag, Integer, Text, TextList, read_by
@@ -43,12 +44,23 @@ RUN = Table(
         "only hosts that report reboot-needed, or security-updates",
         "CONDITION",
     ),
+    Field(
+        "patch",
+        "patch",
+        Flag(),
+        "install all updates while tasks keep running; drain and reboot a host only for a kernel, or if a package asks",
+    ),
     Field("command", "command", Text(), "shell command to run as root on each host"),
     Field("script", "script_name", Text(), "script to run as root on each host; stored encrypted", "FILE"),
-    Field("reboot", "reboot", Flag(), "reboot each host, after the command or script"),
-    Field("reboot-if-needed", "reboot_if_needed", Flag(), "reboot only hosts that need it"),
+    Field("reboot", "reboot", Flag(), "reboot each host, after the patch, command or script"),
+    Field(
+        "reboot-if-needed",
+        "reboot_if_needed",
+        Flag(),
+        "reboot only hosts that need it, which includes those whose programs use replaced libraries",
+    ),
     Field("check", "check", Text(), "shell command that must succeed before a host gets tasks again", "COMMAND"),
-    Field("no-drain", "no_drain", Flag(), "leave tasks running; not with a reboot"),
+    Field("no-drain", "no_drain", Flag(), "leave tasks running during the command or script; drain only for a reboot"),
     Field(
         "allow-downtime",
         "allow_downtime",
@@ -121,11 +133,18 @@ def _conflicts(spec: MaintenanceSpec, script: bytes) -> list[str]:
     terms = ",".join(spec.hosts).split(",", HOSTS_MAX + SEARCHES_MAX)
     searches = [term for term in terms if re.search(r"[=*?\[]", term)]
     rules = (
-        (not action_text(spec) and not may_reboot(spec), "say what to do: --reboot, --command or --script"),
+        (not action_text(spec) and not may_reboot(spec), "say what to do: --patch, --reboot, --command or --script"),
         (spec.command and spec.script_name, "use either --command or --script"),
         (spec.HasField("package") and (spec.command or spec.script_name), "an upgrade runs no --command or --script"),
+        (
+            spec.patch and (spec.command or spec.script_name or spec.HasField("package")),
+            "--patch runs no --command, --script or upgrade",
+        ),
         (spec.reboot and spec.reboot_if_needed, "use either --reboot or --reboot-if-needed"),
-        (spec.no_drain and may_reboot(spec), "a reboot stops the tasks of a host: leave out --no-drain"),
+        (
+            spec.no_drain and may_reboot(spec) and not (spec.command or spec.script_name),
+            "a reboot stops the tasks of a host, and nothing else drains it: leave out --no-drain",
+        ),
         (spec.script_name and not script.strip(), "the script is empty"),
         (script and not spec.script_name, "the script has no name"),
         (len(script) > SCRIPT_BYTES_MAX, f"the script is larger than {bytes_text(SCRIPT_BYTES_MAX)}"),
@@ -141,19 +160,32 @@ def _conflicts(spec: MaintenanceSpec, script: bytes) -> list[str]:
 
 
 def may_reboot(spec: MaintenanceSpec) -> bool:
-    return spec.reboot or spec.reboot_if_needed
+    return spec.reboot or spec.reboot_if_needed or spec.patch
+
+
+def drains_only_for_reboot(spec: MaintenanceSpec) -> bool:
+    """Returns whether the action runs first, with the host's tasks in place, and a drain may follow."""
+    return spec.patch or (spec.no_drain and may_reboot(spec))
+
+
+def needed_levels(spec: MaintenanceSpec) -> list[tuple[int, str]]:
+    """Returns the feature levels that the options need, each with the name of its feature in the plural."""
+    what = "runs with --patch" if spec.patch else "runs with --no-drain and a reboot"
+    return [(PATCHING_LEVEL, what)] if drains_only_for_reboot(spec) else []
 
 
 def action_text(spec: MaintenanceSpec) -> str:
     """Describes what runs on each host before any reboot. Returns "" if nothing does."""
     if spec.HasField("package"):
         return f"upgrade to {spec.package.name}"
+    if spec.patch:
+        return "install updates"
     return spec.command or (f"script {spec.script_name}" if spec.script_name else "")
 
 
 def work_text(spec: MaintenanceSpec) -> str:
-    """Describes the whole run, such as "apt-get -y upgrade, then reboot if needed"."""
-    reboot = "reboot" if spec.reboot else "reboot if needed" if spec.reboot_if_needed else ""
+    """Describes the whole run, such as "install updates, then reboot if needed"."""
+    reboot = "reboot" if spec.reboot else "reboot if needed" if may_reboot(spec) else ""
     return ", then ".join(filter(None, (action_text(spec), reboot)))
 
 

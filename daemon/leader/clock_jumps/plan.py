@@ -33,7 +33,12 @@ _TIMES: Mapping[type[Message], Sequence[str]] = {
     ),
     objects.Task: ("meta.updated_unix_ms",),
     objects.Volume: ("failure.unix_ms",),
-    Maintenance: ("hosts.steps.started_unix_ms", "hosts.ended_unix_ms", "hosts.blocked_since_unix_ms"),
+    Maintenance: (
+        "hosts.steps.started_unix_ms",
+        "hosts.ended_unix_ms",
+        "hosts.blocked_since_unix_ms",
+        "hosts.healthy_since_unix_ms",
+    ),
 }
 
 

@@ -21,6 +21,7 @@ from daemon.monitoring.doctor.findings.regions import region_findings
 from daemon.monitoring.doctor.findings.route_ca import route_ca_findings
 from daemon.monitoring.doctor.findings.sites import relay_findings
 from daemon.monitoring.doctor.findings.unused_data import unused_findings
+from daemon.monitoring.doctor.findings.updates import PendingUpdates
 from daemon.monitoring.doctor.raft_status import ask_voters
 from daemon.network.ingress.certificates.route_ca import describe
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
@@ -102,6 +103,7 @@ class ClusterCheck:
         found += of_services
         found += address_findings(store)
         found += unused_findings(store)
+        found += PendingUpdates(store, facts.now_unix_ms).findings()
         found += disk_quota_findings(store.table(objects.Tenant))
         if store.table(objects.Cluster):
             found += exposure_findings(store)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from daemon.monitoring.doctor.findings.addresses import HostAddresses
+from daemon.monitoring.doctor.findings.updates import PendingUpdates
 from daemon.monitoring.health.paths import BlockedPaths, FailingPath, failing_paths
 from daemon.node.host.conditions import CONTAINERD
 from daemon.state.cordons import cordons_of
@@ -57,6 +58,10 @@ class HealthContext:
     @cached_property
     def addresses(self) -> HostAddresses:
         return HostAddresses.of(self.store)
+
+    @cached_property
+    def pending_updates(self) -> PendingUpdates:
+        return PendingUpdates(self.store, self.now_unix_ms)
 
     @cached_property
     def without_runtime(self) -> set[str]:

@@ -8,7 +8,7 @@ from daemon.monitoring.doctor.findings import cluster as doctor
 from daemon.monitoring.doctor.findings.host_addresses import host_address_findings
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.host_checks import ALERT_BY_CHECK
-from daemon.monitoring.health.problems import Problem, from_symptom
+from daemon.monitoring.health.problems import Problem, from_finding, from_symptom
 from daemon.node.host import conditions
 from daemon.state.cordons import OPERATORS, cordons_of
 from daemon.state.disk_use import is_disk_stopped, leaves_data
@@ -66,6 +66,7 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
         yield Problem(names.HOST_UNHEALTHY, node, reason, "see `fairway doctor`", excused=unsure, node=name)
     for finding in host_address_findings(node):
         yield Problem(names.HOST_UNHEALTHY, node, finding.message, finding.advice, node=name)
+    yield from from_finding(names.UPDATES_PENDING, node, context.pending_updates.finding(node), node=name)
     yield from _path_problems(node, context)
     for _, symptom in context.symptoms.get(node_id, ()):
         if symptom.alert in ALERT_BY_CHECK.values():

@@ -16,6 +16,7 @@ import trio
 from daemon.leader.context import VoterContext
 from daemon.leader.faults.plan import find_subject
 from daemon.leader.leadership import Term
+from daemon.monitoring.doctor.findings.updates import has_security_updates
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.evaluate import SUBJECTS, is_watched, problem_of_fault, problems_of
 from daemon.monitoring.health.findings import service_findings
@@ -36,7 +37,7 @@ from raft.store import Store
 from spec.alerts import DEFAULT_ALERTS, IMAGE_OUTDATED, MAJORITY_AT_RISK
 from spec.http.routes import CLUSTER_ISSUER
 
-SWEEP_S = 600.0  # between checks of certificates and tokens, which expire without a change in the store
+SWEEP_S = 600.0  # between checks of certificates, tokens and updates, which age without a change in the store
 VOTER_SILENT_MS_MAX = 10_000
 EXAMINED_AT_ONCE_MAX = 50  # then other work gets its turn
 CHANGES_MAX = 20_000  # between two rounds; after more, everything is examined
@@ -135,6 +136,7 @@ class HealthTracker:
         if renewed or batch.resync or clock.monotonic_s() - self._swept_s >= SWEEP_S:
             self._swept_s, self._authorities = clock.monotonic_s(), _authorities(store)
             due.update(each.meta.id for kind in ("certificates", "accounts") for each in store.table(SUBJECTS[kind]))
+            due.update(node.meta.id for node in store.table(objects.Node).where(has_security_updates))
         return due
 
     def _symptoms(self) -> dict[str, list[tuple[str, Symptom]]]:

@@ -189,5 +189,8 @@ class System:
     def security_updates(self) -> list[str]:
         return updates.security_updates()
 
-    def reboot_reasons(self) -> list[str]:
-        return updates.reboot_reasons(platform.release())
+    def held_packages(self) -> list[str]:
+        return updates.held_packages()
+
+    def reboot_needs(self) -> updates.RebootNeeds:
+        return updates.reboot_needs(platform.release())

@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import subprocess
+from dataclasses import dataclass
 from pathlib import Path
 
 from spec.formatting import names_text
@@ -13,34 +14,58 @@ from spec.formatting import names_text
 APT_S_MAX = 60.0
 _ROOT = Path("/")
 _REPLACED = re.compile(rb" (/(?:usr/)?lib\S*\.so[.\d]*)(?:\.dpkg-new|;[0-9a-f]+)? \(deleted\)$", re.MULTILINE)
-_SECURITY = re.compile(r"^Inst (\S+) [^(\n]*\(\S+ [^)\n]*-security", re.MULTILINE | re.IGNORECASE)
+_SECURITY = re.compile(r"^([^\s/]+)/\S*-security", re.MULTILINE | re.IGNORECASE)
 # What follows the version: "cloud-amd64" of 6.1.0-28-cloud-amd64 and of 6.12.38+deb13-cloud-amd64.
 _FLAVOUR = re.compile(r"-([a-z].*)")
 
 
-def reboot_reasons(running_kernel: str, root: Path = _ROOT) -> list[str]:
-    """Returns a message for each reason to reboot."""
-    reasons = []
+@dataclass(frozen=True)
+class RebootNeeds:
+    """Describes what a reboot of the host would put into effect."""
+
+    running_kernel: str
+    newer_kernel: str = ""  # empty: the newest one is running
+    libraries: tuple[str, ...] = ()  # that were replaced, and that programs still use
+    requested: bool = False  # by a package
+
+    @property
+    def reasons(self) -> list[str]:
+        """Returns a message for each reason to reboot."""
+        reasons = []
+        if self.newer_kernel:
+            reasons.append(f"kernel {self.newer_kernel} is installed and {self.running_kernel} is running")
+        if self.libraries:
+            reasons.append(f"programs use old versions of {names_text(self.libraries, 'libraries')}")
+        if self.requested:
+            reasons.append("a package has created /run/reboot-required")
+        return reasons
+
+
+def reboot_needs(running_kernel: str, root: Path = _ROOT) -> RebootNeeds:
     installed = [path.name.partition("-")[2] for path in (root / "boot").glob("vmlinu[xz]-*")]
-    alike = [each for each in installed if _FLAVOUR.findall(each) == _FLAVOUR.findall(running_kernel)]
-    newest = max([running_kernel, *alike], key=lambda release: [int(each) for each in re.findall(r"\d+", release)])
-    if newest != running_kernel:
-        reasons.append(f"kernel {newest} is installed and {running_kernel} is running")
-    if libraries := _replaced_libraries(root):
-        reasons.append(f"programs use old versions of {names_text(libraries, 'libraries')}")
-    if (root / "run/reboot-required").exists():
-        reasons.append("a package has created /run/reboot-required")
-    return reasons
+    alike = [release for release in installed if _FLAVOUR.findall(release) == _FLAVOUR.findall(running_kernel)]
+    newest = max([running_kernel, *alike], key=_version_numbers)
+    libraries = {name for process in (root / "proc").glob("[0-9]*") for name in replaced_libraries(process, root)}
+    return RebootNeeds(
+        running_kernel,
+        newer_kernel=newest if newest != running_kernel else "",
+        libraries=tuple(sorted(libraries)),
+        requested=(root / "run/reboot-required").exists(),
+    )
 
 
-def _replaced_libraries(root: Path) -> list[str]:
-    found: set[bytes] = set()
-    for process in (root / "proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):  # it has ended
-            if (process / "root").samefile(root):  # those of containers come with their images
-                maps = (process / "maps").read_bytes()
-                found.update(_REPLACED.findall(maps) if b"(deleted)" in maps else ())
-    return sorted({each.rpartition(b"/")[2].decode(errors="replace") for each in found})
+def _version_numbers(release: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", _FLAVOUR.sub("", release))]
+
+
+def replaced_libraries(process: Path, root: Path = _ROOT) -> list[str]:
+    """Returns the replaced libraries of the host that a process still uses. `process` is its folder in /proc."""
+    with contextlib.suppress(OSError):  # it has ended
+        if (process / "root").samefile(root):  # those of containers come with their images
+            maps = (process / "maps").read_bytes()
+            paths = _REPLACED.findall(maps) if b"(deleted)" in maps else []
+            return [path.rpartition(b"/")[2].decode(errors="replace") for path in paths]
+    return []
 
 
 def packages_stamp() -> tuple[int, ...]:
@@ -50,17 +75,29 @@ def packages_stamp() -> tuple[int, ...]:
 
 
 def security_updates() -> list[str]:
-    """Returns pending security updates by apt's current lists, without fetching. Raises OSError, SubprocessError."""
+    """Returns pending security updates by apt's current lists, without fetching. Raises OSError, SubprocessError.
+
+    A simulated upgrade would leave out those that apt keeps back because of a hold or a conflict.
+    """
     if not any(Path("/var/lib/apt/lists").glob("*_Packages*")):
         return []
-    argv = ["nice", "apt-get", "--simulate", "-o", "Debug::NoLocking=1", "dist-upgrade"]
+    return security_packages(query_packages("nice", "apt", "list", "--upgradable"))
+
+
+def security_packages(listing: str) -> list[str]:
+    """Returns the packages in the output of `apt list` that come from a security archive, except Fairway."""
+    return sorted(set(_SECURITY.findall(listing)) - {"fairway"})
+
+
+def held_packages() -> list[str]:
+    """Returns the packages that `apt-mark hold` keeps as they are. Raises OSError, SubprocessError."""
+    return [name.partition(":")[0] for name in query_packages("apt-mark", "showhold").split()]
+
+
+def query_packages(*argv: str, check: bool = True) -> str:
+    """Returns the output of a command of apt or dpkg that changes nothing. Raises OSError, SubprocessError."""
     environment = {"PATH": os.defpath, "LC_ALL": "C"}
     done = subprocess.run(
-        argv, stdin=subprocess.DEVNULL, capture_output=True, env=environment, timeout=APT_S_MAX, check=True
+        argv, stdin=subprocess.DEVNULL, capture_output=True, env=environment, timeout=APT_S_MAX, check=check
     )
-    return security_packages(done.stdout.decode(errors="replace"))
-
-
-def security_packages(simulation: str) -> list[str]:
-    """Returns the packages that the output of `apt-get --simulate` takes from a security archive."""
-    return sorted(set(_SECURITY.findall(simulation)))
+    return done.stdout.decode(errors="replace")

@@ -13,6 +13,7 @@ from daemon.agent.network.agent import NetworkAgent
 from daemon.agent.reports import Reports
 from daemon.node.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.node.host.system import System
+from daemon.node.host.updates import RebootNeeds
 from daemon.node.host.view import HostView
 from daemon.node.rpc.fan_out import ask_each
 from daemon.operations.maintenance.programs import Programs
@@ -22,6 +23,7 @@ from net.probes.plan import SMALL_PACKET_BYTES
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from proto.process import ticker
+from proto.process.signals import Signal
 from runtime.runtime import Runtime
 from spec.formatting import names_text
 
@@ -54,24 +56,42 @@ class MaintenanceAgent:
         self._system = host.system
         self._host = host
         self._reports = reports
+        self._updates = maintenance.SecurityUpdates()
+        self._checked_stamp: tuple[int, ...] = ()  # of the packages that `_updates` describes
+        self._asked = Signal()
 
     async def run(self) -> None:
         """Keeps the host's conditions current, until cancelled."""
-        known: tuple[int, ...] = ()
         due_s = 0.0
         while True:
+            asked = self._asked.next
             try:
-                stamp = await trio.to_thread.run_sync(self._system.packages_stamp, abandon_on_cancel=True)
-                changed, known = stamp != known, stamp
-                if changed or trio.current_time() >= due_s:
+                stamp = await self._packages_stamp()
+                if stamp != self._checked_stamp or trio.current_time() >= due_s:
                     due_s = trio.current_time() + REBOOT_POLL_S
-                    await self._reboot_needed()
-                if changed:
-                    packages = await trio.to_thread.run_sync(self._system.security_updates, abandon_on_cancel=True)
-                    self._report(SECURITY_UPDATES, f"for {names_text(packages, 'packages')}" if packages else "")
-            except (OSError, subprocess.SubprocessError) as error:
+                    await self._reboot_needs()
+                    if stamp != self._checked_stamp or self._updates.error:
+                        self._updates = await self._check_updates()
+                        self._checked_stamp = stamp
+            except OSError as error:
                 logger.warning("cannot tell which updates this host needs: %s", error)
-            await ticker.sleep(POLL_INTERVAL_S)
+            with trio.move_on_at(ticker.next_tick(POLL_INTERVAL_S)):
+                await asked.wait()
+
+    async def _packages_stamp(self) -> tuple[int, ...]:
+        return await trio.to_thread.run_sync(self._system.packages_stamp, abandon_on_cancel=True)
+
+    async def _check_updates(self) -> maintenance.SecurityUpdates:
+        try:
+            packages = await trio.to_thread.run_sync(self._system.security_updates, abandon_on_cancel=True)
+            held = await trio.to_thread.run_sync(self._system.held_packages, abandon_on_cancel=True) if packages else []
+        except (OSError, subprocess.SubprocessError) as error:
+            logger.warning("cannot tell which updates this host needs: %s", error)
+            return maintenance.SecurityUpdates(error=str(error))
+        self._report(SECURITY_UPDATES, f"for {names_text(packages, 'packages')}" if packages else "")
+        return maintenance.SecurityUpdates(
+            pending=sorted(set(packages) - set(held)), held=sorted(set(packages) & set(held))
+        )
 
     async def run_program(self, request: maintenance.RunProgramRequest) -> maintenance.ProgramStatus:
         if request.HasField("package") and not await trio.to_thread.run_sync(self._programs.was_started, request):
@@ -84,7 +104,21 @@ class MaintenanceAgent:
         return maintenance.ReadMaintenanceLogReply(data=data)
 
     async def verify(self) -> maintenance.VerifyHostReply:
-        return maintenance.VerifyHostReply(problems=await self._problems(), reboot_needed=await self._reboot_needed())
+        """Describes the host's state. apt may take longer than the leader waits, so `run` asks it."""
+        problems = await self._problems()
+        needs = await self._reboot_needs()
+        is_current = await self._packages_stamp() == self._checked_stamp
+        if not is_current:
+            self._asked.set()
+        return maintenance.VerifyHostReply(
+            problems=problems,
+            reboot_needed=bool(needs.reasons),
+            newer_kernel=needs.newer_kernel,
+            reboot_requested=needs.requested,
+            old_libraries=needs.libraries,
+            running_kernel=needs.running_kernel,
+            updates=self._updates if is_current else maintenance.SecurityUpdates(checking=True),
+        )
 
     async def _problems(self) -> list[str]:
         """Returns the problems that keep tasks from working on this host."""
@@ -111,10 +145,10 @@ class MaintenanceAgent:
         await ask_each(peers[:PROBED_HOSTS_MAX], probe)
         return sorted(problems)
 
-    async def _reboot_needed(self) -> bool:
-        reasons = await trio.to_thread.run_sync(self._system.reboot_reasons, abandon_on_cancel=True)
-        self._report(REBOOT_NEEDED, "; ".join(reasons))
-        return bool(reasons)
+    async def _reboot_needs(self) -> RebootNeeds:
+        needs = await trio.to_thread.run_sync(self._system.reboot_needs, abandon_on_cancel=True)
+        self._report(REBOOT_NEEDED, "; ".join(needs.reasons))
+        return needs
 
     def _report(self, kind: str, message: str) -> None:
         self._reports.conditions(kind, [objects.NodeCondition(kind=kind, message=message)] if message else [])

@@ -14,6 +14,7 @@ from daemon.operations.maintenance.plan import AnswerKey, answer_key, in_progres
 from daemon.operations.maintenance.runs import open_runs
 from daemon.operations.maintenance.safety import VoterHealth
 from daemon.operations.maintenance.schedules import next_schedule, plan_window
+from daemon.operations.maintenance.sequence import ACTION, CHECK, CONFIRM, REBOOT, RECHECK, VERIFY, hands_over
 from proto.maintenance_pb2 import (
     Maintenance,
     MaintenanceHost,
@@ -77,16 +78,17 @@ class MaintenanceController:
         await context.leading().writer.commit(
             lambda draft: plan_runs(draft, voter_health(context.member.status()), answers)
         )
-        return BUSY_POLL_S if busy else WAITING_POLL_S
+        is_urgent = any(step_of(host) != CONFIRM for _, host in busy)  # no task waits for a confirmation
+        return BUSY_POLL_S if is_urgent else WAITING_POLL_S
 
     async def _ask(self, run: Maintenance, host: MaintenanceHost) -> steps.Answer:
         context, step = self._context, step_of(host)
-        if step in (steps.HAND_OVER, steps.RECHECK) and host.node_id == context.identity.node_id:
+        if hands_over(run.spec, host) and host.node_id == context.identity.node_id:
             await context.leadership.hand_over()
         answer: steps.Answer = ""
-        if step in (steps.RECHECK, steps.VERIFY):
+        if step in (RECHECK, VERIFY, CONFIRM):
             answer = await context.forward_to(host.node_id, "VerifyHost", VerifyHostRequest(), timeout=ANSWER_S_MAX)
-        elif step in (steps.ACTION, steps.REBOOT, steps.CHECK):
+        elif step in (ACTION, REBOOT, CHECK):
             store = await context.current_store()  # a leader that was replaced may not know of an abort
             request = self._program(run, host)
             request.status_only = not may_start_program(store, run, host, voter_health(context.member.status()))
@@ -100,12 +102,14 @@ class MaintenanceController:
             number=steps.program_number(host),
             timeout_ms=steps.deadline_unix_ms(run, host) - clock.unix_ms(),
         )
-        if step_of(host) == steps.REBOOT:
+        if step_of(host) == REBOOT:
             request.reboot = True
-        elif step_of(host) == steps.CHECK:
+        elif step_of(host) == CHECK:
             request.command = run.spec.check
         elif run.spec.HasField("package"):
             request.package.CopyFrom(run.spec.package)
+        elif run.spec.patch:
+            request.patch = True
         elif run.spec.script_name:
             request.script = unseal_field(self._context.identity, run, "sealed_script")
         else:

@@ -10,7 +10,8 @@ from collections.abc import Mapping, Sequence
 
 from daemon.operations.maintenance.runs import OPEN, RUN_ONCE_STEPS, end_host, end_run, open_runs
 from daemon.operations.maintenance.safety import VoterHealth, host_obstacles
-from daemon.operations.maintenance.steps import DRAIN, PREFLIGHT, Answer, HostStepper, in_canary, program_number
+from daemon.operations.maintenance.sequence import DRAIN, PREFLIGHT, has_taken, spec_in_force
+from daemon.operations.maintenance.steps import Answer, HostStepper, in_canary, program_number
 from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
 from daemon.state.pending_reasons import ZONE_LABEL
@@ -19,7 +20,7 @@ from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
 from raft.store import Store
 from spec.formatting import duration_text, names_text
-from spec.maintenance.runs import hosts_in, step_of
+from spec.maintenance.runs import drains_only_for_reboot, hosts_in, step_of
 
 AnswerKey = tuple[str, str, int]
 
@@ -39,7 +40,8 @@ def may_start_program(store: Store, run: Maintenance, host: MaintenanceHost, con
     if store.get(Maintenance, run.meta.id) != run or host.node_id not in nodes:
         return False
     others = _others(in_progress(open_runs(store)), host)
-    obstacles = host_obstacles(nodes[host.node_id], run.spec, nodes, consensus, others, disconnected_hosts(store))
+    spec = spec_in_force(run.spec, host)
+    obstacles = host_obstacles(nodes[host.node_id], spec, nodes, consensus, others, disconnected_hosts(store))
     return step_of(host) not in RUN_ONCE_STEPS or not any(obstacles)
 
 
@@ -120,6 +122,8 @@ def _start_next(
 
     host = min(able, key=turn)
     del host.steps[:]
+    if run.spec.patch:  # it starts over, since its cause of failure may be an update that is missing
+        del host.completed[:]
     host.steps.add(step=PREFLIGHT, started_unix_ms=draft.now_unix_ms)
     host.state, host.ended_unix_ms = MaintenanceHost.STATE_RUNNING, 0
     return ""
@@ -129,7 +133,13 @@ def _finish(draft: Draft, run: Maintenance) -> None:
     """Rebalances once: until now each drain has filled the host that came back before it."""
     done, skipped = (len(hosts_in(run, state)) for state in (MaintenanceHost.STATE_DONE, MaintenanceHost.STATE_SKIPPED))
     end_run(draft, run, Maintenance.STATE_DONE, f"{done} done" + (f", {skipped} skipped" if skipped else ""))
-    if not run.spec.no_drain and any(step_of(host) >= DRAIN for host in run.hosts):
+    if any(_was_drained(run, host) for host in run.hosts):
         for cluster in draft.store.table(objects.Cluster):
             state = draft.edit(cluster).rebalancing
             state.asked, state.target, state.service_id, state.moves = True, "", "", 0
+
+
+def _was_drained(run: Maintenance, host: MaintenanceHost) -> bool:
+    if drains_only_for_reboot(run.spec):
+        return has_taken(host, DRAIN)
+    return not run.spec.no_drain and step_of(host) >= DRAIN

@@ -15,7 +15,7 @@ from pathlib import Path
 from daemon.node.errors import Kind, Refused
 from daemon.node.ids import is_id
 from daemon.node.process.systemd import detach_prefix
-from daemon.operations.maintenance import supervisor
+from daemon.operations.maintenance import installer, supervisor
 from daemon.operations.maintenance.supervisor import ENDED, LOCK, OUTPUT, STARTED
 from proto.maintenance_pb2 import ProgramStatus, RunProgramRequest
 from proto.process import durable
@@ -25,6 +25,9 @@ START_S_MAX = 8.0
 STOP_GRACE_S = 30.0  # from SIGTERM to SIGKILL
 READ_BYTES_MAX = 256 << 10
 SHELL = "/bin/sh"
+# An installed build has its modules in a folder that is not on Python's search path (fairway/launch.py).
+_LAUNCH = f"import sys; sys.path.insert(0, sys.argv[1]); from {installer.__name__} import main; sys.exit(main())"
+INSTALLER = (sys.executable, "-IBS", "-c", _LAUNCH, str(Path(installer.__file__).parents[3]))
 
 
 class Programs:
@@ -137,6 +140,8 @@ def _argv(request: RunProgramRequest, script: Path) -> list[str]:
     match request.WhichOneof("program"):
         case "command":
             return [SHELL, "-c", request.command]
+        case "patch":
+            return list(INSTALLER)
         case "reboot":
             return ["reboot"]
         case "script":  # /run is often mounted noexec, so its first line is read here

@@ -29,17 +29,22 @@ def open_runs(store: Store) -> list[Maintenance]:
     return sorted((run for run in store.table(Maintenance) if not has_ended(run)), key=lambda run: run.number)
 
 
-def chosen_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
-    """Returns the spec's nodes that have the required condition, by name. Raises Refused if `hosts` matches none."""
+def selected_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
+    """Returns the spec's nodes, by name. Raises Refused if `hosts` matches none."""
     nodes = sorted(store.table(objects.Node), key=lambda node: node.meta.name)
     if spec.hosts:
         by_name = {node.meta.name: node for node in nodes}
         ids = {node.meta.id for selector in spec.hosts for node in _selected(by_name, selector)}
         nodes = [node for node in nodes if node.meta.id in ids]
+    return nodes
+
+
+def chosen_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
+    """Returns the spec's nodes that have the required condition, by name. Raises Refused."""
     needed = {_CONDITIONS[spec.only_if]} if spec.only_if else set()
     if spec.reboot_if_needed and not action_text(spec):
         needed.add(REBOOT_NEEDED)
-    nodes = [node for node in nodes if needed <= {each.kind for each in node.conditions}]
+    nodes = [node for node in selected_nodes(store, spec) if needed <= {each.kind for each in node.conditions}]
     if len(nodes) > HOSTS_MAX:
         raise Refused(f"a run takes at most {HOSTS_MAX} hosts; choose some with --hosts", Kind.EXHAUSTED)
     return nodes
@@ -118,6 +123,7 @@ def end_host(
     host.state, host.message, host.ended_unix_ms, host.blocked_since_unix_ms = state, why, draft.now_unix_ms, 0
     if state != MaintenanceHost.STATE_FAILED:  # else its next attempt waits for them
         del host.slots[:]
+        del host.healthy_before[:]
 
 
 def abort(draft: Draft, run: Maintenance, why: str) -> None:

@@ -6,10 +6,12 @@ from collections.abc import Callable
 
 from daemon.node.errors import Kind, Refused
 from daemon.operations.maintenance.runs import chosen_nodes, create_run, end_host, open_runs
+from daemon.operations.maintenance.sequence import spec_for_cluster
 from daemon.state.draft import Draft
 from daemon.state.rehearsal import is_rehearsal
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSchedule
+from proto.objects_pb2 import Node
 from proto.rules.cron import CHANGE_MAX
 from raft.store import Store
 from spec.maintenance.runs import hosts_in, step_of
@@ -109,7 +111,8 @@ def _open_window(draft: Draft, schedule: MaintenanceSchedule, end_unix_ms: int, 
     more = Maintenance(schedule_id=schedule.meta.id, window_end_unix_ms=end_unix_ms)
     more.meta.id = draft.new_id()
     copy_script(schedule, more)  # first: no run is to start without its script
-    run = create_run(draft, more.meta.id, schedule.spec, nodes, f"schedule {schedule.meta.name}")
+    spec = spec_for_cluster(schedule.spec, len(draft.store.table(Node)))
+    run = create_run(draft, more.meta.id, spec, nodes, f"schedule {schedule.meta.name}")
     run.MergeFrom(more)
     return f"started {run.meta.name}"
 

@@ -9,11 +9,35 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from daemon.node.host.conditions import BLOCKING, blocking_conditions
+from daemon.operations.maintenance.installer import FAILURE_MESSAGES
+from daemon.operations.maintenance.outcome import (
+    healthy_counts,
+    patch_warning,
+    pending_updates_text,
+    unpatched_reason,
+    worse_service,
+)
 from daemon.operations.maintenance.runs import RUN_ONCE_STEPS, end_host, release
 from daemon.operations.maintenance.safety import Obstacle, VoterHealth, host_obstacles
+from daemon.operations.maintenance.sequence import (
+    ACTION,
+    CHECK,
+    CONFIRM,
+    CORDON,
+    DRAIN,
+    HAND_OVER,
+    PREFLIGHT,
+    REBOOT,
+    RECHECK,
+    UNCORDON,
+    VERIFY,
+    Step,
+    needs,
+    next_step,
+    spec_in_force,
+)
 from daemon.state.budget import drain_refusal
 from daemon.state.cordons import set_cordon
 from daemon.state.disconnected import disconnected_hosts
@@ -25,25 +49,15 @@ from daemon.state.tasks import alive, done_well, gone, serving, settled, wanted
 from daemon.state.tenants import isolated_tenant, name_in_cluster
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
-from proto.maintenance_pb2 import Maintenance, MaintenanceHost, ProgramStatus, VerifyHostReply
+from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSpec, ProgramStatus, VerifyHostReply
 from spec.formatting import duration_text, in_tenant
-from spec.maintenance.runs import DEADLINE_MS, action_text, hosts_in, may_reboot, step_of, step_text
+from spec.maintenance.runs import DEADLINE_MS, drains_only_for_reboot, hosts_in, step_of, step_text
 from spec.tenants import drain_wait_ms
-
-Step: TypeAlias = maintenance.MaintenanceStep.ValueType
-PREFLIGHT = maintenance.MAINTENANCE_STEP_PREFLIGHT
-CORDON = maintenance.MAINTENANCE_STEP_CORDON
-DRAIN = maintenance.MAINTENANCE_STEP_DRAIN
-HAND_OVER = maintenance.MAINTENANCE_STEP_HAND_OVER
-ACTION = maintenance.MAINTENANCE_STEP_ACTION
-RECHECK = maintenance.MAINTENANCE_STEP_RECHECK
-REBOOT = maintenance.MAINTENANCE_STEP_REBOOT
-VERIFY = maintenance.MAINTENANCE_STEP_VERIFY
-CHECK = maintenance.MAINTENANCE_STEP_CHECK
-UNCORDON = maintenance.MAINTENANCE_STEP_UNCORDON
 
 BLOCKED_MS_MAX = 60_000  # an obstacle may pass by itself
 VERIFY_MS_MAX = 300_000
+HEALTHY_MS_MIN = 20_000  # after a patch, so that health checks and crashes have time to show
+UPDATES_WAIT_MS_MAX = 10_000  # for a mere warning about security updates, while tasks may wait for the host
 STOP_MS_MAX = 45_000  # from the deadline until a host has stopped its program
 IMAGE_WAIT_MS_MAX = 30_000  # a host with a full disk fetches an image only when it has a task for it
 MESSAGE_CHARACTERS_MAX = 600
@@ -60,7 +74,7 @@ class Outcome:
 
 
 def deadline_unix_ms(run: Maintenance, host: MaintenanceHost) -> int:
-    """Returns the host's deadline, counted from its cordon: before that it may be waiting for other hosts."""
+    """Returns the host's deadline, counted from the end of its preflight, during which it may wait for other hosts."""
     return host.steps[0].ended_unix_ms + (run.spec.deadline_ms or DEADLINE_MS)
 
 
@@ -90,6 +104,10 @@ class HostStepper:
     def node(self) -> objects.Node:
         return self.nodes[self.host.node_id]
 
+    @property
+    def spec(self) -> MaintenanceSpec:
+        return spec_in_force(self.run.spec, self.host)
+
     def advance(self) -> None:
         """Moves the host forward by at most one step."""
         step, now = step_of(self.host), self.draft.now_unix_ms
@@ -112,9 +130,9 @@ class HostStepper:
         host.steps[-1].ended_unix_ms, host.message, host.blocked_since_unix_ms = now, "", 0
         if ended in RUN_ONCE_STEPS:
             host.completed.append(ended)
-        step = next((step for step in _STEPS if step > ended and self._needs(step)), None)
+        step = next_step(self.run.spec, host)
         if step is None:
-            end_host(self.draft, self.run, host, MaintenanceHost.STATE_DONE)
+            end_host(self.draft, self.run, host, MaintenanceHost.STATE_DONE, host.warning)
             return
         host.steps.add(step=step, started_unix_ms=now)
         if step == CORDON:
@@ -128,19 +146,10 @@ class HostStepper:
                 host.slots.add(service_id=service_id, slot=slot)
         elif step == UNCORDON:
             release(self.draft, self.run, host)
-
-    def _needs(self, step: Step) -> bool:
-        spec, completed = self.run.spec, self.host.completed
-        acts = bool(action_text(spec)) and ACTION not in completed
-        reboots = may_reboot(spec) and REBOOT not in completed
-        return {
-            DRAIN: (acts or reboots) and not spec.no_drain,
-            HAND_OVER: acts or reboots,
-            ACTION: acts,
-            RECHECK: reboots,
-            REBOOT: reboots,
-            CHECK: bool(spec.check),
-        }.get(step, True)
+        elif step == ACTION and self.run.spec.patch and not host.healthy_before:  # a retry keeps the first count
+            host.healthy_before.extend(healthy_counts(self.draft.store, host.node_id))
+        elif step == CONFIRM:
+            host.healthy_since_unix_ms = 0
 
     def _hold(self, availability: objects.Availability.ValueType) -> None:
         cordon = objects.Cordon(
@@ -148,7 +157,7 @@ class HostStepper:
             owner=f"maintenance {self.run.meta.name}",
             reason=f"started by {self.run.started_by}",
             availability=availability,
-            since_unix_ms=self.host.steps[0].ended_unix_ms,
+            since_unix_ms=next(record.started_unix_ms for record in self.host.steps if record.step == CORDON),
             temporary=True,
             allow_downtime=self.run.spec.allow_downtime,
         )
@@ -157,7 +166,9 @@ class HostStepper:
     def _fail(self, words: str) -> None:
         run, host = self.run, self.host
         why = f"{step_text(step_of(host))}: {words}"[:MESSAGE_CHARACTERS_MAX]
-        if run.spec.on_blocked == maintenance.ON_BLOCKED_SKIP and not (step_of(host) >= ACTION and in_canary(run)):
+        was_refused = drains_only_for_reboot(run.spec) and host.blocked_since_unix_ms
+        may_be_harmed = step_of(host) >= ACTION and not was_refused
+        if run.spec.on_blocked == maintenance.ON_BLOCKED_SKIP and not (may_be_harmed and in_canary(run)):
             end_host(self.draft, run, host, MaintenanceHost.STATE_SKIPPED, why)
             host.failure = True
         else:
@@ -173,12 +184,12 @@ class HostStepper:
 
     def _host_obstacles(self) -> list[Obstacle]:
         cut_off = disconnected_hosts(self.draft.store)
-        return list(host_obstacles(self.node, self.run.spec, self.nodes, self.consensus, self.others, cut_off))
+        return list(host_obstacles(self.node, self.spec, self.nodes, self.consensus, self.others, cut_off))
 
-    def _blocked(self, obstacles: Iterable[Obstacle]) -> Outcome | None:
+    def _blocked(self, obstacles: Iterable[Obstacle], *, waits_for_others: bool = False) -> Outcome | None:
         host, now = self.host, self.draft.now_unix_ms
         worst = max(obstacles, key=lambda each: each.permanent, default=None)
-        if worst is None or (self.others and step_of(host) == PREFLIGHT):  # their return may remove it
+        if worst is None or (self.others and waits_for_others):  # their return may remove it
             host.blocked_since_unix_ms = 0
             return Outcome(worst.words) if worst is not None else None
         host.blocked_since_unix_ms = host.blocked_since_unix_ms or now
@@ -189,15 +200,15 @@ class HostStepper:
 
     def preflight(self) -> Outcome | None:
         obstacles = self._host_obstacles()
-        if not obstacles and self._needs(DRAIN):
+        if not obstacles and needs(self.spec, self.host, DRAIN):
             from daemon.operations.maintenance.forecast import Forecaster  # loads NumPy, which only leaders need
 
             forecaster = Forecaster(self.draft.store, self.nodes, self.draft.now_unix_ms)
             obstacles = forecaster.of(self.node, self.run.spec.allow_downtime).obstacles
-        return self._blocked(obstacles)
+        return self._blocked(obstacles, waits_for_others=True)
 
     def cordon(self) -> Outcome | None:
-        if not self._needs(DRAIN) or self._in_step_ms() >= IMAGE_WAIT_MS_MAX:
+        if not needs(self.run.spec, self.host, DRAIN) or self._in_step_ms() >= IMAGE_WAIT_MS_MAX:
             return None
         takers = [node for node in self.nodes.values() if node.availability == objects.AVAILABILITY_ACTIVE]
         for service_id in dict.fromkeys(task.service_id for task in self._tasks() if alive(task)):
@@ -247,16 +258,22 @@ class HostStepper:
             return Outcome("it was stopped at the deadline", failed=True)
         if status.exit_code < 0:
             return Outcome(f"it was ended by signal {-status.exit_code}", failed=True)
+        if self.run.spec.patch and step_of(self.host) == ACTION and status.exit_code in FAILURE_MESSAGES:
+            logs = f"fairway maintenance logs {self.run.meta.name} --host {self.host.name}"
+            return Outcome(f"{FAILURE_MESSAGES[status.exit_code]}; see `{logs}`", failed=True)
         return Outcome(f"it exited with status {status.exit_code}", failed=True) if status.exit_code else None
 
     def recheck(self) -> Outcome | None:
-        if blocked := self.hand_over():
-            return blocked
+        is_in_service = drains_only_for_reboot(self.run.spec)
+        # If the action has broken the host, its tasks may still run, and would not start again after a reboot.
+        if waiting := (self._not_working() if is_in_service else self.hand_over()):
+            return waiting
         if not isinstance(self.answer, VerifyHostReply):
             return Outcome(str(self.answer))
-        if self.run.spec.reboot_if_needed and not self.answer.reboot_needed:
+        if not _calls_for_reboot(self.run.spec, self.answer):
             self.host.completed.append(REBOOT)
-        return None
+            return None
+        return self.preflight() if is_in_service else None
 
     def reboot(self) -> Outcome | None:
         status = self.answer
@@ -270,6 +287,15 @@ class HostStepper:
         return Outcome(str(status) if self.node.state == objects.NODE_STATE_READY else "waiting for it to come back")
 
     def verify(self) -> Outcome | None:
+        if waiting := self._not_working():
+            return waiting
+        if isinstance(self.answer, VerifyHostReply) and (self.run.spec.command or self.run.spec.script_name):
+            if self.answer.updates.checking and self._in_step_ms() < UPDATES_WAIT_MS_MAX:
+                return Outcome()
+            self.host.warning = pending_updates_text(self.answer)
+        return None
+
+    def _not_working(self) -> Outcome | None:
         node, consensus = self.node, self.consensus
         problems = list(self.answer.problems) if isinstance(self.answer, VerifyHostReply) else [str(self.answer)]
         if node.state != objects.NODE_STATE_READY or node.description.missing_features:
@@ -301,6 +327,31 @@ class HostStepper:
                 return Outcome(f"{name} is not ready yet{why}")
         return None
 
+    def confirm(self) -> Outcome | None:
+        host = self.host
+        now = self.draft.now_unix_ms
+        is_late = self._in_step_ms() >= VERIFY_MS_MAX
+        if worse := worse_service(self.draft.store, self.nodes, host.healthy_before):
+            host.healthy_since_unix_ms = 0
+            return Outcome(worse, failed=is_late and not self.others)  # their return may mend it
+        host.healthy_since_unix_ms = host.healthy_since_unix_ms or now
+        if not isinstance(self.answer, VerifyHostReply):
+            return Outcome(str(self.answer), failed=is_late)
+        if self.answer.updates.checking:
+            return Outcome("it is looking for security updates", failed=is_late)
+        if reason := unpatched_reason(self.answer):
+            return Outcome(reason, failed=True)
+        if host.healthy_before and now - host.healthy_since_unix_ms < HEALTHY_MS_MIN:
+            return Outcome(f"its apps must stay healthy for {duration_text(HEALTHY_MS_MIN)}")
+        host.warning = patch_warning(self.answer)
+        return self._not_working()
+
+
+def _calls_for_reboot(spec: MaintenanceSpec, reply: VerifyHostReply) -> bool:
+    if spec.reboot_if_needed:
+        return reply.reboot_needed
+    return spec.reboot or bool(reply.newer_kernel) or reply.reboot_requested
+
 
 _STEPS: dict[Step, Callable[[HostStepper], Outcome | None]] = {
     PREFLIGHT: HostStepper.preflight,
@@ -313,4 +364,5 @@ _STEPS: dict[Step, Callable[[HostStepper], Outcome | None]] = {
     VERIFY: HostStepper.verify,
     CHECK: HostStepper.program,
     UNCORDON: HostStepper.uncordon,
+    CONFIRM: HostStepper.confirm,
 }

@@ -11,19 +11,21 @@ from daemon.node.errors import Refused
 from daemon.node.identity.field_sealing import seal_fields
 from daemon.node.ids import id_of, new_id
 from daemon.operations.maintenance.controller import ANSWER_S_MAX, voter_health
-from daemon.operations.maintenance.runs import chosen_nodes, create_run, steer
+from daemon.operations.maintenance.runs import chosen_nodes, create_run, selected_nodes, steer
 from daemon.operations.maintenance.safety import host_obstacles
 from daemon.operations.maintenance.schedules import remove_schedule, set_schedule
+from daemon.operations.maintenance.sequence import spec_for_cluster
 from daemon.operations.upgrade.admission import admit_package
 from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
+from daemon.state.level import require_level
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
 from proto.process import clock
 from raft.schema import without_secrets
 from raft.store import Store
 from raft.view import unfiltered
-from spec.maintenance.runs import run_problems, schedule_problems
+from spec.maintenance.runs import HOSTS_MAX, may_reboot, needed_levels, run_problems, schedule_problems
 
 
 class ControlMaintenance:
@@ -35,6 +37,7 @@ class ControlMaintenance:
         if problems := run_problems(request.spec, request.script):
             raise Refused("; ".join(problems))
         nodes = chosen_nodes(await call.current_store(), request.spec)
+        _require_levels(call.store, request.spec)
         if request.spec.HasField("package"):
             admit_package(call.store, request.spec.package, dry_run=request.dry_run)
         reply = maintenance.StartMaintenanceReply(hosts=await self._forecasts(call, nodes, request.spec))
@@ -43,7 +46,8 @@ class ControlMaintenance:
         def start(draft: Draft) -> maintenance.Maintenance:
             run = draft.get(maintenance.Maintenance, run_id)  # the answer to the first try may have been lost
             if run is None:
-                run = create_run(draft, run_id, request.spec, nodes, call.actor)
+                spec = spec_for_cluster(request.spec, len(draft.store.table(objects.Node)))
+                run = create_run(draft, run_id, spec, nodes, call.actor)
                 run.sealed_script = request.script
                 seal_fields(call.identity, run)
             return without_secrets(run)
@@ -62,8 +66,10 @@ class ControlMaintenance:
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         forecaster, consensus = Forecaster(store, nodes, clock.unix_ms()), voter_health(call.member.status())
         found, cut_off = [], disconnected_hosts(store)
+        spec = spec_for_cluster(spec, len(nodes))
+        drains = may_reboot(spec) or not spec.no_drain
         for node in sorted(chosen, key=lambda node: node.meta.id == consensus.leader_id):
-            forecast = Forecast() if spec.no_drain else forecaster.of(node, spec.allow_downtime)
+            forecast = forecaster.of(node, spec.allow_downtime) if drains else Forecast()
             found.append(
                 maintenance.HostForecast(
                     name=node.meta.name,
@@ -99,13 +105,20 @@ class ControlMaintenance:
         schedule = request.schedule
         if problems := schedule_problems(schedule):
             raise Refused("; ".join(problems))
+        _require_levels(await call.current_store(), schedule.spec)
+        hosts = await self._forecasts(call, selected_nodes(call.store, schedule.spec)[:HOSTS_MAX], schedule.spec)
         schedule.meta.CopyFrom(objects.Meta(id=new_id(), name=schedule.meta.name, tenant="default", format=1))
         seal_fields(call.identity, schedule)
         await call.commit(lambda draft: set_schedule(draft, schedule))
-        return maintenance.SetScheduleReply(schedule=without_secrets(schedule))
+        return maintenance.SetScheduleReply(schedule=without_secrets(schedule), hosts=hosts)
 
     async def remove_schedule(
         self, request: maintenance.RemoveScheduleRequest, call: Call
     ) -> maintenance.RemoveScheduleReply:
         await call.commit(lambda draft: remove_schedule(draft, request.name))
         return maintenance.RemoveScheduleReply()
+
+
+def _require_levels(store: Store, spec: maintenance.MaintenanceSpec) -> None:
+    for level, what in needed_levels(spec):
+        require_level(store, level, what)

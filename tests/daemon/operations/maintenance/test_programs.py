@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from daemon.node.errors import Refused
-from daemon.node.host.updates import reboot_reasons, security_packages
+from daemon.node.host.updates import reboot_needs, security_packages
 from daemon.node.ids import id_of
 from daemon.operations.maintenance.programs import Programs
 from daemon.operations.maintenance.supervisor import OUTPUT_BYTES_MAX
@@ -123,6 +123,8 @@ def test_the_id_of_a_run_is_no_path(tmp_path: Path) -> None:
         ("6.1.0-28-amd64", "6.1.0-9-amd64", False),
         ("6.1.0-28-amd64", "6.1.0-28-amd64", False),
         ("6.1.0-28-amd64", "6.12.38+deb13-amd64", True),
+        ("6.12.74+deb13-amd64", "6.12.74+deb13+1-amd64", True),
+        ("6.12.74+deb13+1-amd64", "6.12.74+deb13-amd64", False),
         ("6.1.0-9-cloud-amd64", "6.1.0-28-rt-amd64", False),
         ("6.8.0-45-generic", "6.8.0-101-generic", True),
     ],
@@ -130,7 +132,7 @@ def test_the_id_of_a_run_is_no_path(tmp_path: Path) -> None:
 def test_a_newer_kernel_needs_a_reboot(tmp_path: Path, running: str, installed: str, needed: bool) -> None:
     (tmp_path / "boot").mkdir()
     (tmp_path / f"boot/vmlinuz-{installed}").touch()
-    assert bool(reboot_reasons(running, tmp_path)) == needed
+    assert bool(reboot_needs(running, tmp_path).newer_kernel) == needed
 
 
 def test_replaced_libraries_of_the_host_need_a_reboot(tmp_path: Path) -> None:
@@ -138,14 +140,14 @@ def test_replaced_libraries_of_the_host_need_a_reboot(tmp_path: Path) -> None:
         (process := tmp_path / f"proc/{pid}").mkdir(parents=True)
         (process / "root").symlink_to(tmp_path / root)
         (process / "maps").write_text(f"7f00-7f10 r-xp 00000000 fe:00 42    {path} (deleted)\n")
-    assert reboot_reasons("6.1", tmp_path) == ["programs use old versions of libssl.so.3"]
+    assert reboot_needs("6.1", tmp_path).reasons == ["programs use old versions of libssl.so.3"]
 
 
 def test_security_updates_are_told_from_others() -> None:
-    simulation = (
-        "Inst libssl3 [3.0.1] (3.0.2 Debian:12.8/stable, Debian-Security:12/stable-security [amd64]) []\n"
-        "Inst debian-security-support [1] (2 Debian:12.8/stable [all])\n"
-        "Inst linux-image-6.8 (6.8.0 Ubuntu:24.04/noble-security [amd64])\n"
-        "Conf curl (8 Debian-Security:12/stable-security [amd64])\n"
+    listing = (
+        "Listing...\n"
+        "libssl3/stable,stable-security 3.0.2 amd64 [upgradable from: 3.0.1]\n"
+        "debian-security-support/stable 2 all [upgradable from: 1]\n"
+        "linux-image-generic/noble-updates,noble-security 6.8.0 amd64 [upgradable from: 6.7.0]\n"
     )
-    assert security_packages(simulation) == ["libssl3", "linux-image-6.8"]
+    assert security_packages(listing) == ["libssl3", "linux-image-generic"]

@@ -28,7 +28,7 @@ from tests.tiers import scaled
 
 DONE, PAUSED = Maintenance.STATE_DONE, Maintenance.STATE_PAUSED
 EVERYTHING = {"command": "patch", "reboot": True, "check": "true"}
-STEPS = MaintenanceStep.values()[1:]
+STEPS = MaintenanceStep.values()[1:-1]  # only a patch is confirmed
 
 
 def cluster_with(hosts: int = 3, **services: objects.ServiceSpec) -> Maintained:

@@ -55,6 +55,8 @@ def nightly(**fields: Any) -> MaintenanceSchedule:
         ({"blackouts": ["24.12.2027"]}, "is not a date"),
         ({"spec": {}}, "say what to do"),
         ({"spec": {"reboot": True, "no_drain": True}}, "leave out --no-drain"),
+        ({"spec": {"patch": True, "no_drain": True}}, "leave out --no-drain"),
+        ({"spec": {"patch": True, "command": "true"}}, "--patch runs no --command"),
         ({"spec": {"reboot": True, "hosts": [""]}}, "--hosts is empty"),
         ({"spec": {"reboot": True, "hosts": ["zone="]}}, "is not a list of hosts"),
         ({"spec": {"script_name": "patch.sh"}}, "the script is empty"),

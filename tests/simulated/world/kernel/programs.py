@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from daemon.operations.maintenance.programs import SHELL, Programs
+from daemon.operations.maintenance.programs import INSTALLER, SHELL, Programs
 from daemon.operations.maintenance.supervisor import ENDED, LOCK, NOT_FOUND, OUTPUT, STARTED
 
 if TYPE_CHECKING:
@@ -35,11 +35,13 @@ class SimulatedPrograms(Programs):
 
 
 class Shell:
-    """Runs commands that are separated by ";" or lines: `echo`, `sleep`, `exit`, `true`, `false`, `reboot`, and those
-    that a test adds to `commands`, which take arguments and return an exit status. It expands $VARIABLES."""
+    """Runs commands that are separated by ";" or lines: `echo`, `sleep`, `exit`, `true`, `false`, `reboot`, `patch` for
+    the installer of updates, and those that a test adds to `commands`, which take arguments and return an exit status.
+    It expands $VARIABLES."""
 
     def __init__(self, host: Host) -> None:
         self.commands: dict[str, Callable[..., int]] = {"true": lambda: 0, "false": lambda: 1, "reboot": self.reboot}
+        self.commands["patch"] = lambda: host.kernel.system.packages.install()
         self.history: list[str] = []  # every program that was started
         self.boot_s = 20.0  # without power, during a reboot
         self.running: list[_Program] = []
@@ -47,7 +49,7 @@ class Shell:
         host.on_power_cut.append(self._kill_all)
 
     def supervise(self, order: dict) -> None:
-        argv = order["argv"]
+        argv = ["patch"] if tuple(order["argv"]) == INSTALLER else order["argv"]
         text = argv[2] if argv[:2] == [SHELL, "-c"] else argv[0] if len(argv) == 1 else Path(argv[-1]).read_text()
         self._host.note(f"runs {text!r}")
         self.history.append(text)

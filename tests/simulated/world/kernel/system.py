@@ -16,11 +16,13 @@ from daemon.node.host.description import BUILD_FEATURES, capacity, fairway_versi
 from daemon.node.host.facts import Disk
 from daemon.node.host.other_programs import OtherPrograms, own_ports
 from daemon.node.host.system import Survey, Usage
+from daemon.node.host.updates import RebootNeeds
 from net.features import HOST_NETWORK
 from net.neighbours.networks import HostNetwork
 from net.tasks.listeners import Listener
 from proto import objects_pb2 as objects
 from proto.rules.levels import FEATURE_LEVEL
+from tests.simulated.world.kernel.packages import Packages
 
 if TYPE_CHECKING:
     from tests.simulated.world.host import Host
@@ -50,8 +52,7 @@ class SimulatedSystem:
         self.disk_error = ""
         self.other_disks: dict[str, Disk] = {}  # by the source of a bind mount
         self.silent_name_servers: Collection[str] = ()
-        self.pending_updates: list[str] = []
-        self.reboot_needed: list[str] = []  # reasons, until the next boot
+        self.packages = Packages(host)
         self.shutting_down = False
         self.containerd_folder = host.folder / "containerd"
         self._host = host
@@ -157,16 +158,19 @@ class SimulatedSystem:
         return [each for each in servers if each in self.silent_name_servers]
 
     def packages_stamp(self) -> tuple[int, ...]:
-        return (hash((*self.pending_updates, None, *self.reboot_needed)),)
+        return (hash((*self.security_updates(), *self.held_packages(), self.packages.newest_kernel)),)
 
     def security_updates(self) -> list[str]:
-        return sorted(self.pending_updates)
+        return sorted(self.packages.offered)
 
-    def reboot_reasons(self) -> list[str]:
-        return list(self.reboot_needed)
+    def held_packages(self) -> list[str]:
+        return sorted(self.packages.held)
+
+    def reboot_needs(self) -> RebootNeeds:
+        return self.packages.reboot_needs()
 
     def _reset(self) -> None:
-        self.reboot_needed, self.shutting_down = [], False
+        self.shutting_down = False
 
 
 class _Listeners:

@@ -1,0 +1,83 @@
+"""Finds the hosts whose security updates stay pending. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from functools import cached_property
+
+from daemon.monitoring.doctor.findings.builders import warning
+from daemon.node.errors import Refused
+from daemon.node.host.conditions import SECURITY_UPDATES
+from daemon.operations.maintenance.runs import selected_nodes
+from daemon.operations.maintenance.sequence import CONFIRM
+from proto import objects_pb2 as objects
+from proto.doctor_pb2 import Finding
+from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
+from raft.store import Store
+from spec.formatting import duration_text
+from spec.maintenance.runs import step_of
+
+_DAY_MS = 86_400_000
+PENDING_MS_MAX = 2 * _DAY_MS  # enough for unattended-upgrades, which runs once a day
+SCHEDULED_PENDING_MS_MAX = 40 * _DAY_MS  # monthly windows are up to five weeks apart
+
+
+def has_security_updates(node: objects.Node) -> bool:
+    return any(condition.kind == SECURITY_UPDATES for condition in node.conditions)
+
+
+class PendingUpdates:
+    """Judges the security updates of any number of hosts at one moment."""
+
+    def __init__(self, store: Store, now_unix_ms: int) -> None:
+        self._store = store
+        self._now_unix_ms = now_unix_ms
+
+    def findings(self) -> Iterator[Finding]:
+        return filter(None, map(self.finding, self._store.table(objects.Node).where(has_security_updates)))
+
+    def finding(self, node: objects.Node) -> Finding | None:
+        """Returns a warning if a patch has left the host's updates, or if none has come in time."""
+        condition = next((condition for condition in node.conditions if condition.kind == SECURITY_UPDATES), None)
+        if condition is None or node.state == objects.NODE_STATE_DOWN:
+            return None
+        is_scheduled = node.meta.id in self._scheduled_ids
+        limit_ms = SCHEDULED_PENDING_MS_MAX if is_scheduled else PENDING_MS_MAX
+        patched_unix_ms, run_name = self._last_patches.get(node.meta.id, (0, ""))
+        if patched_unix_ms >= condition.since_unix_ms:
+            state = f"are still pending after {run_name}"
+            advice = f"`fairway maintenance show {run_name}` says why"
+        elif self._now_unix_ms - condition.since_unix_ms >= limit_ms:
+            state = f"have been pending for more than {duration_text(limit_ms)}"
+            advice = "install them with `fairway maintenance run --patch`, which a schedule can also do"
+            if is_scheduled:
+                advice = "`fairway maintenance schedule ls` shows what became of the last window"
+        else:
+            return None
+        finding = warning("conditions", f"security updates {condition.message} {state}", advice)
+        finding.where = node.meta.name
+        return finding
+
+    @cached_property
+    def _scheduled_ids(self) -> set[str]:
+        """Returns the ids of the hosts that a schedule patches."""
+        found: set[str] = set()
+        for schedule in self._store.table(MaintenanceSchedule):
+            if schedule.spec.patch and schedule.next_end_unix_ms:
+                with contextlib.suppress(Refused):  # it names a host that has left, and starts no run
+                    found.update(node.meta.id for node in selected_nodes(self._store, schedule.spec))
+        return found
+
+    @cached_property
+    def _last_patches(self) -> dict[str, tuple[int, str]]:
+        """Returns, by node id, when the host's last patch ended, and its run's name.
+
+        A patch that has paused its run before the confirmation is left out, since that raises an alert of its own.
+        """
+        found: dict[str, tuple[int, str]] = {}
+        for run in self._store.table(Maintenance):
+            for host in run.hosts if run.spec.patch else ():
+                if host.ended_unix_ms and (step_of(host) == CONFIRM or host.failure):
+                    found[host.node_id] = max(found.get(host.node_id, (0, "")), (host.ended_unix_ms, run.meta.name))
+        return found
