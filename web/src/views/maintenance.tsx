@@ -168,9 +168,10 @@ function Run({ run }: { run: Maintenance }) {
   );
   const facts = {
     "Hosts done": <Progress {...run} />,
+    Updates: run.spec?.patch && "Installed with apt",
     Command: code(run.spec?.command),
     Script: code(run.spec?.scriptName),
-    Reboot: run.spec?.reboot ? "Yes" : run.spec?.rebootIfNeeded ? "If needed" : "No",
+    Reboot: run.spec?.reboot ? "Yes" : run.spec?.rebootIfNeeded || run.spec?.patch ? "If needed" : "No",
     Started: (
       <>
         <Time unixMs={run.meta?.createdUnixMs} /> by <Actor actor={run.startedBy} />
