@@ -23,6 +23,7 @@ from tests.matrix import (
     from_release,
     neighbours,
     over_ssh,
+    patching,
     short,
     tutorial,
     user_mode,
@@ -66,6 +67,8 @@ ROWS |= {
 }
 ROWS |= {
     "12-ssh": Row("a release; init and node add over ssh, also after failures", partial(over_ssh.run, "12")),
+    "12-patch": Row("scheduled patches of three hosts under load", partial(patching.run, 3)),
+    "12-patch-single": Row("scheduled patches of one server under load", partial(patching.run, 1)),
     "12-tutorial": Row("the tutorial's commands, and the examples", partial(tutorial.run, "12")),
     "12-uml-runtime": Row("containers with cgroup v2 and AppArmor", partial(user_mode.run, user_mode.RUNTIME)),
     "12-uml-volumes": Row("network volumes on NFS and SMB servers", partial(user_mode.run, user_mode.VOLUMES)),

@@ -1,0 +1,198 @@
+"""Hosts that systemd boots patch themselves on a schedule, under load, from an apt source in a local folder.
+
+The library and containerd are Debian's, with a higher version number. Lab hosts share the machine's kernel, so the
+kernel is an empty file, and a unit plays the boot loader: it gives that file the name of the running kernel.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import platform
+import re
+import secrets
+import subprocess
+import time
+from pathlib import Path
+from typing import Any
+
+from lab import trees
+from lab.cluster import Lab
+from lab.layout import LabError
+from tests.matrix import builds
+from tests.matrix.booted import APT, STEP_SECONDS_MAX, Booted
+from tests.matrix.versions import versions
+from tests.matrix.walk import OUR_PORT
+from tests.stand_in_packages import Repository, source_line
+from tests.system.cluster import Cluster, steady_load
+
+RELEASE = "12"
+RATE = 10  # requests a second through each host; the load remembers only its first 1,000 failures
+CONFIG = "etc/containerd/config.toml"
+EDIT = "# edited by the operator"
+NEW_KERNEL = re.sub(r"^\d+", "99", platform.release())
+DATABASE = """
+name: data
+services:
+  db: {image: "static-web:1", init: true, volumes: ["data:/data"], healthcheck: {test: [CMD, "true"], interval: 2s}}
+volumes: {data: {}}
+"""
+_PREPARATION = f"""set -e
+rm -f /etc/apt/sources.list.d/*
+echo 'APT::Sandbox::User "root";' >/etc/apt/apt.conf.d/private-source
+apt-get update
+{APT} install linux-image-amd64 tool
+echo '{EDIT}' >>/{CONFIG}
+cat >/etc/systemd/system/boot-loader.service <<END
+[Unit]
+Before=fairwayd.service
+[Service]
+Type=oneshot
+ExecStart=-/bin/mv /boot/vmlinuz-{NEW_KERNEL} /boot/vmlinuz-{platform.release()}
+[Install]
+WantedBy=multi-user.target
+END
+systemctl enable boot-loader
+"""
+
+
+class Patched(Booted):
+    """Has an apt source, and powers a host on again when it has shut down for a reboot."""
+
+    def __init__(self, lab: Lab, folder: Path) -> None:
+        super().__init__(lab, folder)
+        self.repository = Repository(builds.folder() / folder.name)
+        self.tree = trees.tree(RELEASE, print)
+        self.folder = folder
+        self.reboots: list[str] = []
+
+    def scheduled_run(self, what: str) -> dict[str, Any]:
+        """Returns the next scheduled run when it has stopped. Only a rebooting host may have failed requests."""
+        cluster = Cluster(self.lab, self.folder)
+        name = f"run-{len(self.json('maintenance ls')) + 1}"
+        with contextlib.ExitStack() as stack:
+            urls = {host: f"http://{self.lab.address(host)}:{OUR_PORT}/" for host in self.hosts}
+            loads = {host: stack.enter_context(steady_load(cluster, url, rate=RATE)) for host, url in urls.items()}
+            window = "-".join(time.strftime("%H:%M", time.gmtime(time.time() + ahead_s)) for ahead_s in (75, 3600))
+            print(self.shell("host-1", f"fairway maintenance schedule set weekly --window {window} --patch"), end="")
+            cluster.wait(lambda: self._has_stopped(name), f"{name} has stopped", STEP_SECONDS_MAX)
+            results = {host: finish() for host, finish in loads.items()}
+        print(self.shell("host-1", f"fairway maintenance show {name}"), end="")
+        run = dict(self.json(f"maintenance show {name}"))
+        for turn in run["hosts"]:
+            result = results[turn["name"]]
+            print(
+                f"  {what}: {result['failed']} of {result['sent']} requests through {turn['name']} failed", flush=True
+            )
+            began_s, ended_s = self._outage_s(turn)
+            stray = [failure for failure in result["failures"] if not began_s <= failure["unix_seconds"] <= ended_s]
+            assert not stray and result["failed"] == len(result["failures"]), (turn, stray[:5], result["reasons"])
+        return run
+
+    def _outage_s(self, turn: dict[str, Any]) -> tuple[float, float]:
+        """Returns from when to when a host may refuse requests. The only host serves none while it is drained."""
+        steps = {record["step"].replace("_", "-"): record for record in turn["steps"]}
+        if "reboot" not in steps:
+            return 0, 0
+        first, last = ("drain", "uncordon") if len(self.hosts) == 1 else ("reboot", "verify")
+        return int(steps[first]["started_unix_ms"]) / 1000, int(steps[last]["ended_unix_ms"]) / 1000
+
+    def _has_stopped(self, name: str) -> bool:
+        for host in self.hosts:
+            if not self.lab.is_on(host):
+                self.reboots.append(host)
+                self.lab.start(host)
+        time.sleep(1)  # a command takes CPU time from the hosts
+        with contextlib.suppress(LabError, subprocess.TimeoutExpired):
+            return (
+                json.loads(self.shell("host-1", f"fairway maintenance show {name} -o json", 20))["state"] != "running"
+            )
+        return False
+
+    def offer_kernel(self, version: int, release: str) -> None:
+        name = f"linux-image-9.1.0-{version}-amd64"
+        self.repository.add(name, "1", {f"boot/vmlinuz-{release}": ""})
+        self.repository.add("linux-image-amd64", str(version), depends=name)
+
+    def firing(self) -> list[str]:
+        return [alert["meta"]["name"] for alert in self.json("alert ls") if alert["state"] == "firing"]
+
+    def installed(self, package: str) -> list[str]:
+        return [self.shell(host, f"dpkg-query -W -f '${{Version}}' {package}") for host in self.hosts]
+
+
+def run(host_count: int, folder: Path) -> dict[str, str]:
+    """Returns the hosts' versions."""
+    builds.package("first")
+    with Lab.make(f"p{secrets.token_hex(3)}", host_count, debian=RELEASE, systemd=True, progress=print) as lab:
+        lab.client()
+        hosts = Patched(lab, folder)
+        for step in (install, patch_in_place, patch_kernel, stop_at_a_failure):
+            step(hosts)
+        return versions(lab, "host-1", "runc")
+
+
+def install(hosts: Patched) -> None:
+    hosts.wait_booted()
+    hosts.offer_kernel(1, "1.0.0")
+    hosts.repository.add("tool", "1")
+    source = f"printf '{source_line(hosts.repository.folder)}' >/etc/apt/sources.list"
+    hosts.on_each(lambda _, host: hosts.shell(host, f"{source}\n{_PREPARATION}{APT} install {builds.package('first')}"))
+    hosts.form_cluster()
+    hosts.deploy(DATABASE)
+
+
+def patch_in_place(hosts: Patched) -> None:
+    """Updates a library and containerd, and leaves the newer Fairway of the same source alone."""
+    library = _offer_library(hosts)
+    containerd = _offer_containerd(hosts)
+    hosts.repository.add("fairway", "99")
+    tasks = hosts.processes()
+    journals = [hosts.unit(host, "systemd-journald", "MainPID") for host in hosts.hosts]
+    assert hosts.scheduled_run("a library and containerd")["state"] == "done"
+    assert (hosts.reboots, hosts.processes()) == ([], tasks)
+    for package, version in (("libssl3", library), ("containerd", containerd), ("fairway", "90.1")):
+        assert set(hosts.installed(package)) == {version}
+    for host, journal in zip(hosts.hosts, journals, strict=True):
+        assert EDIT in hosts.shell(host, f"cat /{CONFIG}")
+        assert hosts.unit(host, "systemd-journald", "MainPID") != journal, "it still uses the old library"
+
+
+def _offer_library(hosts: Patched) -> str:
+    version = f"{hosts.installed('libssl3')[0]}+1"
+    paths = hosts.shell("host-1", "dpkg -L libssl3 | grep '[.]so'").split()
+    files = {path[1:]: hosts.tree / path[1:] for path in paths}
+    architecture = hosts.shell("host-1", "dpkg --print-architecture").strip()
+    hosts.repository.add("libssl3", version, files, architecture=architecture)
+    return version
+
+
+def _offer_containerd(hosts: Patched) -> str:
+    version = f"{hosts.installed('containerd')[0]}+1"
+    work = hosts.folder / "containerd"
+    (package,) = hosts.tree.glob("var/cache/apt/archives/containerd_*.deb")
+    subprocess.run(["dpkg-deb", "--raw-extract", package, work], check=True, timeout=STEP_SECONDS_MAX)
+    control = work / "DEBIAN/control"
+    control.write_text(re.sub(r"(?m)^Version: .*", f"Version: {version}", control.read_text()))
+    with (work / CONFIG).open("a") as config:
+        config.write("# another default\n")
+    hosts.repository.add_tree(work, "containerd")
+    return version
+
+
+def patch_kernel(hosts: Patched) -> None:
+    hosts.offer_kernel(2, NEW_KERNEL)
+    assert hosts.scheduled_run("a kernel")["state"] == "done"
+    assert (sorted(hosts.reboots), set(hosts.installed("linux-image-amd64"))) == (hosts.hosts, {"2"})
+    hosts.wait_whole()
+    assert not hosts.firing()
+
+
+def stop_at_a_failure(hosts: Patched) -> None:
+    hosts.repository.add("tool", "2", postinst="exit 1")
+    run = hosts.scheduled_run("a package that fails")
+    assert run["state"] == "paused" and "apt could not install the updates" in run["message"]
+    assert sorted(hosts.installed("tool")) == ["1"] * (len(hosts.hosts) - 1) + ["2"]
+    assert sorted(hosts.reboots) == hosts.hosts
+    cluster = Cluster(hosts.lab, hosts.folder)
+    cluster.wait(lambda: "maintenance-stuck" in hosts.firing(), "the alert fires", STEP_SECONDS_MAX)
