@@ -20,6 +20,7 @@ from cli.commands.cluster import (
 )
 from cli.commands.cluster import init as init_here
 from cli.commands.doctor import warn_about_host
+from cli.commands.host_names import require_name_applies
 from cli.commands.setup_checks import cluster_differences, node_differences, wait_for_votes
 from cli.commands.tokens import ROLES, join_addresses
 from cli.connection import Cluster, connect, feature_level_of
@@ -307,6 +308,7 @@ def _join(
     """Returns the node's ID, and its role if it joined now."""
     state = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
     status = _cluster_of(host, operation)
+    require_name_applies(operation, template.node_name, state.nodes, status.node_id, replaced)
     if status.cluster_id:
         if status.cluster_id != state.cluster.meta.id:
             raise CommandFailed(operation, _IN_ANOTHER_CLUSTER.format(status.node_name, status.cluster_id))

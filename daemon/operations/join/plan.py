@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import itertools
 from collections.abc import Callable, Iterator
 from copy import deepcopy
 from typing import Protocol
@@ -19,7 +20,7 @@ from daemon.node.identity.identity import KNOWN_NODES_MAX
 from daemon.node.identity.key_wrapping import public_key_der, wrap
 from daemon.node.identity.keys import PublicKey, node_id_of, public_key_sha256
 from daemon.node.identity.network_settings import check_outside_pools, check_routes
-from daemon.node.identity.node_names import node_name_error, own_labels_error
+from daemon.node.identity.node_names import NAME_CHARACTERS_MAX, node_name_error, own_labels_error
 from daemon.node.known_peers import has_voter_role
 from daemon.operations.join.node_replacement import predecessor, transfer_node
 from daemon.state import site_rules as rules
@@ -74,6 +75,7 @@ def plan_join(
         raise Refused(f"host {request.name!r} cannot join: {old}, then join again", Kind.NOT_POSSIBLE)
     replaced = predecessor(store, token, node_id)
     before = replaced or store.get(objects.Node, node_id)
+    asked_name = request.name
     if token.replaces_node_id and before is not None:
         request = deepcopy(request)
         request.name = before.meta.name
@@ -142,6 +144,10 @@ def plan_join(
     for known in (reply.nodes, reply.roster.nodes) if replaced is not None else ():
         for stale in [each for each in known if each.meta.id == token.replaces_node_id]:
             known.remove(stale)
+    if node.meta.name != asked_name:
+        reply.warnings.append(
+            f"this host is called {node.meta.name}, like the host that it replaces, and not {asked_name}"
+        )
     reply.warnings.extend(rules.join_warnings(store, stretched, node, seen))
     reply.warnings.extend(
         f"this host does not reach the part of {network_text(network)} any more that lies in the cluster's pool {pool}"
@@ -244,13 +250,22 @@ def _family(node: objects.Node) -> list[str]:
 def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> None:
     named = store.table(objects.Node).unique("name", request.name)
     if named is not None and named.meta.id != node_id:
+        free = _free_name(store, request.name)
         raise Refused(
-            f"the cluster has a host named {request.name} already, with another key, at {named.address}. "
-            "If this is that host, it gets back its place and its volumes with "
+            f"the cluster has a host named {request.name} already, at {named.address}. If this is another server, "
+            f"give it a name of its own: `fairway host add USER@HOST --name {free}`, or `fairway join` with "
+            f"`--name {free}`. If it is that host after a reinstallation, it gets back its place and its volumes with "
             f"`fairway host add USER@HOST --replace {request.name}`, or with a token from "
-            f"`fairway host token create --replace {request.name}`. If not, give another name",
+            f"`fairway host token create --replace {request.name}`",
             Kind.CONFLICT,
         )
+
+
+def _free_name(store: Store, taken: str) -> str:
+    """Returns a valid name that no node has: `taken` with a number."""
+    suffixes = (f"-{number}" for number in itertools.count(2))
+    names = (taken[: NAME_CHARACTERS_MAX - len(suffix)] + suffix for suffix in suffixes)
+    return next(name for name in names if store.table(objects.Node).unique("name", name) is None)
 
 
 def _set_site(store: Store, node: objects.Node, request: host_pb2.JoinRequest, seen: str) -> None:
