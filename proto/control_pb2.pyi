@@ -433,6 +433,9 @@ class UpdateNodeReply(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     INTERRUPTIONS_FIELD_NUMBER: _builtins.int
     DRAINED_FIELD_NUMBER: _builtins.int
+    MOVES_VOTE_FIELD_NUMBER: _builtins.int
+    moves_vote: _builtins.bool
+    """of a drain: the host has the only vote, and another host takes it"""
     @_builtins.property
     def node(self) -> _nodes_pb2.Node: ...
     @_builtins.property
@@ -447,10 +450,11 @@ class UpdateNodeReply(_message.Message):
         node: _nodes_pb2.Node | None = ...,
         interruptions: _abc.Iterable[_builtins.str] | None = ...,
         drained: _abc.Iterable[Global___DrainedService] | None = ...,
+        moves_vote: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["drained", b"drained", "interruptions", b"interruptions", "node", b"node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["drained", b"drained", "interruptions", b"interruptions", "moves_vote", b"moves_vote", "node", b"node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -21,7 +21,7 @@ STATE: tuple[Command, ...] = (
     Command(
         "raft transfer",
         "cli.commands.raft:transfer",
-        "Transfer leadership to another voter.",
+        "Transfer leadership to another voter. In a cluster of two hosts, the single vote moves with it.",
         ("fairway raft transfer host-2", "fairway raft transfer   # to the most up-to-date voter"),
         (
             option(

@@ -15,10 +15,12 @@ from cli.printing import output
 from cli.progress.live import Live
 from cli.progress.stages import Progress, drain_progress, successor_line
 from cli.progress.tasks import WaitedTooLong, watch_tasks
-from cli.progress.waiting import waiting
+from cli.progress.waiting import Wait, waiting
 from cli.regions import is_not_found
 from proto import control_pb2, objects_pb2
+from proto.rules.voters import wanted_count
 
+VOTE_WAIT_S_MAX = 20.0
 REASONS_SECONDS = 2.0  # how often a drain asks why replacements are pending
 
 
@@ -53,8 +55,30 @@ def drain(options: argparse.Namespace) -> int:
         except WaitedTooLong:
             live.give_up()
             raise
+        if reply.moves_vote:
+            wait.unfinished = "it still has its vote, and the drain continues: fairway raft status"
+            _wait_for_vote(wait, node, live)
     print(f"Drained {node.meta.name} in {time.monotonic() - started_s:.1f}s.", file=live.stream)
     return EXIT_OK
+
+
+def _wait_for_vote(wait: Wait, node: objects_pb2.Node, live: Live) -> None:
+    """Waits until the cluster can do without the vote of its only voter, and warns if that takes long."""
+    name = node.meta.name
+    request = control_pb2.GetClusterRequest(brief=True)
+    until_s = time.monotonic() + VOTE_WAIT_S_MAX
+    for state in wait.poll(lambda: wait.cluster.read(f"drain {name}").GetCluster(request)):
+        if node.meta.id not in state.voters:
+            print(f"Another host has taken the vote of {name}, and leads the cluster.", file=live.stream)
+            return
+        if wanted_count(len(state.voters)) > 1:  # more hosts have joined
+            return
+        if time.monotonic() > until_s:
+            output.warn(
+                f"{name} still has its vote, so the cluster has no leader while it is off; check that it reaches port "
+                f"{node.raft_port}/tcp of the other hosts"
+            )
+            return
 
 
 def _wait_until_empty(cluster: Cluster, node: objects_pb2.Node, until_s: float, live: Live) -> None:

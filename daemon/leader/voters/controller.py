@@ -4,24 +4,32 @@ Each change is committed before the next is planned. A host of role voter that h
 has seen the newest membership: so one that lost its vote while away learns of it, and one that was dropped in a
 recovery follows the current cluster. A voter that lost its disk has forgotten its promises, so its vote is removed
 before it gets one again.
+
+The single vote of a small cluster moves through a membership of two, in which each host needs the other. So it begins
+only when the successor has the log, and neither host may leave the cluster until one vote is left.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
-from collections.abc import Callable, Container
+from collections.abc import AsyncIterator, Callable, Container
 
 import trio
 
-from daemon.leader.voters.plan import VoterStep, plan_voters, record_voters, voter_nodes
+from daemon.leader.voters.plan import VoterStep, plan_voters, record_voters, vote_move, voter_nodes
+from daemon.leader.voters.successor import only_voter_refusal, vote_successor
 from daemon.leader.writer import Writer
 from daemon.node.errors import Kind, Refused
 from daemon.node.known_peers import peer_of, voter_peers
+from daemon.state.lookup import find_node
+from daemon.state.redundancy import REDUNDANT_VOTERS_MIN
 from proto import objects_pb2 as objects
 from proto.process import ticker
 from raft.cluster_level import feature_level_of
+from raft.errors import NotServed
 from raft.member import Member
-from raft.requests import CATCH_UP_ENTRIES, CATCH_UP_MS_MAX
+from raft.requests import ANSWER_MS_MAX, CATCH_UP_ENTRIES, CATCH_UP_MS_MAX
 from raft.settings import Peer
 from raft.status import RaftStatus
 
@@ -29,6 +37,15 @@ logger = logging.getLogger(__name__)
 
 CHANGE_TIMEOUT_S = 35.0  # above the time in which a newcomer must catch up (raft/requests.py)
 LEARNERS_MAX = 8  # members without a vote that get the log at the same time
+# A command waits for both of these, and its client for 30 s.
+TURN_WAIT_S_MAX = 12.0  # for the change of voters that is under way
+SUCCESSOR_WAIT_S_MAX = 8.0  # for the successor to receive the log
+POLL_INTERVAL_S = 0.05
+
+
+def voters_changing() -> Refused:
+    """Returns the refusal for a command that would interfere with a change of voters."""
+    return Refused("the voters are changing; nothing was changed: try again in a moment", Kind.UNAVAILABLE)
 
 
 class VoterController:
@@ -43,6 +60,7 @@ class VoterController:
         self._learners: dict[str, Peer] = {}
         self._seen_membership: dict[str, tuple[str, ...]] = {}  # node id -> the membership that it has seen
         self._behind_since_s: dict[str, float] = {}  # of each ready host without a vote that has yet to catch up
+        self._changing = trio.Lock()  # held by each round, and by each command that changes the voters
 
     def next_step(self) -> VoterStep | None:
         """Returns the change that is due. Hosts that have failed to catch up get no vote until they do."""
@@ -57,8 +75,77 @@ class VoterController:
         """Replicates the log to a host without a vote again, even if it has caught up before."""
         self._seen_membership.pop(node_id, None)
 
+    def has_few_voters(self) -> bool:
+        """Returns whether there is one voter, or two on the way to one or three."""
+        return len(self._member.status().voters) < REDUNDANT_VOTERS_MIN
+
+    def successor(self, *, active_only: bool = False, wanted: objects.Node | None = None) -> objects.Node:
+        """Returns the host that would take this host's single vote: `wanted`, or the best one. Raises Refused."""
+        store = self._writer.store
+        nodes = store.table(objects.Node) if wanted is None else [wanted]
+        level = feature_level_of(store)
+        return vote_successor(
+            self._own_node(), nodes, active_only=active_only, level=level, behind=self._behind_since_s
+        )
+
+    async def move_vote(self, wanted: objects.Node | None = None) -> str:
+        """Moves the single vote and the leadership to `wanted` or the best host, and returns its id.
+
+        Returns "" and does nothing if three or more hosts vote. Raises Refused.
+        """
+        if not self.has_few_voters():
+            return ""
+        async with self._turn():
+            if not self.has_few_voters():
+                return ""
+            step = vote_move(self._own_node(), self.successor(wanted=wanted))
+            try:
+                await self._change(step)
+            except (NotServed, trio.TooSlowError) as error:
+                logger.warning("voters: the vote has not moved: %s", error)
+                raise Refused(
+                    "the vote has not moved; check `fairway raft status`, and try again", Kind.UNAVAILABLE
+                ) from error
+            return step.hand_over
+
+    @contextlib.asynccontextmanager
+    async def removing(self, node: objects.Node) -> AsyncIterator[None]:
+        """Surrounds the removal of another host. With few voters, the host has no vote and gets none in the block.
+
+        A removed host erases its identity. If it were one of two voters then, a power cut would leave the other one
+        without a majority for good. Raises Refused.
+        """
+        if node.role != objects.NODE_ROLE_VOTER or not self.has_few_voters():
+            yield
+            return
+        async with self._turn():
+            try:
+                # This also fails while Raft still works on the addition that an interrupted command asked for.
+                await self._member.remove_voter(node.meta.id)
+            except NotServed as error:
+                raise voters_changing() from error
+            yield
+
+    @contextlib.asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        with trio.move_on_after(TURN_WAIT_S_MAX) as waiting:
+            await self._changing.acquire()
+        if waiting.cancelled_caught:
+            raise voters_changing()
+        try:
+            yield
+        finally:
+            self._changing.release()
+
+    def _own_node(self) -> objects.Node:
+        return find_node(self._writer.store, self._member.settings.node_id)
+
     async def work(self) -> float | None:
         """Takes the next step if one is due; see `Loop`. Raises NotServed, Refused, trio.TooSlowError."""
+        async with self._changing:
+            return await self._round()
+
+    async def _round(self) -> float | None:
         status = self._member.status()
         nodes = voter_nodes(self._writer.store, status.voters)
         await self._update_learners(nodes, status)
@@ -102,6 +189,8 @@ class VoterController:
         self.send_log_again(node_id)
 
     async def _change(self, step: VoterStep) -> None:
+        if step.add is not None and step.hand_over:
+            await self._wait_caught_up(step.add)
         logger.info("voters: %s", step.message)
         with trio.fail_after(CHANGE_TIMEOUT_S):
             if step.add is not None:
@@ -112,6 +201,29 @@ class VoterController:
                 await self._member.remove_voter(step.remove)
             if step.hand_over:
                 await self._member.transfer_leadership(step.hand_over)
+
+    async def _wait_caught_up(self, node: objects.Node) -> None:
+        """Sends the log to a host until it has caught up. Raises Refused if that takes long, and keeps sending."""
+        peer = peer_of(node)
+        self.send_log_again(peer.node_id)
+        self._learners[peer.node_id] = peer
+        await self._member.follow(peer, wanted=True)
+        with trio.move_on_after(SUCCESSOR_WAIT_S_MAX):
+            while not self._is_following(peer.node_id):  # noqa: ASYNC110 Raft has no event for it
+                await trio.sleep(POLL_INTERVAL_S)
+            return
+        problem = (
+            f"{node.meta.name} has not received the cluster's state yet; check that its port {node.raft_port}/tcp is "
+            "open, and try again"
+        )
+        raise only_voter_refusal(self._own_node(), problem, Kind.UNAVAILABLE)
+
+    def _is_following(self, node_id: str) -> bool:
+        return any(
+            peer.connected and 0 <= peer.last_heard_ms <= ANSWER_MS_MAX and 0 <= peer.lag_entries <= CATCH_UP_ENTRIES
+            for peer in self._member.status().peers
+            if peer.node_id == node_id
+        )
 
     async def _update_addresses(self, nodes: list[objects.Node], status: RaftStatus) -> None:
         """Updates the membership for each voter whose address has changed."""

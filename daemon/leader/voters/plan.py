@@ -11,7 +11,9 @@ largest of 1, 3 and 5 that the hosts of role voter allow. The rules, in order:
 - five voters of which two are gone become three, which can lose one again; three never become one automatically,
   because two copies of the state are better than one;
 - voters move if zones are uneven by two or more;
-- a host that does not receive the log counts as down, so that it blocks no other newcomer.
+- a host that does not receive the log counts as down, so that it blocks no other newcomer;
+- the only voter, once drained, gives an active host a vote and hands over to it. The new leader then finds two voters
+  where one is enough. So does any leader after an interruption, which ends or undoes the move.
 
 Each step is committed before the next is planned.
 """
@@ -23,6 +25,8 @@ from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from daemon.leader.feature_level.plan import supported_level
+from daemon.leader.voters.successor import vote_successor
+from daemon.node.errors import Refused
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
 from proto.rules.voters import wanted_count
@@ -33,7 +37,10 @@ ZONE_LABEL = "zone"
 
 @dataclass(frozen=True)
 class VoterStep:
-    """Describes one change: adding a voter, removing one, or transferring the leadership."""
+    """Describes one change: adding a voter, removing one, or transferring the leadership.
+
+    Moving the single vote is an addition and a transfer in one step.
+    """
 
     message: str
     add: objects.Node | None = None
@@ -65,7 +72,13 @@ def plan_voters(
     if handed is not None:
         return handed
     plan = _Plan(known, current, leader_id, now_unix_ms - replace_ms, level)
-    return plan.grow() or plan.shrink() or plan.replace() or plan.spread()
+    return plan.grow() or plan.shrink() or plan.replace() or plan.spread() or plan.move_vote()
+
+
+def vote_move(leader: objects.Node, successor: objects.Node) -> VoterStep:
+    """Returns the step that moves the single vote, and the leadership with it."""
+    message = f"{successor.meta.name} takes the only vote from {leader.meta.name}"
+    return VoterStep(message, add=successor, hand_over=successor.meta.id)
 
 
 class _Plan:
@@ -75,6 +88,7 @@ class _Plan:
         self, known: dict[str, objects.Node], current: list[str], leader_id: str, gone_before: int, level: int
     ) -> None:
         self._known, self._current, self._leader_id = known, current, leader_id
+        self._level = level
         candidates = [
             node
             for node in known.values()
@@ -120,6 +134,18 @@ class _Plan:
         if self._zones[_zone(newcomer)] + 2 > crowd:
             return None
         return VoterStep(f"{newcomer.meta.name} gets a vote, for zone {_zone(newcomer)} has too few", add=newcomer)
+
+    def move_vote(self) -> VoterStep | None:
+        """Moves the vote of the only voter if that host is drained."""
+        if self._current != [self._leader_id]:
+            return None
+        leader = self._known[self._leader_id]
+        if leader.availability != objects.AVAILABILITY_DRAINING:
+            return None
+        try:
+            return vote_move(leader, vote_successor(leader, self._known.values(), active_only=True, level=self._level))
+        except Refused:
+            return None
 
     def _best_newcomer(self) -> objects.Node:
         """Returns the best candidate: not draining, then from the zone with the fewest voters, then the oldest."""

@@ -11,6 +11,7 @@ from daemon.access.call import Call
 from daemon.leader.context import VoterContext
 from daemon.monitoring.doctor.raft_status_plan import raft_status
 from daemon.node.errors import Kind, Refused
+from daemon.node.known_peers import has_voter_role
 from daemon.state import lookup
 from proto import control_pb2 as control
 from proto import host_pb2 as host
@@ -25,13 +26,17 @@ POLL_INTERVAL_S = 0.05
 
 
 async def hand_over(context: VoterContext, wanted: objects.Node | None = None) -> str:
-    """Transfers leadership to `wanted` or any other voter, and returns its node id. Raises Refused on failure."""
+    """Transfers leadership to `wanted` or any other voter, and returns its node id. Raises Refused on failure.
+
+    The only voter gives its vote away too.
+    """
+    if (wanted is None or has_voter_role(wanted)) and (successor := await context.leading().voters.move_vote(wanted)):
+        return successor
     await wait_connected(context.member, wanted.meta.id if wanted is not None else "")
     status = context.member.status()
     others = {peer.node_id: peer for peer in status.peers if peer.node_id in status.voters}
     if wanted is None:
-        reason = "no other voter took over" if others else "it is the only one with a vote"
-        words = f"{context.node_name(context.identity.node_id)} goes on leading: {reason}"
+        words = f"{context.node_name(context.identity.node_id)} goes on leading: no other voter took over"
     elif wanted.meta.id not in others:
         raise Refused(f"{wanted.meta.name} has no vote, so it cannot lead: `fairway raft status`", Kind.NOT_POSSIBLE)
     elif not others[wanted.meta.id].connected:

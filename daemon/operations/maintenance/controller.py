@@ -14,6 +14,7 @@ from daemon.operations.maintenance.plan import AnswerKey, answer_key, in_progres
 from daemon.operations.maintenance.runs import open_runs
 from daemon.operations.maintenance.safety import VoterHealth
 from daemon.operations.maintenance.schedules import next_schedule, plan_window
+from daemon.operations.maintenance.single_vote import move_vote_before_reboot
 from proto.maintenance_pb2 import (
     Maintenance,
     MaintenanceHost,
@@ -82,6 +83,7 @@ class MaintenanceController:
     async def _ask(self, run: Maintenance, host: MaintenanceHost) -> steps.Answer:
         context, step = self._context, step_of(host)
         if step in (steps.HAND_OVER, steps.RECHECK) and host.node_id == context.identity.node_id:
+            await move_vote_before_reboot(context, run.spec)
             await context.leadership.hand_over()
         answer: steps.Answer = ""
         if step in (steps.RECHECK, steps.VERIFY):

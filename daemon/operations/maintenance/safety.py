@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
+from daemon.operations.maintenance.single_vote import awaits_vote, must_move_vote, why_vote_stays
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import MaintenanceSpec
 from spec.formatting import names_text
-from spec.maintenance.runs import may_reboot
 
 
 @dataclass(frozen=True)
@@ -52,12 +52,13 @@ def host_obstacles(
     if unready:
         yield Obstacle(f"{names_text(unready, 'hosts')} {'is' if len(unready) == 1 else 'are'} not ready")
     if node.meta.id not in consensus.voters:
+        if awaits_vote(node, spec, consensus.voters, in_maintenance):
+            yield Obstacle("the only voter is in maintenance")
         return
     if spec.HasField("package") and not consensus.voters.isdisjoint(in_maintenance):
         yield Obstacle("voters are upgraded one at a time")
     if len(consensus.voters) > 1:
         if not consensus.keeps_majority_without({node.meta.id, *in_maintenance}):
             yield Obstacle(f"without {node.meta.name} the voters would have no majority")
-    elif may_reboot(spec) and not spec.allow_downtime:
-        words = "is the only voter, so nothing manages the cluster during its reboot; --allow-downtime accepts that"
-        yield Obstacle(f"{node.meta.name} {words}", permanent=True)
+    elif must_move_vote(spec) and (problem := why_vote_stays(node, nodes)):
+        yield Obstacle(*problem)

@@ -14,6 +14,7 @@ from typing import TypeAlias
 from daemon.node.host.conditions import BLOCKING, blocking_conditions
 from daemon.operations.maintenance.runs import RUN_ONCE_STEPS, end_host, release
 from daemon.operations.maintenance.safety import Obstacle, VoterHealth, host_obstacles
+from daemon.operations.maintenance.single_vote import must_move_vote
 from daemon.state.budget import drain_refusal
 from daemon.state.cordons import set_cordon
 from daemon.state.disconnected import disconnected_hosts
@@ -229,6 +230,8 @@ class HostStepper:
         obstacles = self._host_obstacles()
         if self.consensus.leader_id == self.host.node_id and len(self.consensus.voters) > 1:
             obstacles.append(Obstacle("it still leads the cluster"))
+        elif self.consensus.leader_id == self.host.node_id and must_move_vote(self.run.spec):
+            obstacles.append(Obstacle(f"no host has taken its vote; is their port {self.node.raft_port}/tcp open?"))
         return self._blocked(obstacles)
 
     def program(self) -> Outcome | None:

@@ -12,7 +12,6 @@ from daemon.leader.context import VoterContext
 from daemon.monitoring.doctor.raft_status import hand_over
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.state_advice import state_advice
-from daemon.node.known_peers import peer_of
 from daemon.node.rpc.errors import refusal
 from daemon.server.assembly.parts import Parts
 from daemon.server.local.lost_state import lacks_state, require_no_other_state
@@ -20,7 +19,6 @@ from proto import leaving_pb2 as leaving
 from proto import objects_pb2 as objects
 from proto.process import damaged
 from proto.process.grpc_trio import call
-from raft.errors import NotServed
 from raft.store import Store
 from spec.formatting import plural
 from spec.volumes.trash import is_listed
@@ -46,6 +44,7 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
     if voter is not None and lacks_state(parts) and not parts.link.connection.connected:
         return await _leave_without_state(parts, voter, request)
     problem = "no leader is known"
+    still_leading: Refused | None = None
     with trio.move_on_after(LEADER_S_MAX):
         while True:
             if await _is_copy(parts.link.connection):  # the leader would remove the other machine
@@ -54,7 +53,7 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
             if parts.agent.removed_from_cluster.is_set():  # the notice came, but the reply was lost
                 return f"{parts.identity.membership.node_name} was removed."
             if voter is not None and voter.leadership.current is not None:
-                await _transfer_leadership(voter)
+                still_leading = await _transfer_leadership(voter)
             try:
                 message = await _ask_leader(parts, request)
             except Refused as refused:
@@ -67,6 +66,8 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
                 parts.agent.removed()
                 return message
             await trio.sleep(_PAUSE_S)
+    if still_leading is not None and voter is not None and voter.member.status().leads_alone:
+        raise still_leading
     # Raft knows no voters once it has stopped, as on a full disk.
     has_vote = voter is not None and (voter.has_vote or not voter.member.status().voters)
     if not has_vote and request.force:
@@ -104,29 +105,16 @@ async def _leave_without_state(parts: Parts, voter: VoterContext, request: leavi
     return "It had lost the cluster's state, so no other host was told. Its volumes stay."
 
 
-async def _transfer_leadership(voter: VoterContext) -> None:
-    """Transfers leadership. If this host has the only vote, as with two hosts, it first gives another host one."""
-    status = voter.member.status()
-    if len(status.voters) == 1:
-        nodes = voter.store.table(objects.Node)
-        others = [node for node in nodes if node.meta.id not in status.voters and node.role == objects.NODE_ROLE_VOTER]
-        if not others:
-            raise Refused(
-                "all other hosts are workers, which cannot lead the cluster: let a host join as a voter, or remove "
-                "them first with `fairway host rm`",
-                Kind.NOT_POSSIBLE,
-            )
-        up = [node for node in others if node.state == objects.NODE_STATE_READY]
-        if not up:
-            return
-        try:
-            await voter.member.add_voter(peer_of(up[0]))
-        except NotServed as error:
-            logger.info("%s did not get a vote: %s", up[0].meta.name, error)
+async def _transfer_leadership(voter: VoterContext) -> Refused | None:
+    """Transfers leadership, and returns the refusal if that may work later. Raises Refused if it cannot."""
     try:
         await hand_over(voter)
     except Refused as refused:
+        if refused.kind is not Kind.UNAVAILABLE and len(voter.member.status().voters) == 1:
+            raise
         logger.info("%s; trying again", refused.message)
+        return refused
+    return None
 
 
 async def _ask_leader(parts: Parts, request: leaving.LeaveRequest) -> str:

@@ -7,6 +7,7 @@ from copy import deepcopy
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.node_names import labels_error
+from daemon.node.known_peers import has_voter_role
 from daemon.state import site_rules as rules
 from daemon.state.allocator import leases_held_by
 from daemon.state.backups import is_guarded, note_loss
@@ -65,7 +66,7 @@ def plan_update_node(draft: Draft, request: control.UpdateNodeRequest, actor: st
 
 def without_its_route_keys(store: Store, cluster: objects.Cluster, node: objects.Node) -> objects.Cluster:
     """Returns the cluster with its route keys rotated, if the departing node had them."""
-    had_keys = node.voter or serves_ingress(node)
+    had_keys = has_voter_role(node) or serves_ingress(node)
     return _with_new_route_keys(cluster) if had_keys and _issues_route_keys(store) else cluster
 
 
@@ -161,7 +162,7 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     if names := sorted({whole_entry(each).origin for each in given_up if not (each.removing or each.anonymous.blank)}):
         message += f" Its trash and anonymous volumes stay on its disks: {names_text(names, 'volumes', 10)}."
     routes = (route for each in routed_services(store) for route in each.spec.http.routes)
-    had_keys = node.voter or serves_ingress(node)
+    had_keys = has_voter_role(node) or serves_ingress(node)
     if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):
         message += " It had the keys of routes: issued certificates are replaced now; rotate your own and passwords."
     if removal_ends_redundancy(store, node):

@@ -8,10 +8,11 @@ import trio
 
 from daemon.access.call import Call
 from daemon.leader.context import VoterContext
+from daemon.leader.voters.controller import voters_changing
 from daemon.leader.writer import Author
 from daemon.monitoring.doctor.raft_status import hand_over
 from daemon.network.path_probes import blocked_paths, new_dials
-from daemon.node.errors import Kind, Refused
+from daemon.node.errors import Kind, NotLeading, Refused
 from daemon.node.identity import tokens
 from daemon.node.identity.certificates import load_certificate
 from daemon.node.ids import new_id
@@ -50,7 +51,7 @@ async def remove_node(
 ) -> control.RemoveNodeReply:
     """Removes a node, on the leader. `leaves` says that the host asks for it, and deletes its keys.
 
-    Raises Refused; to remove itself, the leader hands over and raises UNAVAILABLE.
+    Raises Refused; to remove itself, the leader hands over and raises NotLeading, which sends the call to the next one.
     """
     leading = context.leading()
     node = lookup.find_node(await context.current_store(), request.node)
@@ -60,18 +61,25 @@ async def remove_node(
     _require_majority_without(context, context.store, node)
     if not request.force and node.availability == objects.AVAILABILITY_DRAINING:
         await _wait_measured(context, node)
-    if node.meta.id == context.identity.node_id:
+    is_leader = node.meta.id == context.identity.node_id
+    if is_leader and leading.voters.has_few_voters():
+        leading.voters.successor()  # without one, the advice to drain the host would lead nowhere
+    plan_remove_node(Draft(context.store, clock.unix_ms(), new_id), request)  # a refused removal moves no vote
+    if is_leader:
         await hand_over(context)
-        raise Refused(f"{node.meta.name} led the cluster and has handed over; try again to remove it", Kind.UNAVAILABLE)
+        raise NotLeading(f"{node.meta.name} led the cluster and has handed over; try again to remove it")
 
     def plan(draft: Draft) -> str:
         _require_majority_without(context, draft.store, node)
         if node.meta.id in (voters := context.member.status().voters):  # two removals at once must conflict
+            if leading.voters.has_few_voters():  # the third one has lost its vote since this call began
+                raise voters_changing()
             for other in filter(None, (draft.store.get(objects.Node, each) for each in voters if each != node.meta.id)):
                 draft.check(other)
         return plan_remove_node(draft, request)
 
-    message = await leading.writer.commit(plan, actor)
+    async with leading.voters.removing(node):
+        message = await leading.writer.commit(plan, actor)
     if node.meta.id in context.member.status().voters:
         try:
             await context.member.remove_voter(node.meta.id)
@@ -111,6 +119,21 @@ def _require_majority_without(context: VoterContext, store: Store, node: objects
             "nothing was changed. First bring back the voters that are down, or remove them with `fairway host rm`",
             Kind.NOT_POSSIBLE,
         )
+
+
+def _forecast_vote(context: VoterContext, node: objects.Node, reply: control.UpdateNodeReply) -> None:
+    """Adds to the reply to a drain whether the single vote leaves the host, or why it stays."""
+    voters = context.leading().voters
+    has_vote = node.meta.id in context.member.status().voters
+    if not has_vote or not voters.has_few_voters() or len(context.store.table(objects.Node)) == 1:
+        return
+    try:
+        if node.meta.id == context.identity.node_id:
+            voters.successor(active_only=True)
+    except Refused as refused:
+        reply.interruptions.append(f"the cluster has no leader while the host is off: {refused.message}")
+    else:
+        reply.moves_vote = True
 
 
 class ControlCluster:
@@ -155,6 +178,7 @@ class ControlCluster:
             reply = (
                 FaultBoundary("drain forecast").run(node.meta.id, forecast_drain, store, node, clock.unix_ms()) or reply
             )
+            _forecast_vote(call, node, reply)
         node = await call.commit(lambda draft: plan_update_node(draft, request, call.actor))
         reply.node.CopyFrom(call.store.get(objects.Node, node.meta.id) or node)
         return reply

@@ -33,7 +33,7 @@ def words(planned: VoterStep | None) -> str:
     if planned is None:
         return ""
     if planned.add is not None:
-        return f"+{planned.add.meta.id}"
+        return f"+{planned.add.meta.id}" + (f", leader {planned.hand_over}" if planned.hand_over else "")
     return f"-{planned.remove}" if planned.remove else f"leader {planned.hand_over}"
 
 
@@ -64,6 +64,14 @@ def words(planned: VoterStep | None) -> str:
         ("a:drained b:drained c", "abc", "leader c"),
         ("a:drained b:down c:down", "abc", ""),
         ("a b:drained c d", "abc", ""),
+        ("a:drained", "a", ""),
+        ("a:drained b", "a", "+b, leader b"),
+        ("a:drained b", "ab", "leader b"),  # the move was interrupted
+        ("a b:drained", "ab", "-b"),  # its second half
+        ("a:drained b:down", "a", ""),
+        ("a:drained b:drained", "a", ""),
+        ("a:drained b:down c", "a", "+c, leader c"),
+        ("a:drained b c", "a", "+b"),  # three voters come first
     ],
 )
 def test_the_next_step(hosts: str, voters: str, expected: str) -> None:
