@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
 from cli.commands.path_changes import confirm_path_change
+from cli.commands.ssh_context import forgetting_host
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
@@ -204,7 +205,10 @@ def activate(options: argparse.Namespace) -> int:
 
 def rm(options: argparse.Namespace) -> int:
     request = control_pb2.RemoveNodeRequest(node=options.node, force=options.force)
-    reply = connect(options, all_tenants=True).ask(f"remove host {options.node}").RemoveNode(request)
+    cluster = connect(options, all_tenants=True)
+    operation = f"remove host {options.node}"
+    with forgetting_host(cluster, operation, options.node):
+        reply = cluster.ask(operation).RemoveNode(request)
     return output.print_result(options, reply, reply.message or f"Removed {options.node}.")
 
 
