@@ -21,6 +21,7 @@ from daemon.state.task_steps import mark_lost
 from daemon.state.tasks import ended, kept
 from daemon.state.tenants import name_in_cluster
 from daemon.state.volume_group import Group
+from daemon.state.voters import few_voters
 from daemon.workloads.commands.permissions import without_permissions_on
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -66,8 +67,13 @@ def plan_update_node(draft: Draft, request: control.UpdateNodeRequest, actor: st
 
 def without_its_route_keys(store: Store, cluster: objects.Cluster, node: objects.Node) -> objects.Cluster:
     """Returns the cluster with its route keys rotated, if the departing node had them."""
-    had_keys = has_voter_role(node) or serves_ingress(node)
-    return _with_new_route_keys(cluster) if had_keys and _issues_route_keys(store) else cluster
+    return _with_new_route_keys(cluster) if _had_route_keys(store, node) and _issues_route_keys(store) else cluster
+
+
+def _had_route_keys(store: Store, node: objects.Node) -> bool:
+    """Returns whether the host has had the keys of routes. The only voter gives its vote away before its removal."""
+    may_have_voted = has_voter_role(node) and bool(few_voters(store.table(objects.Node).by_id()))
+    return node.voter or may_have_voted or serves_ingress(node)
 
 
 def _issues_route_keys(store: Store) -> bool:
@@ -162,7 +168,7 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     if names := sorted({whole_entry(each).origin for each in given_up if not (each.removing or each.anonymous.blank)}):
         message += f" Its trash and anonymous volumes stay on its disks: {names_text(names, 'volumes', 10)}."
     routes = (route for each in routed_services(store) for route in each.spec.http.routes)
-    had_keys = has_voter_role(node) or serves_ingress(node)
+    had_keys = _had_route_keys(store, node)
     if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):
         message += " It had the keys of routes: issued certificates are replaced now; rotate your own and passwords."
     if removal_ends_redundancy(store, node):

@@ -64,6 +64,18 @@ def test_an_issuer_that_cannot_be_reached_is_a_problem_from_half_of_the_lifetime
     assert certificate.renew_unix_ms < certificate.not_after_unix_ms
 
 
+def test_keys_are_replaced_when_a_host_that_gave_the_only_vote_away_is_removed():
+    model = ClusterModel(2)
+    model.change_node("host-2", voter=True)
+    model.change_node("host-1", meta=objects.Meta(labels={"ingress": "false"}), voter=False)
+    (certificate,) = listed(model, {"hosts": "a.test", "tls": "cluster"})
+    certificate.chain_pem = "issued"
+    model.apply(TransactionBuilder().update(certificate))
+    request = control.RemoveNodeRequest(node="host-1", force=True)
+    model.apply(transaction_of(plan_remove_node, Draft(model.store, 0, str), request))
+    assert cluster_of(model.store).route_key_epoch == 1
+
+
 def test_keys_are_replaced_when_a_host_that_had_them_stops_serving_routes():
     model = ClusterModel(4)
     model.change_node("host-4", meta=objects.Meta(labels={"ingress": "false"}), voter=False)
