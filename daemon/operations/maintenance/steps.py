@@ -38,6 +38,7 @@ from daemon.operations.maintenance.sequence import (
     next_step,
     spec_in_force,
 )
+from daemon.operations.maintenance.single_vote import must_move_vote
 from daemon.state.budget import drain_refusal
 from daemon.state.cordons import set_cordon
 from daemon.state.disconnected import disconnected_hosts
@@ -240,6 +241,8 @@ class HostStepper:
         obstacles = self._host_obstacles()
         if self.consensus.leader_id == self.host.node_id and len(self.consensus.voters) > 1:
             obstacles.append(Obstacle("it still leads the cluster"))
+        elif self.consensus.leader_id == self.host.node_id and must_move_vote(self.run.spec):
+            obstacles.append(Obstacle(f"no host has taken its vote; is their port {self.node.raft_port}/tcp open?"))
         return self._blocked(obstacles)
 
     def program(self) -> Outcome | None:
