@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
-from cli.shipping.own_wheel import own_wheel, version_of
+from cli.shipping.own_wheel import own_wheel, require_current, version_of
 from cli.transport import ssh
 from cli.transport.addresses import SOCKET_DEFAULT
 from proto.formats.packages import BUILD_SCRIPT, BUILT_ON_HOST, DEB_MAGIC
@@ -186,6 +186,7 @@ class Installer:
         self._source = source_of(place, key_file)
         self._files = contextlib.ExitStack()
         self.level_min = 0  # the feature level of the cluster that the hosts will join
+        self.cluster_versions: list[str] = []  # of the hosts that are in it
 
     def close(self) -> None:
         self._files.close()
@@ -221,6 +222,7 @@ class Installer:
         if self.level_min > FEATURE_LEVEL:
             raise CommandFailed(operation, "this client is too old for the cluster; upgrade it, or give --from")
         wheel = self._files.enter_context(own_wheel())
+        require_current(operation, version_of(wheel), self.cluster_versions)
         return Source(str(wheel), version=version_of(wheel))
 
 

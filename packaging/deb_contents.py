@@ -16,9 +16,9 @@ import libraries
 from building import PACKAGING, SOURCE, digest, run, say
 from libraries import Wheels
 
-from daemon.operations.upgrade.package import BUILD_IN_PACKAGE
 from daemon.operations.upgrade.versions import FOLDER
-from proto.formats.packages import BUILT_ON_HOST
+from proto.formats.builds import identify
+from proto.formats.packages import BUILD_IN_PACKAGE, BUILT_ON_HOST
 
 PROGRAMS = {"fairway": "usr/bin", "fairwayd": "usr/sbin", "fairway-upgrade-host": "usr/sbin"}
 COPIED = {
@@ -56,7 +56,7 @@ def build_package(work: Path, wheel: Path, wheels: Wheels, *, on_host: bool = Fa
         _write(root / place, (PACKAGING / source).read_text())
     for shell, place in COMPLETIONS.items():
         _write(root / place, run(build / "bin/python", "-IB", build / "bin/fairway", "completion", shell))
-    _add_control(root, version, architecture, wheels.minors)
+    _add_control(root, version, identify(wheel).digest, architecture, wheels.minors)
     run("chmod", "-R", "u=rwX,go=rX,a-s", root)
     package = work / f"fairway_{version}_{architecture}.deb"
     say(f"packing {package.name}")
@@ -107,9 +107,10 @@ def _add_programs(root: Path, build: Path, version: str) -> None:
     _write(build / "build.json", json.dumps({"name": name, "feature_level": int(level)}) + "\n")
 
 
-def _add_control(root: Path, version: str, architecture: str, minors: tuple[int, ...]) -> None:
+def _add_control(root: Path, version: str, build: str, architecture: str, minors: tuple[int, ...]) -> None:
     facts = {
         "version": version,
+        "build": build,
         "architecture": architecture,
         "size_kib": run("du", "-sk", root).split()[0],
         "minor_first": minors[0],

@@ -1145,6 +1145,7 @@ class NodeDescription(_message.Message):
     ARCHITECTURE_FIELD_NUMBER: _builtins.int
     CONTAINERD_VERSION_FIELD_NUMBER: _builtins.int
     FAIRWAY_VERSION_FIELD_NUMBER: _builtins.int
+    FAIRWAY_BUILD_FIELD_NUMBER: _builtins.int
     CPU_MILLIS_FIELD_NUMBER: _builtins.int
     MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     MISSING_FEATURES_FIELD_NUMBER: _builtins.int
@@ -1169,6 +1170,8 @@ class NodeDescription(_message.Message):
     """OCI words: amd64, arm64"""
     containerd_version: _builtins.str
     fairway_version: _builtins.str
+    fairway_build: _builtins.str
+    """see proto/formats/builds.py; empty: not known, or not completely installed"""
     cpu_millis: _builtins.int
     """thousandths of a core that tasks may reserve"""
     memory_bytes: _builtins.int
@@ -1231,6 +1234,7 @@ class NodeDescription(_message.Message):
         architecture: _builtins.str = ...,
         containerd_version: _builtins.str = ...,
         fairway_version: _builtins.str = ...,
+        fairway_build: _builtins.str = ...,
         cpu_millis: _builtins.int = ...,
         memory_bytes: _builtins.int = ...,
         missing_features: _abc.Iterable[_builtins.str] | None = ...,
@@ -1251,7 +1255,7 @@ class NodeDescription(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["metrics_port", b"metrics_port", "permissions", b"permissions", "storage", b"storage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "architecture", b"architecture", "build_features", b"build_features", "cgroup_version", b"cgroup_version", "containerd_version", b"containerd_version", "cpu_millis", b"cpu_millis", "devices", b"devices", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "hostname", b"hostname", "kernel", b"kernel", "lacks", b"lacks", "listeners", b"listeners", "machine_cpu_millis", b"machine_cpu_millis", "machine_memory_bytes", b"machine_memory_bytes", "memory_bytes", b"memory_bytes", "metrics_port", b"metrics_port", "missing_features", b"missing_features", "operating_system", b"operating_system", "permissions", b"permissions", "routes", b"routes", "runtimes", b"runtimes", "storage", b"storage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "architecture", b"architecture", "build_features", b"build_features", "cgroup_version", b"cgroup_version", "containerd_version", b"containerd_version", "cpu_millis", b"cpu_millis", "devices", b"devices", "fairway_build", b"fairway_build", "fairway_version", b"fairway_version", "feature_level", b"feature_level", "hostname", b"hostname", "kernel", b"kernel", "lacks", b"lacks", "listeners", b"listeners", "machine_cpu_millis", b"machine_cpu_millis", "machine_memory_bytes", b"machine_memory_bytes", "memory_bytes", b"memory_bytes", "metrics_port", b"metrics_port", "missing_features", b"missing_features", "operating_system", b"operating_system", "permissions", b"permissions", "routes", b"routes", "runtimes", b"runtimes", "storage", b"storage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

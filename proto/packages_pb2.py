@@ -37,15 +37,15 @@ except AttributeError:
   proto_dot_permissions__pb2 = proto_dot_nodes__pb2.proto.permissions_pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/packages.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"W\n\x0e\x46\x61irwayPackage\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x14\n\x0c\x66iles_digest\x18\x03 \x01(\t\x12\x11\n\tsignature\x18\x04 \x01(\x0c\"Q\n\x06Signer\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x12\n\npublic_key\x18\x02 \x01(\t\x12\x13\n\ncreated_by\x18\xe2\x04 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/packages.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\"\x92\x01\n\x0e\x46\x61irwayPackage\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x14\n\x0c\x66iles_digest\x18\x03 \x01(\t\x12\x11\n\tsignature\x18\x04 \x01(\x0c\x12\x10\n\x07version\x18\x9c\x0e \x01(\t\x12\x0e\n\x05\x62uild\x18\x9d\x0e \x01(\t\x12\x17\n\x0e\x64owngrade_from\x18\x9e\x0e \x01(\t\"Q\n\x06Signer\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x12\n\npublic_key\x18\x02 \x01(\t\x12\x13\n\ncreated_by\x18\xe2\x04 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.packages_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_FAIRWAYPACKAGE']._serialized_start=55
-  _globals['_FAIRWAYPACKAGE']._serialized_end=142
-  _globals['_SIGNER']._serialized_start=144
-  _globals['_SIGNER']._serialized_end=225
+  _globals['_FAIRWAYPACKAGE']._serialized_start=56
+  _globals['_FAIRWAYPACKAGE']._serialized_end=202
+  _globals['_SIGNER']._serialized_start=204
+  _globals['_SIGNER']._serialized_end=285
 # @@protoc_insertion_point(module_scope)

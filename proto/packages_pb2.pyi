@@ -27,6 +27,9 @@ class FairwayPackage(_message.Message):
     SHA256_FIELD_NUMBER: _builtins.int
     FILES_DIGEST_FIELD_NUMBER: _builtins.int
     SIGNATURE_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    BUILD_FIELD_NUMBER: _builtins.int
+    DOWNGRADE_FROM_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """of the file, for people"""
     sha256: _builtins.str
@@ -35,6 +38,12 @@ class FairwayPackage(_message.Message):
     """manifest digest of the image that holds it"""
     signature: _builtins.bytes
     """Ed25519, see proto/formats/packages.py; empty: none"""
+    version: _builtins.str
+    """of Fairway; empty: not known"""
+    build: _builtins.str
+    """the digest of its build, see proto/formats/builds.py; empty: not known"""
+    downgrade_from: _builtins.str
+    """the newest version that it may replace, in a downgrade that was asked for"""
     def __init__(
         self,
         *,
@@ -42,10 +51,13 @@ class FairwayPackage(_message.Message):
         sha256: _builtins.str = ...,
         files_digest: _builtins.str = ...,
         signature: _builtins.bytes = ...,
+        version: _builtins.str = ...,
+        build: _builtins.str = ...,
+        downgrade_from: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["files_digest", b"files_digest", "name", b"name", "sha256", b"sha256", "signature", b"signature"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "downgrade_from", b"downgrade_from", "files_digest", b"files_digest", "name", b"name", "sha256", b"sha256", "signature", b"signature", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

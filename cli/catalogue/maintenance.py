@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cli.catalogue.command import DETACH, NODE, OUTPUT, QUIET, Command, Option, flag, option, repeated
-from cli.catalogue.upgrade import SHA256, UPGRADE, UPGRADE_FAIRWAY
+from cli.catalogue.upgrade import ALLOW_DOWNGRADE, SHA256, UPGRADE, UPGRADE_FAIRWAY
 
 _WHICH = "name of the run (default: the open one, or else the last)"
 _RUN = option("run_name", metavar="MAINTENANCE", nargs="?", default="", help=_WHICH)
@@ -32,6 +32,7 @@ MAINTENANCE: tuple[Command, ...] = (
         ),
         UPGRADE_FAIRWAY,
         SHA256,
+        ALLOW_DOWNGRADE,
         flag("--dry-run", help="only show what would happen to each host and its tasks"),
         DETACH,
         OUTPUT,

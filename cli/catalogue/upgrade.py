@@ -5,6 +5,7 @@ from __future__ import annotations
 from cli.catalogue.command import DETACH, OUTPUT, Command, flag, option
 
 SHA256 = option("--sha256", metavar="DIGEST", help="the digest that the package must have (default: from FILE.sha256)")
+ALLOW_DOWNGRADE = flag("--allow-downgrade", help="install it also on hosts that have a newer build, without asking")
 UPGRADE_FAIRWAY = option(
     "--upgrade-fairway",
     dest="package",
@@ -15,7 +16,7 @@ UPGRADE_FAIRWAY = option(
 UPGRADE = Command(
     "upgrade",
     "cli.commands.upgrade:upgrade",
-    "Upgrade Fairway on one host after the other. Containers keep running, and a host that fails goes back.",
+    "Upgrade Fairway on one host after the other, or continue an upgrade. Containers keep running.",
     ("fairway upgrade", "fairway upgrade fairway_0.19.0_amd64.deb --hosts zone=a"),
     (
         option(
@@ -25,7 +26,8 @@ UPGRADE = Command(
             help="a .deb or wheel of Fairway, with its signature in FILE.sig (default: this client's version)",
         ),
         SHA256,
-        flag("--dry-run", help="only check digest, signature and hosts"),
+        ALLOW_DOWNGRADE,
+        flag("--dry-run", help="only check the package, and show the version that each host has and would get"),
         DETACH,
         OUTPUT,
     ),

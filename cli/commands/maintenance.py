@@ -16,8 +16,10 @@ from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_PAUSED, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
 from cli.progress import maintenance as progress
+from cli.progress.paused_runs import advice
 from cli.progress.waiting import Wait, waiting
-from cli.shipping.package import add_package
+from cli.upgrading.install import Retry, install
+from cli.upgrading.open_runs import skip_newer_hosts
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, SteerMaintenanceRequest
 from spec.encodings import NotText, read_text
@@ -30,13 +32,16 @@ from spec.table import Table
 def run(options: argparse.Namespace) -> int:
     request = maintenance.StartMaintenanceRequest()
     read_options(rules.RUN, options, request.spec)
+    if options.package is not None:
+        return install(connect(options, all_tenants=True), request.spec, options, follow)
+    if options.sha256 is not None or options.allow_downgrade:
+        _refuse(["--sha256 and --allow-downgrade belong to --upgrade-fairway"])
     request.script = _script(request.spec)
     return start(connect(options, all_tenants=True), request, options)
 
 
 def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, options: argparse.Namespace) -> int:
     """Starts a run and follows its progress, honouring the `dry_run`, `detach` and `output` options."""
-    add_package(cluster, request, options)
     _refuse(rules.run_problems(request.spec, request.script))
     request.dry_run, request.request_id = options.dry_run, uuid.uuid4().hex
     reply = cluster.ask("start maintenance", repeatable=True).StartMaintenance(request)
@@ -55,7 +60,7 @@ def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, option
     return (
         output.print_result(options, reply.run, message)
         if options.detach
-        else _follow(cluster, options, reply.run, message)
+        else follow(cluster, options, reply.run, message)
     )
 
 
@@ -71,30 +76,36 @@ def _print_forecast(hosts: Sequence[maintenance.HostForecast], spec: maintenance
     print("Nothing was changed." if hosts else "No host needs it.")
 
 
-def _follow(cluster: Cluster, options: argparse.Namespace, started: Maintenance, said: str) -> int:
+def follow(
+    cluster: Cluster,
+    options: argparse.Namespace,
+    started: Maintenance,
+    said: str,
+    retry: Retry = lambda _run: None,
+) -> int:
+    """Shows a run until it ends or pauses, and returns the exit status. `retry` may resume the run, once."""
     stream = sys.stderr if options.output == "json" else sys.stdout
     name = started.meta.name
     print(said, file=stream, flush=True)
     with waiting(cluster, name, None, f"The run continues; 'fairway maintenance pause {name}' pauses it.") as wait:
         last = progress.follow(wait, started, stream)
-    output.print_result(options, last, _summary(last))
+        if (resumed := retry(last)) is not None:
+            last = progress.follow(wait, resumed, stream)
+    output.print_result(options, last, _summary(cluster, last))
     if last.state == Maintenance.STATE_PAUSED:
         return EXIT_PAUSED
     succeeded = last.state == Maintenance.STATE_DONE and not any(host.failure for host in last.hosts)
     return EXIT_OK if succeeded else EXIT_FAILED
 
 
-def _summary(found: Maintenance) -> str:
+def _summary(cluster: Cluster, found: Maintenance) -> str:
     name = found.meta.name
     if rules.has_ended(found):
         return f"{name} ended after {words.age(found.meta.created_unix_ms, found.ended_unix_ms)}: {found.message}"
     message = found.message or progress.progress_text(found, time.time_ns() // 1_000_000)
     lines = [f"{name} is {progress.state_text(found)}: {message}"]
     if found.state == Maintenance.STATE_PAUSED:
-        failed = rules.hosts_in(found, MaintenanceHost.STATE_FAILED)
-        lines.append(f"  to {'try again' if failed else 'continue'}: fairway maintenance resume {name}")
-        lines += [f"  to go on without it: fairway maintenance skip {host.name} {name}" for host in failed]
-        lines.append(f"  to end the run: fairway maintenance abort {name}")
+        lines += advice(cluster, found)
     return "\n".join(lines)
 
 
@@ -121,10 +132,10 @@ def show(options: argparse.Namespace) -> int:
     found = _find(cluster, options.run_name)
     heading = f"{found.meta.name}, started by {found.started_by}: {rules.work_text(found.spec)}"
     if options.follow:
-        return _follow(cluster, options, found, heading)
+        return follow(cluster, options, found, heading)
     rows = [progress.host_row(host, time.time_ns() // 1_000_000) for host in found.hosts]
     return output.print_result(
-        options, found, "\n".join([heading, *output.table(progress.HEADINGS, rows), _summary(found)])
+        options, found, "\n".join([heading, *output.table(progress.HEADINGS, rows), _summary(cluster, found)])
     )
 
 
@@ -161,15 +172,14 @@ def resume(options: argparse.Namespace) -> int:
     changed = _steer(cluster, options, SteerMaintenanceRequest.VERB_RESUME)
     message = f"Resumed {changed.meta.name}."
     return (
-        output.print_result(options, changed, message)
-        if options.detach
-        else _follow(cluster, options, changed, message)
+        output.print_result(options, changed, message) if options.detach else follow(cluster, options, changed, message)
     )
 
 
 def skip(options: argparse.Namespace) -> int:
-    changed = _steer(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_SKIP, options.node)
-    return output.print_result(options, changed, f"Skipped {options.node}. {_summary(changed)}")
+    cluster = connect(options, all_tenants=True)
+    changed = _steer(cluster, options, SteerMaintenanceRequest.VERB_SKIP, options.node)
+    return output.print_result(options, changed, f"Skipped {options.node}. {_summary(cluster, changed)}")
 
 
 def abort(options: argparse.Namespace) -> int:
@@ -262,6 +272,8 @@ def _find(cluster: Cluster, name: str) -> Maintenance:
 def _steer(
     cluster: Cluster, options: argparse.Namespace, verb: SteerMaintenanceRequest.Verb.ValueType, host: str = ""
 ) -> Maintenance:
-    request = SteerMaintenanceRequest(run=_find(cluster, options.run_name).meta.id, verb=verb, host=host)
+    found = _find(cluster, options.run_name)
+    request = SteerMaintenanceRequest(run=found.meta.id, verb=verb, host=host)
+    skip_newer_hosts(cluster, found, request)
     operation = f"maintenance {words.enum(SteerMaintenanceRequest.Verb.DESCRIPTOR, verb)}"
     return cluster.ask(operation).SteerMaintenance(request).run

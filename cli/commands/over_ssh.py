@@ -269,6 +269,8 @@ def add(options: argparse.Namespace) -> int:
         cluster = connect(options, all_tenants=True)
         require_level(cluster, "add a host", COMPOSE_LEVEL, "tokens for one host")
         installer.level_min = feature_level_of(cluster, "add a host")
+        members = cluster.read("add a host").GetCluster(control_pb2.GetClusterRequest()).nodes
+        installer.cluster_versions = [node.description.fairway_version for node in members]
         if options.replace:
             require_level(cluster, "add a host", RECOVERY_LEVEL, "tokens with --replace")
         results = []

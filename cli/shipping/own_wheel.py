@@ -6,18 +6,21 @@ import base64
 import contextlib
 import hashlib
 import importlib.metadata
+import os
 import subprocess
 import sys
 import tempfile
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from cli.failure import CommandFailed
+from proto.formats.builds import is_newer, version_numbers
 
 # The installed package, or the source tree.
 ROOT = Path(__file__).resolve().parents[2]
 BUILD_S_MAX = 300
+ZIP_EPOCH_UNIX_S = 315_532_800  # 1980, the earliest time that a ZIP file can hold
 # The metadata files to include. The others describe this machine, and may hold the password of a Git URL.
 _METADATA = ("METADATA", "WHEEL", "entry_points.txt", "licenses/LICENSE")
 
@@ -42,9 +45,20 @@ def version_of(wheel: Path) -> str:
     return wheel.name.split("-")[1]
 
 
+def require_current(operation: str, own_version: str, cluster_versions: Sequence[str]) -> None:
+    """Raises CommandFailed if a new host would get an older version than any host of its cluster has."""
+    oldest = min(filter(version_numbers, cluster_versions), key=version_numbers, default="")
+    if is_newer(oldest, own_version):
+        why = f"the cluster has Fairway {oldest}, and this client has only {own_version}"
+        raise CommandFailed(operation, f"{why}; upgrade the client, or give --from")
+
+
 def _build(source: Path, folder: Path) -> Path:
+    """Builds the wheel. The same source always gives the same bytes, by which a repeated upgrade finds its run."""
     code = "import building, pathlib, sys; building.whole_wheel(pathlib.Path(sys.argv[1]))"
-    subprocess.run([sys.executable, "-c", code, folder], cwd=source / "packaging", check=True, timeout=BUILD_S_MAX)
+    environment = os.environ | {"SOURCE_DATE_EPOCH": str(ZIP_EPOCH_UNIX_S)}
+    command = [sys.executable, "-c", code, str(folder)]
+    subprocess.run(command, cwd=source / "packaging", env=environment, check=True, timeout=BUILD_S_MAX)
     return next(folder.glob("*/*.whl"))
 
 

@@ -156,7 +156,7 @@ def rotation(parts: Parts) -> Iterator[Feature]:
 
 
 def maintenance(parts: Parts) -> Iterator[Feature]:
-    packages = PackageFetcher(parts.images, parts.runtime.images, parts.config.host.state_folder)
+    packages = PackageFetcher(parts.images, parts.runtime.images, parts.config.host.state_folder, parts.machine.system)
     verified = VerifiedParts(
         parts.identity.node_id,
         parts.machine.system,

@@ -10,10 +10,12 @@ import sys
 from pathlib import Path
 from types import FrameType
 
+from daemon.node.host.own_build import dpkg_has_another_build, own_build
 from daemon.node.process.systemd import booted
 from daemon.operations.upgrade import package, service
 from daemon.operations.upgrade.trial import ENDING_SIGNALS, RollbackFailed, print_line, switch
-from daemon.operations.upgrade.versions import NotUpgraded, Versions
+from daemon.operations.upgrade.versions import NotUpgraded, Versions, version_of
+from proto.formats.builds import identify, is_newer
 
 EXIT_NOT_UPGRADED = 1
 EXIT_NOT_BACK = 3
@@ -27,39 +29,83 @@ def main() -> int:
     os.umask(0o022)
     for number in ENDING_SIGNALS:
         signal.signal(number, _interrupted)
-    versions = Versions()
-    with contextlib.ExitStack() as files:
-        try:
-            with versions.locked():
-                name, source = _upgrade(versions, arguments, files)
-        except (NotUpgraded, OSError) as error:
-            print_line(f"not upgraded: {error}")
-            return EXIT_NOT_BACK if isinstance(error, RollbackFailed) else EXIT_NOT_UPGRADED
-        if arguments.sha256 and not arguments.no_restart and booted() and package.known_to_dpkg():
-            try:
-                package.register(source)
-            except (NotUpgraded, OSError) as error:
-                print_line(
-                    f"warning: {error}. The new build runs; install the package with apt to update unit and manual"
-                )
-    print_line(f"this host has Fairway {name}")
+    try:
+        print_line(upgrade(Versions(), arguments))
+    except (NotUpgraded, OSError) as error:
+        print_line(f"not upgraded: {error}")
+        return EXIT_NOT_BACK if isinstance(error, RollbackFailed) else EXIT_NOT_UPGRADED
     return 0
 
 
-def _upgrade(versions: Versions, arguments: argparse.Namespace, files: contextlib.ExitStack) -> tuple[str, Path]:
-    """Upgrades the host. Returns the name of the build that is now current, and its source, which `files` keeps."""
-    running, before = service.last_started(), versions.current()
-    if running is None and not arguments.no_restart:
-        raise NotUpgraded("fairwayd was not started by its systemd unit, so nothing would start it again")
-    kept = [before, running.build if running is not None else None]
+def upgrade(versions: Versions, arguments: argparse.Namespace) -> str:
+    """Upgrades the host, and returns the result for the operator. Raises NotUpgraded, OSError."""
     source: Path = arguments.package.absolute()
     if arguments.unpacked:
-        build = package.copy(source, versions)
-    else:
-        print_line("checking and unpacking the package")
-        sha256 = arguments.sha256.removeprefix("sha256:").lower()
-        source = files.enter_context(package.debian_package(source, sha256, versions))
-        build = package.unpack(source, versions)
+        with versions.locked():
+            return _take_from_dpkg(versions, source, arguments)
+    with contextlib.ExitStack() as files:
+        with versions.locked():
+            versions.remove_leftovers()
+            running = _running(arguments)
+            if (installed := _installed_from(source, versions, running)) is not None:
+                package.check_digest(source, arguments.sha256)
+                versions.remove_built_package()
+                return f"this host already has Fairway {installed.name}"
+            print_line("checking and unpacking the package")
+            source = files.enter_context(package.debian_package(source, arguments.sha256, versions))
+            build = package.unpack(source, versions)
+            _make_current(versions, build, running, arguments)
+        try:
+            if not arguments.no_restart and _uses_dpkg():
+                package.register(source)
+            versions.remove_built_package()
+        except (NotUpgraded, OSError) as error:
+            print_line(f"warning: {error}. The new build runs; repeat the upgrade to update its unit and manual")
+    return f"this host has Fairway {build.folder.name}"
+
+
+def _take_from_dpkg(versions: Versions, unpacked: Path, arguments: argparse.Namespace) -> str:
+    """Runs the build that dpkg has unpacked, unless that is a downgrade which apt took for an upgrade.
+
+    An upgrade switches the build before it tells dpkg, so dpkg may know only an older version than the host runs.
+    """
+    version = version_of(package.read_build(unpacked, versions).folder)
+    current = versions.current()
+    if current and is_newer(version_of(current), version) and not is_newer(arguments.dpkg_version, version):
+        return f"this host keeps Fairway {current.name}, which is newer; `fairway upgrade` updates its package"
+    running = _running(arguments)
+    build = package.copy(unpacked, versions)
+    _make_current(versions, build, running, arguments)
+    versions.remove_built_package()
+    return f"this host has Fairway {build.folder.name}"
+
+
+def _running(arguments: argparse.Namespace) -> service.Process | None:
+    running = service.last_started()
+    if running is None and not arguments.no_restart:
+        raise NotUpgraded("fairwayd was not started by its systemd unit, so nothing would start it again")
+    return running
+
+
+def _uses_dpkg() -> bool:
+    return booted() and package.known_to_dpkg()
+
+
+def _installed_from(source: Path, versions: Versions, running: service.Process | None) -> Path | None:
+    """Returns the current build if it is that of the package, runs, and is completely installed."""
+    own = Path(sys.prefix).resolve()
+    if running is None or not running.build == versions.current() == own:
+        return None
+    if not own_build().digest or identify(source) != own_build():
+        return None
+    return None if _uses_dpkg() and (dpkg_has_another_build() or package.dpkg_was_interrupted()) else own
+
+
+def _make_current(
+    versions: Versions, build: package.Build, running: service.Process | None, arguments: argparse.Namespace
+) -> None:
+    before = versions.current()
+    kept = [before, running.build if running is not None else None]
     if running is None or arguments.no_restart or running.build == build.folder == before:
         versions.try_out(build.folder)
         versions.accept()
@@ -71,11 +117,14 @@ def _upgrade(versions: Versions, arguments: argparse.Namespace, files: contextli
             raise
     if build.folder != before:
         versions.keep_only(kept)
-    return build.folder.name, source
 
 
 def _interrupted(number: int, _frame: FrameType | None) -> None:
     raise NotUpgraded(f"the upgrade was interrupted by {signal.Signals(number).name}")
+
+
+def _digest(text: str) -> str:
+    return text.removeprefix("sha256:").lower()
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -86,8 +135,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("package", type=Path, metavar="PACKAGE", help="a .deb or a wheel of Fairway")
     source = parser.add_mutually_exclusive_group(required=True)
-    source.add_argument("--sha256", metavar="DIGEST", help="the digest that the package must have")
+    source.add_argument("--sha256", metavar="DIGEST", type=_digest, help="the digest that the package must have")
     source.add_argument("--unpacked", action="store_true", help="PACKAGE is the folder that dpkg has unpacked")
+    parser.add_argument("--dpkg-version", default="", metavar="VERSION", help="the version that dpkg had before")
     parser.add_argument("--no-restart", action="store_true", help="only switch the link, without trying the build")
     return parser
 

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from daemon.operations.upgrade.package import BUILD_IN_PACKAGE
 from lab.trees import SOURCE
+from proto.formats.builds import BuildId, digest_of_record, identify
+from proto.formats.packages import BUILD_IN_PACKAGE
 from proto.rules.levels import FEATURE_LEVEL
 from tests.simulated.builds import run_older_build
 from tests.simulated.world.cluster import simulated_cluster
@@ -27,5 +28,8 @@ def test_it_builds_and_starts(tmp_path: Path) -> None:
     subprocess.run(["dpkg-deb", "--extract", package, root := tmp_path / "root"], check=True, timeout=300)
     folder = root / BUILD_IN_PACKAGE
     assert json.loads((folder / "build.json").read_text())["feature_level"] == FEATURE_LEVEL
+    (info,) = folder.glob("lib/shared/fairway-*.dist-info")
+    installed = BuildId(info.stem.partition("-")[2], digest_of_record((info / "RECORD").read_text()))
+    assert installed.digest and identify(Path(package)) == installed
     start = [folder / "bin/python", "-IB", folder / "bin/fairwayd", "--check"]
     subprocess.run([*start, "--config", root / "usr/lib/fairway/fairwayd.toml"], check=True, timeout=120)

@@ -12,10 +12,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from daemon.operations.upgrade.package import BUILD_IN_PACKAGE
 from daemon.operations.upgrade.versions import FOLDER
 from lab import formation
-from proto.formats.packages import signed_text
+from proto.formats.packages import BUILD_IN_PACKAGE, signed_text
 from proto.rules.levels import FEATURE_LEVEL
 from tests.system.cluster import APP, Cluster, steady_load
 from tests.system.conftest import make_lab

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import functools
-import importlib.metadata
 import os
 import platform
 import socket
 from pathlib import Path
 
 from daemon.node.config.sections import Config
+from daemon.node.host.own_build import installed_digest, own_build
 from net import features as network_features
 from net.overlay.host_addresses import host_addresses
 from proto import objects_pb2 as objects
@@ -44,6 +43,7 @@ def describe_host(config: Config, root: Path = _ROOT) -> objects.NodeDescription
         kernel=platform.release(),
         architecture=architecture(platform.machine()),
         fairway_version=fairway_version(),
+        fairway_build=installed_digest(config.host.state_folder, root),
         cpu_millis=cpu_millis,
         memory_bytes=memory_bytes,
         machine_cpu_millis=(os.cpu_count() or 0) * 1000,
@@ -126,10 +126,6 @@ def cgroup_version(root: Path = _ROOT) -> str:
     return "v2" if controllers.split() else "v1"
 
 
-@functools.cache
 def fairway_version() -> str:
     """Returns the installed distribution's version, or "unknown" when running from an uninstalled folder."""
-    try:
-        return importlib.metadata.version("fairway")
-    except importlib.metadata.PackageNotFoundError:
-        return "unknown"
+    return own_build().version or "unknown"

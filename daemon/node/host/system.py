@@ -19,7 +19,7 @@ from daemon.node.host import facts, updates
 from daemon.node.host import other_programs as programs
 from daemon.node.host.conditions import Readings
 from daemon.node.host.counters import HostCounters, read_host
-from daemon.node.host.description import describe_host
+from daemon.node.host.description import describe_host, fairway_version
 from daemon.node.host.facts import Disk
 from daemon.node.host.listeners import HostListeners
 from daemon.node.host.other_programs import OtherPrograms
@@ -90,6 +90,9 @@ class System:
             with contextlib.suppress(OSError):
                 digest.update(Path(name).read_bytes().strip().lower())
         return digest.hexdigest()
+
+    def fairway_version(self) -> str:
+        return fairway_version()
 
     def describe(self) -> objects.NodeDescription:
         """Describes the host without what only a member knows: containerd version, missing features, listeners."""

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from daemon.operations.maintenance.runs import OPEN, RUN_ONCE_STEPS, end_host, end_run, open_runs
 from daemon.operations.maintenance.safety import VoterHealth, host_obstacles
 from daemon.operations.maintenance.steps import DRAIN, PREFLIGHT, Answer, HostStepper, in_canary, program_number
+from daemon.operations.maintenance.upgrades import skip_needless_hosts
 from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
 from daemon.state.pending_reasons import ZONE_LABEL
@@ -56,6 +57,7 @@ def plan_runs(draft: Draft, consensus: VoterHealth, answers: Mapping[AnswerKey, 
         for host in hosts_in(run, *OPEN):
             if host.node_id not in nodes:
                 end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, "it was removed from the cluster")
+    skip_needless_hosts(draft, runs)
     busy = in_progress(runs)
     for run, host in busy:
         if step_of(host) == PREFLIGHT and (run.state == Maintenance.STATE_PAUSED or _window_closed(draft, run)):

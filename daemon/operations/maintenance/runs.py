@@ -15,6 +15,7 @@ from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, MaintenanceSpec, SteerMaintenanceRequest
 from raft.store import Store
 from spec.maintenance.runs import HOSTS_MAX, action_text, has_ended, hosts_in, step_of, step_text
+from spec.maintenance.upgrades import untouched_hosts
 
 OPEN_RUNS_MAX = 10
 ENDED_RUNS_KEPT_MAX = 30
@@ -95,8 +96,7 @@ def _supersede(draft: Draft, earlier: Maintenance, later: Maintenance) -> None:
     node_ids = {
         host.node_id for host in hosts_in(later, MaintenanceHost.STATE_DONE, *(() if has_ended(later) else OPEN))
     }
-    pending = hosts_in(run, MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_FAILED)
-    taken = [host for host in pending if host.node_id in node_ids]
+    taken = [host for host in untouched_hosts(run) if host.node_id in node_ids]
     for host in taken:
         end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, why)
     if taken and not hosts_in(run, *OPEN):

@@ -16,9 +16,12 @@ import trio
 
 from daemon.agent.images.agent import ImageAgent
 from daemon.node.errors import Kind, Refused
+from daemon.node.host.own_build import FETCHED_PACKAGE
+from daemon.node.host.system import System
 from proto.formats.packages import PACKAGE_BYTES_MAX
 from proto.packages_pb2 import FairwayPackage
 from runtime.images.store import ImageStore
+from spec.maintenance.upgrades import is_outdated
 
 logger = logging.getLogger(__name__)
 
@@ -29,16 +32,21 @@ RETRY_S = 2.0
 class PackageFetcher:
     """Fetches upgrade packages while `run` is running. It keeps one file at most."""
 
-    def __init__(self, agent: ImageAgent, images: ImageStore, state_folder: Path) -> None:
+    def __init__(self, agent: ImageAgent, images: ImageStore, state_folder: Path, system: System) -> None:
         self._agent = agent
         self._images = images
-        self._file = state_folder / "upgrade.deb"
+        self._file = state_folder / FETCHED_PACKAGE
+        self._system = system
         self._held: FairwayPackage | None = None
         self._problem = ""
         self._ask, self._asked = trio.open_memory_channel[FairwayPackage](0)
 
     def command(self, package: FairwayPackage) -> str:
         """Returns the shell command that upgrades this host and removes the file. Raises Refused until fetched."""
+        # A leader before 0.19.0 does not check this. Without a version, the package may be a downgrade by its client.
+        version = self._system.fairway_version()
+        if package.version and is_outdated(package, version):
+            return shlex.join(["echo", f"this host keeps Fairway {version}, which is newer than {package.version}"])
         if package != self._held or not self._file.exists():
             with contextlib.suppress(trio.WouldBlock):
                 self._ask.send_nowait(package)

@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from daemon.operations.upgrade.versions import NotUpgraded, Versions
-from proto.formats.packages import BUILD_SCRIPT, WHEEL_MAGIC
+from proto.formats.packages import BUILD_IN_PACKAGE, BUILD_SCRIPT, WHEEL_MAGIC
 from proto.process import durable
 
-BUILD_IN_PACKAGE = "usr/lib/fairway/build"
+DPKG_JOURNAL = Path("/var/lib/dpkg/updates")
 COMMAND_S_MAX = 300.0
 BUILD_S_MAX = 1500.0
 CHECK_S_MAX = 60.0
@@ -51,20 +51,23 @@ def run(what: str, *command: str | Path, seconds_max: float = COMMAND_S_MAX) -> 
     return done.stdout.strip()
 
 
-@contextlib.contextmanager
-def debian_package(package: Path, sha256: str, versions: Versions) -> Iterator[Path]:
-    """Checks the digest, and yields the file, or the package that was built from it if it is a wheel."""
+def check_digest(package: Path, sha256: str) -> None:
     with package.open("rb") as file:
-        is_wheel = file.read(len(WHEEL_MAGIC)) == WHEEL_MAGIC
-        file.seek(0)
         found = hashlib.file_digest(file, "sha256").hexdigest()
     if found != sha256:
         raise NotUpgraded(f"the package is damaged: its SHA-256 is {found}, not {sha256}")
+
+
+@contextlib.contextmanager
+def debian_package(package: Path, sha256: str, versions: Versions) -> Iterator[Path]:
+    """Checks the digest, and yields the file, or the package that was built from it if it is a wheel."""
+    check_digest(package, sha256)
+    with package.open("rb") as file:
+        is_wheel = file.read(len(WHEEL_MAGIC)) == WHEEL_MAGIC
     if not is_wheel:
         yield package
         return
-    work = versions.folder.with_name("fairway-build")
-    shutil.rmtree(work, ignore_errors=True)  # left by a power cut
+    work = versions.work_folder
     try:
         _unzip(package, work)
         run("the package cannot be built", "nice", "sh", work / BUILD_SCRIPT, package, work, seconds_max=BUILD_S_MAX)
@@ -101,7 +104,7 @@ def unpack(package: Path, versions: Versions) -> Build:
 
 def copy(unpacked: Path, versions: Versions) -> Build:
     """Copies the build that dpkg has installed: dpkg may replace it at any time, and a daemon loads modules lazily."""
-    build = _read_build(unpacked, versions)
+    build = read_build(unpacked, versions)
     if build.folder.exists():
         return build
     with tempfile.TemporaryDirectory(dir=versions.folder, prefix=".") as work:
@@ -109,7 +112,7 @@ def copy(unpacked: Path, versions: Versions) -> Build:
         return _install_build(Path(work, "build"), versions)
 
 
-def _read_build(unpacked: Path, versions: Versions) -> Build:
+def read_build(unpacked: Path, versions: Versions) -> Build:
     try:
         about = json.loads((unpacked / "build.json").read_text())
         if not _NAME.fullmatch(about["name"]):
@@ -121,7 +124,7 @@ def _read_build(unpacked: Path, versions: Versions) -> Build:
 
 def _install_build(unpacked: Path, versions: Versions) -> Build:
     """Moves the build into the versions folder. A name identifies the content, so an existing build is kept."""
-    build = _read_build(unpacked, versions)
+    build = read_build(unpacked, versions)
     if not build.folder.exists():
         # Other users than root cannot save bytecode, and each of their commands would start slowly.
         compiling = (unpacked / "bin/python", "-I", "-m", "compileall", "-qq", unpacked / "lib/shared")
@@ -138,10 +141,19 @@ def check(build: Build, daemon_arguments: list[str]) -> None:
 
 
 def known_to_dpkg() -> bool:
+    return _dpkg_field("db:Status-Want") in ("install", "hold")
+
+
+def dpkg_was_interrupted() -> bool:
+    """Returns whether dpkg has left work unfinished, so that apt refuses to run or Fairway is half installed."""
+    return _dpkg_field("db:Status-Status") != "installed" or any(DPKG_JOURNAL.glob("[0-9]*"))
+
+
+def _dpkg_field(name: str) -> str:
     try:
-        return run("", "dpkg-query", "--showformat=${db:Status-Want}", "--show", "fairway") in ("install", "hold")
+        return run("", "dpkg-query", f"--showformat=${{{name}}}", "--show", "fairway")
     except NotUpgraded:
-        return False
+        return ""
 
 
 def register(package: Path) -> None:
@@ -150,6 +162,12 @@ def register(package: Path) -> None:
     with tempfile.TemporaryDirectory() as folder:
         named = Path(folder, "fairway.deb")  # apt needs the .deb extension
         shutil.copyfile(package, named)
+        if dpkg_was_interrupted():
+            # apt waits if another dpkg holds the lock, and reports whatever else is wrong.
+            with contextlib.suppress(NotUpgraded):
+                # Unpack first: configuring a half-installed older package would start its build.
+                run("", "dpkg", "--force-confold", "--unpack", named)
+                run("", "dpkg", "--force-confold", "--configure", "--pending")
         options = ("--yes", "--reinstall", "--allow-downgrades", "--no-remove", "--no-install-recommends")
         settings = ("-o", "DPkg::Lock::Timeout=120", "-o", "Dpkg::Options::=--force-confold")
         run("apt did not install the package", "apt-get", *settings, "install", *options, named)

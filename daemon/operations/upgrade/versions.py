@@ -21,6 +21,11 @@ LOCK_S_MAX = 2.0  # a process that only tests the lock holds it briefly
 _LOCK_POLL_S = 0.02
 
 
+def version_of(build: Path) -> str:
+    """Returns the version in the name of a build's folder, or "" for the folder of install.sh."""
+    return build.name.rpartition("-")[0]
+
+
 class NotUpgraded(Exception):
     """Signals a failed upgrade, with a message for the operator."""
 
@@ -29,6 +34,7 @@ class Versions:
     def __init__(self, folder: Path = FOLDER) -> None:
         self.folder = folder
         self._current, self._trial, self._lock = folder / "current", folder / "trial", folder / "lock"
+        self.work_folder = folder.with_name("fairway-build")  # where a wheel becomes a Debian package
 
     def current(self) -> Path | None:
         return self._current.resolve() if self._current.exists() else None
@@ -63,6 +69,16 @@ class Versions:
                 yield
             finally:
                 self._trial.unlink(missing_ok=True)
+
+    def remove_leftovers(self) -> None:
+        """Frees the space that an interrupted upgrade has taken. Call it with the lock."""
+        for folder in (self.work_folder, *self.folder.glob(".*")):
+            shutil.rmtree(folder, ignore_errors=True)
+
+    def remove_built_package(self) -> None:
+        """Removes the package that packaging/on_host.sh has kept for another attempt."""
+        for package in self.folder.glob("built-*"):
+            package.unlink(missing_ok=True)
 
     def try_out(self, build: Path) -> None:
         """Makes the next fairwayd start with this build."""

@@ -14,6 +14,7 @@ from daemon.operations.maintenance.controller import ANSWER_S_MAX, voter_health
 from daemon.operations.maintenance.runs import chosen_nodes, create_run, steer
 from daemon.operations.maintenance.safety import host_obstacles
 from daemon.operations.maintenance.schedules import remove_schedule, set_schedule
+from daemon.operations.maintenance.upgrades import complete_package
 from daemon.operations.upgrade.admission import admit_package
 from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
@@ -37,6 +38,7 @@ class ControlMaintenance:
         nodes = chosen_nodes(await call.current_store(), request.spec)
         if request.spec.HasField("package"):
             admit_package(call.store, request.spec.package, dry_run=request.dry_run)
+            complete_package(request.spec.package, nodes)
         reply = maintenance.StartMaintenanceReply(hosts=await self._forecasts(call, nodes, request.spec))
         run_id = id_of(request.request_id) if request.request_id else new_id()
 

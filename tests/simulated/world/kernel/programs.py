@@ -87,10 +87,14 @@ class _Program:
         host.new_process("supervisor").at_exit(self.lock.close)
         self._record.with_suffix(STARTED).write_text(order["boot"])
         self._stops_at_error = "-e" in order["argv"]
-        text = re.sub(r"\$(\w+)", lambda found: order["environment"].get(found[1], ""), text)
-        self._commands = [words for each in re.split("[;\n]", text) if (words := shlex.split(each, comments=True))]
+        self.continue_with(text)
         host.simulation.later(host.kernel.random.uniform(*START_S), self._continue)
         host.simulation.later(order["timeout_s"], lambda: self._end(-signal.SIGTERM, timed_out=True))
+
+    def continue_with(self, text: str) -> None:
+        """Replaces the commands that are still to run."""
+        text = re.sub(r"\$(\w+)", lambda found: self._order["environment"].get(found[1], ""), text)
+        self._commands = [words for each in re.split("[;\n]", text) if (words := shlex.split(each, comments=True))]
 
     def _continue(self) -> None:
         status, known = 0, self._host.kernel.shell.commands

@@ -40,6 +40,7 @@ class SimulatedSystem:
         self.busy_millis = 100  # of `cpu_millis`, whatever its containers use
         self.architecture = "amd64"
         self.version = _version()
+        self.build = ""
         self.feature_level = FEATURE_LEVEL
         self.missing: list[str] = []
         self.lacks: list[str] = []
@@ -64,6 +65,9 @@ class SimulatedSystem:
     def hostname(self) -> str:
         return self._host.name
 
+    def fairway_version(self) -> str:
+        return self.version
+
     def describe(self) -> objects.NodeDescription:
         config = self._host.config
         cpu_millis, memory_bytes = capacity(config, self.cpu_millis, self.memory_bytes)
@@ -73,6 +77,7 @@ class SimulatedSystem:
             kernel="6.1.0",
             architecture=self.architecture,
             fairway_version=self.version,
+            fairway_build=self.build,
             cpu_millis=cpu_millis,
             memory_bytes=memory_bytes,
             machine_cpu_millis=self.cpu_millis,

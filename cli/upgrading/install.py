@@ -1,0 +1,167 @@
+"""Installs a package on the hosts that lack its build, by starting a maintenance run or continuing one."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import uuid
+from collections.abc import Callable
+from pathlib import Path
+
+from cli.connection import Cluster
+from cli.failure import EXIT_FAILED, EXIT_OK, CommandFailed
+from cli.feature_level import require_level
+from cli.printing import output, words
+from cli.questions import agrees, has_terminal
+from cli.shipping.package import OPERATION, check_hosts, pack_package
+from cli.shipping.sending import send_if_missing
+from cli.upgrading.forecast import print_forecast, versions_text, warnings_of
+from cli.upgrading.open_runs import steer, take_hosts
+from cli.upgrading.plan import UpgradePlan, interrupted_hosts, plan_upgrade
+from proto.control_pb2 import GetClusterRequest, InspectRequest
+from proto.formats.builds import is_newer
+from proto.maintenance_pb2 import (
+    MAINTENANCE_STEP_ACTION,
+    Maintenance,
+    MaintenanceHost,
+    MaintenanceSpec,
+    StartMaintenanceReply,
+    StartMaintenanceRequest,
+    SteerMaintenanceRequest,
+)
+from proto.rules.levels import COMPOSE_LEVEL
+from spec.maintenance.runs import has_ended, hosts_in, may_reboot, step_of, work_text
+from spec.maintenance.upgrades import Change, allow_downgrade, untouched_hosts, upgrades_among, version_of
+
+Retry = Callable[[Maintenance], Maintenance | None]
+# Shows a run after a heading, and returns the exit status. It calls `Retry` once, when the run has stopped.
+Follow = Callable[[Cluster, argparse.Namespace, Maintenance, str, Retry], int]
+
+
+def install(
+    cluster: Cluster, spec: MaintenanceSpec, options: argparse.Namespace, follow: Follow, *, named: bool = True
+) -> int:
+    """Brings the spec's hosts to the build in `options.package`, which the operator has `named` or is the client's."""
+    cluster.tenant = ""  # the package belongs to no tenant, and the daemons may predate tenants
+    path = Path(options.package)
+    spec.no_drain |= not may_reboot(spec)
+    with contextlib.closing(pack_package(path, options.sha256, spec.package)) as packed:
+        require_level(cluster, OPERATION, COMPOSE_LEVEL, "upgrades by one command")
+        # Do a dry run first, so that nothing is uploaded for a request that the cluster rejects.
+        forecast = cluster.ask(OPERATION, repeatable=True).StartMaintenance(
+            StartMaintenanceRequest(spec=spec, dry_run=True)
+        )
+        nodes = {node.meta.name: node for node in cluster.read(OPERATION).GetCluster(GetClusterRequest()).nodes}
+        chosen = [nodes[host.name] for host in forecast.hosts if host.name in nodes]
+        runs = _upgrades(cluster)
+        if not named and not options.allow_downgrade:
+            _check_client(spec, runs)
+        plan = plan_upgrade(spec, chosen, runs, downgrade=options.allow_downgrade)
+        check_hosts(plan.changed(), path, packed.size_bytes)
+        _check_downgrade(plan, spec, options, named)
+        if options.dry_run:
+            return _forecast(plan, spec, forecast, options)
+        if plan.changes and plan.continued is None:
+            send_if_missing(cluster, OPERATION, packed)
+    if not plan.changes:
+        _take_over(cluster, plan, None)
+        nothing = Maintenance(spec=spec, state=Maintenance.STATE_DONE, message="0 done")
+        return output.print_result(options, nothing, "\n".join([*_left_out(plan), "No host needs it."]))
+    for host in forecast.hosts:
+        for text in warnings_of(host) if host.name in plan.changes else ():
+            output.warn(f"{host.name}: {text}")
+    if plan.continued is not None:
+        return _continue(cluster, plan, plan.continued, options, follow)
+    return _start(cluster, plan, spec, options, follow)
+
+
+def _upgrades(cluster: Cluster) -> list[Maintenance]:
+    return upgrades_among(cluster.read(OPERATION).Inspect(InspectRequest(kind="maintenance")).maintenances)
+
+
+def _check_client(spec: MaintenanceSpec, runs: list[Maintenance]) -> None:
+    """Raises CommandFailed if the client's own version would take the place of an open upgrade to a newer one."""
+    for run in runs:
+        if not has_ended(run) and is_newer(wanted := version_of(run.spec.package), spec.package.version):
+            why = f"{run.meta.name} is installing Fairway {wanted}, and this client has only {spec.package.version}"
+            raise CommandFailed(OPERATION, f"{why}; upgrade the client first")
+
+
+def _check_downgrade(plan: UpgradePlan, spec: MaintenanceSpec, options: argparse.Namespace, named: bool) -> None:
+    """Raises CommandFailed unless the operator has asked for the downgrades in the plan."""
+    newer = plan.changed(Change.DOWNGRADE)
+    if not newer or options.allow_downgrade or plan.continued is not None:
+        return
+    source = spec.package.name if named else "this client"
+    why = f"{source} has Fairway {spec.package.version}, an older build than {versions_text(newer)}"
+    if not named:
+        raise CommandFailed(OPERATION, f"{why}; upgrade the client first. To downgrade, add --allow-downgrade")
+    if options.dry_run or not has_terminal():  # naming an older package is how scripts downgrade
+        output.warn(f"this is a downgrade: {why}")
+    elif not agrees(f"{why}.\nDowngrade?"):
+        raise CommandFailed(OPERATION, "nothing was changed")
+
+
+def _forecast(
+    plan: UpgradePlan, spec: MaintenanceSpec, forecast: StartMaintenanceReply, options: argparse.Namespace
+) -> int:
+    hosts = [host for host in forecast.hosts if host.name in plan.changes]
+    print_forecast(plan, spec, hosts, as_json=options.output == "json")
+    return EXIT_FAILED if any(host.obstacles for host in hosts) else EXIT_OK
+
+
+def _left_out(plan: UpgradePlan) -> list[str]:
+    return [f"Left out: {versions_text(plan.left_out())}."] if plan.left_out() else []
+
+
+def _start(
+    cluster: Cluster, plan: UpgradePlan, spec: MaintenanceSpec, options: argparse.Namespace, follow: Follow
+) -> int:
+    if plan.left_out():
+        spec.hosts[:] = plan.changes
+    allow_downgrade(spec.package, plan.changed(Change.DOWNGRADE))
+    request = StartMaintenanceRequest(spec=spec, request_id=uuid.uuid4().hex)
+    reply = cluster.ask(OPERATION, repeatable=True).StartMaintenance(request)
+    if not reply.HasField("run"):  # the condition of --only-if has just ended
+        return output.print_result(options, reply, "No host needs it.")
+    run = reply.run
+    _take_over(cluster, plan, run)
+    started = f"Started {run.meta.name} on {words.plural(len(run.hosts), 'host')}: {work_text(spec)}"
+    message = "\n".join([*_left_out(plan), started])
+    if options.detach:
+        return output.print_result(options, run, message)
+    return follow(cluster, options, run, message, lambda _run: None)
+
+
+def _continue(
+    cluster: Cluster, plan: UpgradePlan, run: Maintenance, options: argparse.Namespace, follow: Follow
+) -> int:
+    _take_over(cluster, plan, run)
+    message = "\n".join([*_left_out(plan), f"Continuing {run.meta.name}: {work_text(run.spec)}"])
+    left_out = {node.meta.id for node in plan.left_out()}
+    for host in untouched_hosts(run):
+        if host.node_id in left_out:
+            steer(cluster, run, SteerMaintenanceRequest.VERB_SKIP, host.node_id)
+    interrupted = interrupted_hosts(run, plan.nodes)
+    if run.state == Maintenance.STATE_PAUSED:
+        run = steer(cluster, run, SteerMaintenanceRequest.VERB_RESUME)
+    if options.detach:
+        return output.print_result(options, run, message)
+
+    def retry(last: Maintenance) -> Maintenance | None:
+        """Resumes the run if it has paused over a power cut from before this command."""
+        failed = hosts_in(last, MaintenanceHost.STATE_FAILED)
+        if last.state != Maintenance.STATE_PAUSED or last.paused_by_operator or not failed:
+            return None
+        if any(host.node_id not in interrupted or step_of(host) != MAINTENANCE_STEP_ACTION for host in failed):
+            return None
+        return steer(cluster, last, SteerMaintenanceRequest.VERB_RESUME)
+
+    return follow(cluster, options, run, message, retry)
+
+
+def _take_over(cluster: Cluster, plan: UpgradePlan, own: Maintenance | None) -> None:
+    """Takes the chosen hosts out of earlier upgrades, so that only one run says which build a host gets."""
+    for run in _upgrades(cluster):
+        if own is None or run.number < own.number:
+            take_hosts(cluster, run, {node.meta.id for node in plan.nodes})

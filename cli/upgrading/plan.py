@@ -1,0 +1,72 @@
+"""Plans `upgrade`: which hosts it changes, and whether it continues a run or starts one. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from proto.maintenance_pb2 import MAINTENANCE_STEP_ACTION, Maintenance, MaintenanceHost, MaintenanceSpec
+from proto.nodes_pb2 import DaemonLife
+from proto.objects_pb2 import NODE_STATE_READY, Node
+from spec.maintenance.runs import has_ended, hosts_in, step_of
+from spec.maintenance.upgrades import Change, UpgradeHistory, is_outdated, untouched_hosts, upgrades_among
+
+
+@dataclass(frozen=True)
+class UpgradePlan:
+    """Describes an upgrade of the chosen hosts."""
+
+    nodes: Sequence[Node]  # all that were chosen
+    changes: dict[str, Change]  # by name, for the hosts that get the package; the others are left out
+    continued: Maintenance | None  # the open run that already does this
+
+    def changed(self, *changes: Change) -> list[Node]:
+        """Returns the hosts with one of these changes, or with any change if none is given."""
+        return [node for node in self.nodes if self.changes.get(node.meta.name) in (changes or tuple(Change))]
+
+    def left_out(self) -> list[Node]:
+        return [node for node in self.nodes if node.meta.name not in self.changes]
+
+
+def plan_upgrade(
+    spec: MaintenanceSpec, nodes: Sequence[Node], runs: Sequence[Maintenance], *, downgrade: bool
+) -> UpgradePlan:
+    """Returns the plan for the chosen nodes. Repeating a command asks for no further downgrade, unless `downgrade`."""
+    history = UpgradeHistory(runs)
+    changes = {node.meta.name: history.change(spec, node) for node in nodes}
+    changes = {name: change for name, change in changes.items() if change is not Change.NONE}
+    latest = next(reversed(upgrades_among(runs)), None)
+    if latest is None or has_ended(latest) or _work_of(latest.spec) != _work_of(spec):
+        return UpgradePlan(nodes, changes, None)
+    newer = {node.meta.name for node in nodes if is_outdated(latest.spec.package, node.description.fairway_version)}
+    if newer and downgrade:
+        return UpgradePlan(nodes, changes, None)
+    changes = {name: change for name, change in changes.items() if name not in newer}
+    needed = {node.meta.id for node in nodes if node.meta.name in changes}
+    unfinished = _ids(untouched_hosts(latest)) | _ids(hosts_in(latest, MaintenanceHost.STATE_RUNNING))
+    fits = needed <= _ids(latest.hosts) and unfinished <= {node.meta.id for node in nodes}
+    return UpgradePlan(nodes, changes, latest if fits and needed & unfinished else None)
+
+
+def _work_of(spec: MaintenanceSpec) -> MaintenanceSpec:
+    """Returns what must be equal for two runs to do the same to a host."""
+    work = MaintenanceSpec()
+    work.CopyFrom(spec)
+    work.ClearField("hosts")
+    work.ClearField("package")
+    work.package.sha256 = spec.package.sha256
+    return work
+
+
+def _ids(hosts: Iterable[MaintenanceHost]) -> set[str]:
+    return {host.node_id for host in hosts}
+
+
+def interrupted_hosts(run: Maintenance, nodes: Iterable[Node]) -> set[str]:
+    """Returns the ids of hosts that may have lost power during their action, which the leader has yet to find out."""
+    acting = [host for host in hosts_in(run, MaintenanceHost.STATE_RUNNING) if step_of(host) == MAINTENANCE_STEP_ACTION]
+    return _ids(acting) & {
+        node.meta.id
+        for node in nodes
+        if node.state != NODE_STATE_READY or node.life.last_end == DaemonLife.END_HOST_FAILURE
+    }
