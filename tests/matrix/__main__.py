@@ -23,6 +23,7 @@ from tests.matrix import (
     from_release,
     neighbours,
     over_ssh,
+    power_cuts,
     short,
     tutorial,
     user_mode,
@@ -63,6 +64,10 @@ ROWS |= {
 ROWS |= {
     f"12-from-{version}": Row("an upgrade to the output of ./run package", partial(from_release.run, version))
     for version in ("0.7.0", "0.13.1")
+}
+ROWS |= {
+    name: Row("a power cut at each step of an upgrade from 0.13.1", partial(power_cuts.run, "0.13.1", host_count))
+    for name, host_count in (("12-power-cuts", 3), ("12-power-cuts-alone", 1))
 }
 ROWS |= {
     "12-ssh": Row("a release; init and node add over ssh, also after failures", partial(over_ssh.run, "12")),
