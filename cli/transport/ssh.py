@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import IO
 
 from cli.failure import EXIT_USAGE, CommandFailed
+from cli.transport import ssh_config, ssh_sharing
 
 SCHEME = "ssh://"
 REMOTE_COMMAND = ("fairway", "context", "dial-stdio")
@@ -23,6 +24,7 @@ GREETING = b"\0fairway dial-stdio 1\0"  # what comes before it is the output of 
 CHUNK_BYTES = 1 << 17
 NOISE_BYTES_MAX = 1 << 20
 GREETING_S_MAX = 120.0  # a person may have to type a passphrase
+SHARED_GREETING_S_MAX = 10.0  # an open connection may have died unnoticed, such as while a laptop slept
 EXIT_S_MAX = 2.0
 ERROR_BYTES_MAX = 2_000
 ON_WINDOWS = sys.platform == "win32"
@@ -55,6 +57,10 @@ class SshFailed(Exception):
     """Reports why an SSH connection failed, and what to do."""
 
 
+class _NoAnswer(SshFailed):
+    """Reports that ssh neither reached the daemon nor ended."""
+
+
 @dataclass(frozen=True)
 class Destination:
     host: str
@@ -84,20 +90,28 @@ class Destination:
         words += ["-p", str(self.port)] if self.port else []
         return [*words, "--", self.host]
 
+    def shared_connection(self) -> ssh_sharing.SharedConnection | None:
+        return ssh_sharing.shared_connection(self.login(prompts=False))
+
+    def settings(self) -> ssh_config.Settings:
+        return ssh_config.read(self.login(prompts=False))
+
     def host_name(self) -> str:
         """Returns the name or address that ssh connects to, which differs from `host` for an alias."""
-        with contextlib.suppress(OSError, subprocess.TimeoutExpired):
-            command = [shutil.which("ssh") or "ssh", "-G", *self.login(prompts=False)]
-            result = subprocess.run(
-                command, stdin=subprocess.DEVNULL, capture_output=True, timeout=EXIT_S_MAX, check=False
-            )
-            if found := re.search(rb"^hostname ([\w.:-]+)\r?$", result.stdout, re.MULTILINE):
-                return found[1].decode()
-        return self.host
+        name = self.settings().value("hostname")
+        return name if re.fullmatch(r"[\w.:-]+", name, re.ASCII) else self.host
 
 
 def is_url(text: str) -> bool:
     return text.startswith(SCHEME)
+
+
+def why_ssh_failed(message: str, *, is_shared: bool) -> str:
+    """Returns ssh's message, with advice if a firewall may be limiting connections. ssh has no code for that."""
+    if is_shared or "Connection refused" not in message:
+        return f"ssh failed: {message}"
+    sharing = "; ControlMaster, ControlPath and ControlPersist in ~/.ssh/config avoid that" * ssh_sharing.IS_SUPPORTED
+    return f"ssh failed: {message}\nIf the host limits connections, as `ufw limit` does, wait 30 seconds{sharing}"
 
 
 class Tunnel:
@@ -106,20 +120,31 @@ class Tunnel:
     def __init__(self, url: str, *, prompts: bool = True) -> None:
         """Starts ssh and waits until it has reached the daemon. Raises SshFailed."""
         self._url = url
-        arguments = Destination.parse(url).arguments(prompts=prompts)
+        destination = Destination.parse(url)
         if (program := shutil.which("ssh")) is None:
             raise SshFailed(f"{url} needs the program ssh; install OpenSSH's client")
+        self._shared = shared = destination.shared_connection()
+        command = [program, *(shared.options if shared else ()), *destination.arguments(prompts=prompts)]
+        if shared is not None and shared.is_open():
+            try:
+                self._open(command, SHARED_GREETING_S_MAX)
+                return
+            except _NoAnswer:
+                shared.retire()
+        self._open(command, GREETING_S_MAX)
+
+    def _open(self, command: list[str], greeting_s_max: float) -> None:
         resources = contextlib.ExitStack()
         self.close = weakref.finalize(self, resources.close)  # also runs when the interpreter exits
         try:
-            self._start(resources, [program, *arguments])
+            self._start(resources, command, greeting_s_max)
         except BaseException as error:
             self.close()
             if isinstance(error, OSError):
-                raise SshFailed(f"{url}: {error}") from error
+                raise SshFailed(f"{self._url}: {error}") from error
             raise
 
-    def _start(self, resources: contextlib.ExitStack, command: list[str]) -> None:
+    def _start(self, resources: contextlib.ExitStack, command: list[str], greeting_s_max: float) -> None:
         import tempfile  # slow to load, and most commands use no tunnel
 
         from cli.transport import windows_tunnel
@@ -136,7 +161,7 @@ class Tunnel:
                 command = [*_IGNORING_INTERRUPTS, *command]
                 self._process = subprocess.Popen(command, stdin=end, stdout=end, stderr=self._errors)
         resources.callback(_stop, self._process, remote)
-        first = self._await_greeting(remote)
+        first = self._await_greeting(remote, greeting_s_max)
         self.socket_path = self.proxy = ""
         if ON_WINDOWS:
             gate = windows_tunnel.Gate()
@@ -164,18 +189,18 @@ class Tunnel:
 
         return accept
 
-    def _await_greeting(self, remote: socket.socket) -> bytes:
+    def _await_greeting(self, remote: socket.socket, greeting_s_max: float) -> bytes:
         """Waits for the greeting, and returns the bytes received after it."""
         seen = b""
-        remote.settimeout(GREETING_S_MAX)
+        remote.settimeout(greeting_s_max)
         while GREETING not in seen:
             if len(seen) > NOISE_BYTES_MAX:
                 raise SshFailed(f"{self._url}: the login scripts print more than {NOISE_BYTES_MAX >> 20} MiB")
             try:
                 data = remote.recv(CHUNK_BYTES)
             except TimeoutError:
-                waited = f"no answer in {GREETING_S_MAX:.0f} s; does a login script wait for input?"
-                raise SshFailed(f"{self._url}: {waited}") from None
+                waited = f"no answer in {greeting_s_max:.0f} s; does a login script wait for input?"
+                raise _NoAnswer(f"{self._url}: {waited}") from None
             except ConnectionError:
                 data = b""
             if not data:
@@ -196,7 +221,7 @@ class Tunnel:
         status = self._status()
         message = tail(self._errors) or _lines(output[-ERROR_BYTES_MAX:]) or f"exit status {status}"
         if status == EXIT_SSH_FAILED:
-            return f"{self._url}: ssh failed: {message}"
+            return f"{self._url}: {why_ssh_failed(message, is_shared=self._shared is not None)}"
         if status == EXIT_NOT_FOUND:
             return f"{self._url}: fairway is not installed there, or not in the PATH of ssh commands ({message})"
         if status == EXIT_USAGE:
@@ -242,6 +267,10 @@ def _shut(end: socket.socket) -> None:
 
 def _stop(process: subprocess.Popen[bytes], remote: socket.socket) -> None:
     _shut(remote)
+    stop(process)
+
+
+def stop(process: subprocess.Popen[bytes]) -> None:
     process.terminate()
     try:
         process.wait(EXIT_S_MAX)

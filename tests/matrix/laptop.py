@@ -16,6 +16,7 @@ from lab.cluster import Lab
 from lab.layout import client_address
 from lab.trees import SOURCE
 from tests.matrix.booted import STEP_SECONDS_MAX, Booted
+from tests.system.openssh import runtime_folder
 
 REPOSITORY = f"http://{client_address(1)}:8000"
 # The lab has no mirror, and masks sshd. anna may use sudo, and bob may not.
@@ -54,11 +55,12 @@ def release(folder: Path) -> Path:
 
 
 class Laptop:
-    def __init__(self, servers: Booted, released: Path, folder: Path) -> None:
+    def __init__(self, servers: Booted, released: Path, folder: Path, runtime: Path) -> None:
         self.servers, self.lab, self.dist, self.folder = servers, servers.lab, released / "dist", folder
         self.source = f"{REPOSITORY} --repository-key {self.dist}/apt/fairway.asc"
         path = f"{folder}/bin:{released}/client/bin:{os.environ['PATH']}"
         self._environment = {"PATH": path, "FAIRWAY_CONFIG": str(folder / "config"), "HOME": str(folder)}
+        self._environment["XDG_RUNTIME_DIR"] = str(runtime)
 
     def type(self, line: str, status: int = 0) -> str:
         """Runs a line in a shell, and returns all that it printed."""
@@ -116,9 +118,12 @@ class Laptop:
 
 @contextlib.contextmanager
 def laptop_and_servers(debian: str, released: Path, folder: Path) -> Iterator[Laptop]:
-    with Lab.make(f"t{secrets.token_hex(3)}", 3, debian=debian, systemd=True, progress=print) as lab:
+    with (
+        Lab.make(f"t{secrets.token_hex(3)}", 3, debian=debian, systemd=True, progress=print) as lab,
+        runtime_folder("ssh") as runtime,
+    ):
         lab.client()
-        laptop = Laptop(Booted(lab, folder), released, folder)
+        laptop = Laptop(Booted(lab, folder), released, folder, runtime)
         (laptop.dist / "apt").mkdir(parents=True, exist_ok=True)
         web = ("busybox", "httpd", "-f", "-p", f"{client_address(1)}:8000", "-h", laptop.dist / "apt")
         with laptop.serving(*web):

@@ -7,7 +7,8 @@ import os
 import subprocess
 import sys
 import sysconfig
-from collections.abc import Iterator
+import tempfile
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -42,17 +43,19 @@ Banner /etc/home/.bashrc
 Match User nothing
     SetEnv PATH=/nowhere
 """,
+    "usr/local/bin/fairwayd": "",  # `init` looks for it
     "usr/local/bin/fairway": """#!/bin/sh
 cd /run/ssh-test/source && PYTHONPATH=/run/ssh-test/packages exec /usr/bin/python3 -B -m cli.main "$@"
 """,
 }
-# The entry `prod` is set up for interactive logins, as people have them.
+# The entry `prod` is set up for interactive logins, as people have them, and turns connection sharing off.
 CLIENT_CONFIG = """Host prod
     HostName {address}
     Port {port}
     User anna
     RequestTTY force
     RemoteCommand tmux attach
+    ControlPath none
 Host shared
     HostName {address}
     Port {port}
@@ -75,12 +78,13 @@ Host *
 class Laptop:
     """Runs the command line in the client's namespace, with its own contexts and ssh configuration."""
 
-    def __init__(self, cluster: Cluster, folder: Path) -> None:
+    def __init__(self, cluster: Cluster, folder: Path, runtime_folder: Path) -> None:
         self.lab, self.folder, self.address = cluster.lab, folder, cluster.lab.address("host-1")
         self.environment = {name: value for name, value in os.environ.items() if name != "FAIRWAY_SOCKET"} | {
             "FAIRWAY_CONFIG": str(folder / "config"),
             "PATH": f"{folder}/bin:{os.environ['PATH']}",
             "TMPDIR": str(folder / "tmp"),
+            "XDG_RUNTIME_DIR": str(runtime_folder),
             "PYTHONUNBUFFERED": "1",
         }
 
@@ -103,7 +107,7 @@ class Laptop:
                 child.kill()
 
     def logins(self) -> int:
-        return (self.folder / "sshd.log").read_text().count("Accepted publickey")
+        return (self.folder / "sshd-host-1.log").read_text().count("Accepted publickey")
 
     def leftovers(self) -> list[str]:
         """Temporary files, and the processes at both ends."""
@@ -113,9 +117,26 @@ class Laptop:
 
 
 @contextlib.contextmanager
-def laptop_with_ssh(cluster: Cluster, folder: Path) -> Iterator[Laptop]:
-    tree, laptop, server = unpacked("ssh", PACKAGES, with_libraries=False), Laptop(cluster, folder), folder / "server"
-    config = CLIENT_CONFIG.format(address=laptop.address, port=PORT, folder=folder)
+def runtime_folder(ssh: Path | str) -> Iterator[Path]:
+    """Yields a short path for XDG_RUNTIME_DIR, and ends the SSH connections that commands have shared in it."""
+    with tempfile.TemporaryDirectory(prefix="fw-", dir="/tmp") as folder:
+        try:
+            yield Path(folder)
+        finally:
+            for control in Path(folder).glob("*/*"):
+                command = [ssh, "-F", "none", "-S", control, "-O", "exit", "any"]
+                subprocess.run(command, capture_output=True, timeout=10, check=False)
+
+
+def ssh_tree() -> Path:
+    return unpacked("ssh", PACKAGES, with_libraries=False)
+
+
+@contextlib.contextmanager
+def laptop_with_ssh(cluster: Cluster, folder: Path, hosts: Sequence[str] = ("host-1",)) -> Iterator[Laptop]:
+    tree = ssh_tree()
+    server = folder / "server"
+    config = CLIENT_CONFIG.format(address=cluster.lab.address("host-1"), port=PORT, folder=folder)
     files = {f"server/{name}": text for name, text in FILES.items()} | {
         "ssh_config": config,
         "bin/ssh": f'#!/bin/sh\nexec {tree}/usr/bin/ssh -F {folder}/ssh_config "$@"\n',
@@ -127,18 +148,28 @@ def laptop_with_ssh(cluster: Cluster, folder: Path) -> Iterator[Laptop]:
     for key in (folder / "key", server / "etc/host_key"):
         subprocess.run([tree / "usr/bin/ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
     (folder / "key.pub").rename(server / "etc/authorized_keys")
-    (folder / "known_hosts").write_text(f"[{laptop.address}]:{PORT} {(server / 'etc/host_key.pub').read_text()}")
+    (folder / "known_hosts").write_text(f"[*.*]:{PORT} {(server / 'etc/host_key.pub').read_text()}")
     for path in (folder / "bin/ssh", *server.rglob("*")):
         path.chmod(0o600 if path.name == "host_key" else 0o755)
+    with contextlib.ExitStack() as stack:
+        for host in hosts:
+            stack.enter_context(_sshd(cluster, host, folder))
+        yield Laptop(cluster, folder, stack.enter_context(runtime_folder(tree / "usr/bin/ssh")))
+
+
+@contextlib.contextmanager
+def _sshd(cluster: Cluster, host: str, folder: Path) -> Iterator[None]:
+    tree = ssh_tree()
     libraries = ":".join(map(str, library_folders(tree)))
     command = ["env", f"LD_LIBRARY_PATH={libraries}", "unshare", "--mount", "--propagation=slave", "sh", "-ec", SERVER]
-    command += ["sh", str(server), str(tree), str(ROOT), sysconfig.get_path("purelib")]
-    log = folder / "sshd.log"
-    with log.open("w") as errors, cluster.lab.popen("host-1", command, stderr=errors, process_group=0) as sshd:
+    command += ["sh", str(folder / "server"), str(tree), str(ROOT), sysconfig.get_path("purelib")]
+    log = folder / f"sshd-{host}.log"
+    with log.open("w") as errors, cluster.lab.popen(host, command, stderr=errors, process_group=0) as sshd:
         try:
             cluster.wait(lambda: "listening" in log.read_text() or sshd.poll() is not None, "sshd listens")
             assert sshd.poll() is None, log.read_text()
-            yield laptop
+            yield
         finally:
-            cluster.lab.run_in("host-1", ["sh", "-c", "kill $(cat /run/sshd.pid)"], check=False)
+            if cluster.lab.is_on(host):
+                cluster.lab.run_in(host, ["sh", "-c", "kill $(cat /run/sshd.pid)"], check=False)
             sshd.kill()

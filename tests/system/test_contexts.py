@@ -14,7 +14,7 @@ import pytest
 
 from cli import contexts
 from tests.system.cluster import Cluster
-from tests.system.openssh import Laptop, laptop_with_ssh
+from tests.system.openssh import PORT, Laptop, laptop_with_ssh
 from tests.system.terminal import Client
 
 pytestmark = pytest.mark.lab
@@ -32,6 +32,11 @@ for client in clients:
     client.sendall(b"GET / HTTP/1.0\\r\\n\\r\\n")
 print(sum(client.recv(100).startswith(b"HTTP/") for client in clients))
 """
+# Like `ufw limit`, it refuses the sixth connection.
+CONNECTION_LIMIT = f"""table inet limited {{ chain input {{
+    type filter hook input priority 0
+    tcp dport {PORT} tcp flags syn limit rate over 1/hour burst 5 packets reject with tcp reset
+}}; }}"""
 AFTER_INTERRUPT = "trap 'exit 7' INT; echo waiting; while :; do sleep 0.1; done"
 
 
@@ -109,6 +114,38 @@ def test_a_shared_ssh_connection_outlives_the_command(laptop: Laptop) -> None:
         assert laptop.logins() == logins + 1
     finally:
         laptop.lab.run_in("client", ["ssh", "-O", "exit", "shared"], env=laptop.environment, check=False)
+
+
+def test_commands_stay_below_a_limit_on_connections(cluster: Cluster, laptop: Laptop) -> None:
+    url = laptop.url("anna")
+    cluster.lab.run_in("host-1", ["nft", CONNECTION_LIMIT])
+    try:
+        logins = laptop.logins()
+        for _ in range(7):
+            laptop.fairway("--context", url, "ls")
+        assert laptop.logins() == logins + 1
+        for _ in range(4):
+            cluster.lab.run_in("client", ["ssh", url, "true"], env=laptop.environment)
+        refused = laptop.fairway("--context", "ssh://prod", "ls", check=False)
+        assert refused.returncode == 3 and "`ufw limit`" in refused.stderr and "ControlPersist" in refused.stderr
+    finally:
+        cluster.lab.run_in("host-1", ["nft", "delete table inet limited"])
+
+
+@pytest.mark.release
+def test_a_command_logs_in_again_if_the_shared_connection_has_died(cluster: Cluster, laptop: Laptop) -> None:
+    laptop.fairway("--context", laptop.url("root"), "ls")
+    connections = cluster.lab.run_in("host-1", ["ss", "-Htn", "state", "established", f"sport = {PORT}"]).stdout
+    ports = ", ".join(line.split()[3].rpartition(":")[2] for line in connections.splitlines())
+    rule = f"type filter hook input priority 0; tcp sport {{ {ports} }} drop;"
+    cluster.lab.run_in("host-1", ["nft", f"table inet forgotten {{ chain input {{ {rule} }}; }}"])
+    try:
+        logins = laptop.logins()
+        for _ in range(2):
+            laptop.fairway("--context", laptop.url("root"), "ls")
+        assert laptop.logins() == logins + 1
+    finally:
+        cluster.lab.run_in("host-1", ["nft", "delete table inet forgotten"])
 
 
 def test_root_creates_a_context_through_ssh(cluster: Cluster, laptop: Laptop) -> None:

@@ -249,7 +249,7 @@ def either_tunnel(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
 
 
 def fake_ssh(folder: Path, monkeypatch: pytest.MonkeyPatch, script: str) -> None:
-    (folder / "ssh").write_text(f"#!/bin/sh\n{script}\n")
+    (folder / "ssh").write_text(f'#!/bin/sh\n[ "$1" != -G ] || exit\n{script}\n')
     (folder / "ssh").chmod(0o700)
     monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
 
