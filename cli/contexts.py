@@ -194,6 +194,15 @@ def change_addresses(contexts: Contexts, name: str, added: Sequence[str], remove
     return addresses
 
 
+def append_address(contexts: Contexts, name: str, address: str) -> None:
+    """Adds an address that is tried last, unless the context has it."""
+    with _changing(contexts.folder) as latest:
+        context = latest.find(name)
+        if address not in context.addresses:
+            extended = replace(context, addresses=[*context.addresses, address])
+            _write(latest.folder, latest.current, {**latest.known, name: extended})
+
+
 def learn_addresses(folder: Path, name: str, used: Mapping[str, bytes], working: str, voters: Sequence[str]) -> None:
     """Moves the address `working` to the front, adds new voters and drops former ones.
 

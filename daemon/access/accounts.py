@@ -26,6 +26,7 @@ from proto.accounts_pb2 import ROLE_ADMIN, Account, Grant, Revocation
 from proto.formats import tickets
 from proto.formats.authorities import ca_fingerprint
 from proto.rules.account_states import State, ends_unix_ms, state_of
+from proto.rules.client_addresses import client_addresses, own_address
 from proto.rules.levels import ORDER_LEVEL, RELEASES_LEVEL
 from proto.rules.roles import ROLES, is_pattern, role_name, scope_text
 from raft.store import Store
@@ -237,16 +238,20 @@ def _plan_free_name(draft: Draft, request: api.CreateAccountRequest, revocation_
         draft.delete(holder)
 
 
-def voters_of(
-    store: Store, address: Callable[[objects.Node], str] = lambda node: node.public_address or node.address
-) -> list[api.VoterAddress]:
+def voters_of(store: Store, address: Callable[[objects.Node], str] = own_address) -> list[api.VoterAddress]:
+    """Returns one address for each voter-role host with a join port."""
+    return _voter_addresses(store, lambda node: [address(node)])
+
+
+def _voter_addresses(store: Store, hosts: Callable[[objects.Node], Sequence[str]]) -> list[api.VoterAddress]:
     """Returns the addresses of voter-role hosts with a join port, those that are up and have a vote first."""
     nodes = [node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER and node.join_port]
     nodes.sort(key=lambda node: (node.state != objects.NODE_STATE_READY, not node.voter, node.meta.name))
     return [
-        api.VoterAddress(host=address(node), api_port=node.api_port, join_port=node.join_port)
-        for node in nodes[: tickets.ADDRESSES_MAX]
-    ]
+        api.VoterAddress(host=host, api_port=node.api_port, join_port=node.join_port)
+        for node in nodes
+        for host in hosts(node)
+    ][: tickets.ADDRESSES_MAX]
 
 
 def is_valid_address(address: api.VoterAddress) -> bool:
@@ -255,7 +260,7 @@ def is_valid_address(address: api.VoterAddress) -> bool:
 
 def cluster_ticket(store: Store, given: Iterable[api.VoterAddress] = ()) -> api.Ticket:
     """Returns a ticket for finding and authenticating the cluster. `given` replaces the voters' own addresses."""
-    voters = voters_of(store)
+    voters = _voter_addresses(store, client_addresses)
     ticket = api.Ticket(ca_sha256=ca_fingerprint(load_certificate(cluster_of(store).ca_certificate_pem)))
     for address in given:
         if not is_valid_address(address):

@@ -13,6 +13,7 @@ from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK
 from cli.printing import output, words
 from cli.printing.output import details_text
+from cli.servers.reaching import private_note, with_context_addresses
 from proto import accounts_api_pb2 as api
 from proto.accounts_pb2 import Account, Grant
 from proto.rules.account_states import State, ends_unix_ms, state_of
@@ -53,7 +54,10 @@ def renew_token(options: argparse.Namespace) -> int:
     if options.overlap != "0":
         request.overlap_ms = option_duration_ms("--overlap", options.overlap, 0, needs_unit=True)
     request.addresses.extend(parse_address("--address", text) for text in options.address)
-    reply = connect(options, all_tenants=True).ask(f"renew the token {request.name}").RenewToken(request)
+    cluster = connect(options, all_tenants=True)
+    reply = cluster.ask(f"renew the token {request.name}").RenewToken(request)
+    if not request.addresses and not reply.account.addresses:
+        reply.text = with_context_addresses(reply.text, cluster.target)
     for warning in reply.warnings:
         output.warn(warning)
     account = reply.account
@@ -77,6 +81,8 @@ def _create(options: argparse.Namespace, operation: str, request: api.CreateAcco
     cluster = connect(options)
     cluster.tenant = ""
     reply = cluster.ask(operation).CreateAccount(request)
+    if not request.addresses:
+        reply.text = with_context_addresses(reply.text, cluster.target)
     for warning in reply.warnings:
         output.warn(warning)
     return reply
@@ -86,7 +92,7 @@ def _print_created(
     options: argparse.Namespace, reply: api.CreateAccountReply | api.RenewTokenReply, note: str, line: str
 ) -> int:
     if options.output != "json" and not options.quiet:
-        print(note, file=sys.stderr)
+        print(note + ("" if options.address else private_note(reply.text)), file=sys.stderr)
     return output.print_result(options, reply, reply.text if options.quiet else line)
 
 

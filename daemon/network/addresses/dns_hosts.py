@@ -13,10 +13,10 @@ from daemon.state.routes import serves_ingress
 from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.process.backoff import delay_after
+from proto.rules.client_addresses import INGRESS_ADDRESS_LABEL
 from proto.rules.paths import address_from, is_stretched
 from raft.store import Store
 
-ADDRESS_LABEL = "ingress-address"
 HOSTS_MAX = 8  # of one cluster: answers must stay small
 HOLD_DOWN_S = 30.0  # how long a removed host must be healthy before it is listed again
 HOLD_DOWN_S_MAX = 600.0  # caps that delay, which doubles if the host fails again within this time
@@ -78,7 +78,7 @@ class HostSelector:
 
 def addresses_of(store: Store, node: objects.Node) -> list[str]:
     """Returns a node's external addresses, one per family and public if possible. Its label overrides them."""
-    if label := node.meta.labels.get(ADDRESS_LABEL):
+    if label := node.meta.labels.get(INGRESS_ADDRESS_LABEL):
         return usable_addresses(label.replace(",", " ").split())[:2]
     if not (main := address_from(None, node, is_stretched(cluster_of(store)))):
         return []

@@ -5,6 +5,7 @@ from __future__ import annotations
 from daemon.node.errors import Refused
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node
 from proto.rules.addresses import host_port_text, split_place
+from proto.rules.client_addresses import client_addresses
 from raft.store import Store
 
 
@@ -20,6 +21,7 @@ def voter_addresses(store: Store) -> list[str]:
     """Returns the host:port of each voter's API, for clients."""
     voters = (node for node in store.table(Node) if node.role == NODE_ROLE_VOTER)
     return [
-        host_port_text(node.public_address or node.address, node.api_port)
+        host_port_text(address, node.api_port)
         for node in sorted(voters, key=lambda node: node.meta.name)
+        for address in client_addresses(node)
     ]
