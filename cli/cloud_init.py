@@ -25,7 +25,8 @@ def install_steps(package: str) -> list[str]:
     return [
         f"curl -fsSL --proto {protocols} --retry 10 --retry-all-errors -o {_DOWNLOADED} {shlex.quote(found['url'])}",
         *([f"echo '{found['digest']}  {_DOWNLOADED}' | sha256sum -c"] if found["digest"] else []),
-        f"DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y {_DOWNLOADED}",
+        f"DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y "
+        f"--install-recommends {_DOWNLOADED}",
     ]
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_USAGE = 2
@@ -48,3 +50,12 @@ class CommandFailed(Exception):
         self.operation = operation
         self.message = message
         self.exit_code = exit_code
+
+
+def raise_all(failures: Sequence[CommandFailed]) -> None:
+    """Raises one CommandFailed with all the messages, if there are any. It keeps an exit code that they share."""
+    if len(failures) == 1:
+        raise failures[0]
+    if failures:
+        codes = {failure.exit_code for failure in failures}
+        raise CommandFailed("", "\nfairway: ".join(map(str, failures)), codes.pop() if len(codes) == 1 else EXIT_FAILED)

@@ -33,6 +33,7 @@ _PACKAGES = (
         "e2fsprogs",
         "xfsprogs",
         "restic",
+        "tzdata",
     ),  # the packages up to here are those that install.sh needs
     *("busybox-static", "curl", "iptables", "procps"),
     *("dbus", "docker-cli", "docker.io", "firewalld", "openssh-client", "openssh-server", "ufw", "unbound"),

@@ -14,13 +14,14 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 
 from net.policy import Policy, Selector
+from proto.rules import ports
 
 # TCP, where the proxy listens on the tunnel address: for local members of the mesh, for other proxies, for rate limits.
 MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT = 7450, 7451, 7452
 WEB_PAGE_PORT = 7454  # of voters, for the proxies; 7453 is in dns_ports.py
 CROSSING_PORT = 7455  # TCP, on the tunnel address: calls of local tasks that may go to another region
 GATEWAY_PORT = 7456  # TCP, on hosts that serve routes: calls from other regions
-PROBE_PORT = 7447  # UDP: probes of paths, and heartbeats
+PROBE_PORT = ports.PROBE
 HOST_KEY, FRONTEND_KEY = attrgetter("node_id"), attrgetter("service_id")
 ENDPOINT_KEY, NETWORK_KEY = attrgetter("task_id"), attrgetter("network_id")
 
@@ -31,7 +32,7 @@ class Encryption:
 
     sending: int = 0
     receiving: tuple[int, ...] = (0,)  # includes `sending`
-    port: int = 51871  # UDP, for even epochs; odd ones use the next port
+    port: int = ports.WIREGUARD  # UDP, for even epochs; odd ones use the next port
 
     @property
     def epochs(self) -> tuple[int, ...]:

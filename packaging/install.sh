@@ -27,7 +27,7 @@ declare -A host_files=(
     [networkd.conf]=/etc/systemd/networkd.conf.d/fairway.conf
     [NetworkManager.conf]=/etc/NetworkManager/conf.d/fairway.conf
 )
-packages=(containerd runc nftables iproute2 python3 python3-venv tini util-linux sqlite3 ca-certificates btrfs-progs e2fsprogs xfsprogs restic)
+packages=(containerd runc nftables iproute2 python3 python3-venv tini util-linux sqlite3 ca-certificates btrfs-progs e2fsprogs xfsprogs restic tzdata)
 
 say() { printf '%s\n' "$*"; }
 fail() { printf 'install.sh: %s\n' "$*" >&2; exit 1; }

@@ -35,6 +35,7 @@ _INSTALL = (
         default="",
         help="public key of the repository (default with https: its fairway.asc)",
     ),
+    flag("--no-port-check", help="do not test the ports between the hosts before the installation"),
 )
 
 CLUSTER: tuple[Command, ...] = (

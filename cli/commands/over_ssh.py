@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from cli import contexts, installing
+from cli.commands import port_check, preflight
 from cli.commands.cluster import (
     MEMBERSHIP_SECONDS_MAX,
     initialise_request,
@@ -24,34 +25,24 @@ from cli.commands.host_names import require_name_applies
 from cli.commands.setup_checks import cluster_differences, node_differences, wait_for_votes
 from cli.commands.tokens import ROLES, join_addresses
 from cli.connection import Cluster, connect, feature_level_of
-from cli.failure import EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed, raise_all
 from cli.feature_level import require_level, require_public_addresses
 from cli.printing import output
+from cli.servers import reaching
 from cli.transport import ssh
 from cli.transport.addresses import API_PORT_DEFAULT, host_port
 from cli.transport.call_errors import refusal_code
-from cli.transport.targets import Target, stored_target
+from cli.transport.targets import stored_target
 from proto import control_pb2, objects_pb2
 from proto.accounts_api_pb2 import GetCallerRequest
 from proto.contexts_pb2 import CreateContextRequest
 from proto.formats.keys import certificate_request_pem, new_private_key, private_key_pem
 from proto.rules.addresses import host_port_text
+from proto.rules.client_addresses import CLIENT_ADDRESS_LABEL
 from proto.rules.levels import COMPOSE_LEVEL, RECOVERY_LEVEL
 from proto.rules.metadata import EXPIRED, REVOKED
-from proto.rules.voters import COUNTS
 
-VOTERS_BY_DEFAULT_MAX = max(COUNTS)
 TOKEN_VALID_MS = 10 * 60_000
-_IN_ANOTHER_CLUSTER = (
-    "it is the host {} of another cluster ({}), which may need it. Check with `fairway context ls` that you are "
-    "using the right context. To move the host, drain and remove it in that cluster first. If that cluster is gone, "
-    "run `fairway leave --force` on the host"
-)
-_OTHER_NETWORK = (
-    "If the host is on another network than the voters, give each voter an address that it reaches with "
-    "`fairway host public-address HOST ADDRESS`, open TCP 7445 and UDP 51873 there, and add the host with "
-    "--role worker --label zone=NAME."
-)
 
 
 def init(options: argparse.Namespace) -> int:
@@ -72,9 +63,14 @@ def init(options: argparse.Namespace) -> int:
         installer = stack.enter_context(
             contextlib.closing(installing.Installer(options.source, options.repository_key))
         )
-        server, *other_servers = servers = [installer.install(destination) for destination in options.hosts]
-        host, *joining = [stack.enter_context(_connection(server)) for server in servers]
-        _require_one_cluster(servers, [host, *joining], options.name)
+        connection_to = preflight.connections(stack)
+        checked = installer.check(options.hosts)
+        preflight.check_for_init(checked, connection_to, options)
+        servers, failures = installer.install(checked)
+        raise_all(failures)  # a host that failed may hold the state of a cluster, so none is created without it
+        server, *other_servers = servers
+        host = connection_to(server)
+        preflight.require_one_cluster(servers, connection_to, options.name)
         # Scripts written before 0.10 name a single host that is installed from a package. Keep their defaults.
         is_new_form = server.built_here or bool(other_servers)
         request = initialise_request(options, strict_by_default=is_new_form)
@@ -83,22 +79,24 @@ def init(options: argparse.Namespace) -> int:
         result["nodes"] = []
         members = [server]
         try:
-            for each, daemon in zip(other_servers, joining, strict=True):
-                template = control_pb2.JoinClusterRequest(labels=request.labels)
-                result["nodes"].append(_add(host, each, daemon, template, options))
-                members.append(each)
+            first_id = preflight.membership(server, connection_to).node_id
+            reaching.record_address(host, server.url, first_id, overwrite=False)
+            template = control_pb2.JoinClusterRequest(labels=request.labels)
+            for other in other_servers:
+                try:
+                    result["nodes"].append(_add(host, other, connection_to(other), template, options))
+                    members.append(other)
+                except CommandFailed as failure:
+                    failures.append(failure)
+            raise_all(failures)
             if other_servers:
                 wait_for_votes(host)
         finally:
             if result["context"]:
-                current = _use(result["context"], members[:VOTERS_BY_DEFAULT_MAX], may_use_ssh=is_new_form)
+                current = _use(result["context"], members[: preflight.VOTERS_BY_DEFAULT_MAX], may_use_ssh=is_new_form)
                 _say(options, f"Commands now go to the context {current}.")
     next_steps = "fairway status, fairway deploy" if other_servers else "fairway host add USER@HOST, fairway status"
     return output.print_result(options, result, f"Next: {next_steps}")
-
-
-def _connection(server: installing.Server) -> contextlib.closing[Cluster]:
-    return contextlib.closing(Cluster(Target(addresses=[server.url])))
 
 
 def _say(options: argparse.Namespace, *lines: str) -> None:
@@ -106,32 +104,12 @@ def _say(options: argparse.Namespace, *lines: str) -> None:
         print(*lines, sep="\n", flush=True)
 
 
-def _require_one_cluster(servers: Sequence[installing.Server], daemons: Sequence[Cluster], name: str) -> None:
-    """Refuses hosts that belong to a cluster that the first host is not in, to avoid creating a second cluster."""
-    operation = f"make the cluster {name}"
-    first = servers[0].given
-    own, *others = [_cluster_of(daemon, operation) for daemon in daemons]
-    for server, status in zip(servers[1:], others, strict=True):
-        if status.cluster_id and own.cluster_id and status.cluster_id != own.cluster_id:
-            raise CommandFailed(operation, f"{first} and {server.given} are in different clusters; nothing was changed")
-        if status.cluster_id and not own.cluster_id:
-            known = contexts.read(contexts.folder_of(os.environ)).known.values()
-            context = next((stored.name for stored in known if stored.cluster_id == status.cluster_id), server.url)
-            command = f"fairway --context {context} host add {first}"
-            raise CommandFailed(
-                operation,
-                f"{server.given} is in a cluster already, and {first} is not; no cluster was created.\n"
-                f"To add {first} to that cluster: {command}\n"
-                f"If it was in that cluster and has been reinstalled: {command} --replace NAME",
-            )
-
-
 def _create(
     host: Cluster, given: str, request: control_pb2.InitialiseRequest, options: argparse.Namespace
 ) -> dict[str, Any]:
     """Creates the cluster unless the host is in it already."""
     operation = f"make a cluster on {given}"
-    cluster_id = (status := _cluster_of(host, operation)).cluster_id
+    cluster_id = (status := preflight.cluster_of(host, operation)).cluster_id
     if created := not cluster_id:
         reply = make_cluster(host, request)
         _warn_of_earlier_cluster(given, reply.address)
@@ -169,17 +147,6 @@ def _warn_of_earlier_cluster(given: str, address: str) -> None:
                     f"disk with its state is not mounted, stop fairwayd, mount it, start fairwayd, and run "
                     f"`fairway context use {context.name}`"
                 )
-
-
-def _status_of(host: Cluster, operation: str) -> control_pb2.LocalStatusReply:
-    status: control_pb2.LocalStatusReply = host.ask_local(operation).Status(control_pb2.LocalStatusRequest())
-    return status
-
-
-def _cluster_of(host: Cluster, operation: str) -> control_pb2.LocalStatusReply:
-    """Returns the host's status, or an empty status if it is not a cluster member."""
-    status = _status_of(host, operation)
-    return status if status.phase in ("member", "starting") else control_pb2.LocalStatusReply()
 
 
 def _context_of(host: Cluster, name: str, cluster_id: str) -> str:
@@ -266,18 +233,31 @@ def add(options: argparse.Namespace) -> int:
         public_address=options.public_address,
         labels=labels_of(options.label),
     )
-    with contextlib.closing(installing.Installer(options.source, options.repository_key)) as installer:
+    with contextlib.ExitStack() as stack:
+        installer = stack.enter_context(
+            contextlib.closing(installing.Installer(options.source, options.repository_key))
+        )
         cluster = connect(options, all_tenants=True)
         require_level(cluster, "add a host", COMPOSE_LEVEL, "tokens for one host")
         installer.level_min = feature_level_of(cluster, "add a host")
         if options.replace:
             require_level(cluster, "add a host", RECOVERY_LEVEL, "tokens with --replace")
+        connection_to = preflight.connections(stack)
+        checked = installer.check(options.hosts)
+        preflight.check_for_add(cluster, checked, connection_to, options)
+        servers, failures = installer.install(checked)
         results = []
-        for server in map(installer.install, options.hosts):
-            with _connection(server) as host:
-                results.append(_add(cluster, server, host, request, options))
-    if options.role != "worker":
-        wait_for_votes(cluster)
+        for server in servers:
+            try:
+                results.append(_add(cluster, server, connection_to(server), request, options))
+            except CommandFailed as failure:
+                failures.append(failure)
+    try:
+        raise_all(failures)
+        if options.role != "worker":
+            wait_for_votes(cluster)
+    finally:
+        reaching.refresh_context(cluster)
     if options.output == "json":
         output.print_json(results)
     return EXIT_OK
@@ -294,6 +274,9 @@ def _add(
     replaced = getattr(options, "replace", "")
     node_id, role = _join(cluster, host, f"add {server.given}", request, role, replaced)
     _say(options, f"{server.given} joined as a {role}." if role else f"{server.given} is already in the cluster.")
+    overwrite = bool(role) and CLIENT_ADDRESS_LABEL not in request.labels  # a replaced host's label is out of date
+    if (node := reaching.record_address(cluster, server.url, node_id, overwrite=overwrite)) is not None:
+        reaching.add_to_context(cluster.target, server.url, node)
     return {"host": server.given, "node_id": node_id, "joined": bool(role)}
 
 
@@ -307,19 +290,15 @@ def _join(
 ) -> tuple[str, str]:
     """Returns the node's ID, and its role if it joined now."""
     state = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
-    status = _cluster_of(host, operation)
+    status = preflight.cluster_of(host, operation)
     require_name_applies(operation, template.node_name, state.nodes, status.node_id, replaced)
-    if status.cluster_id:
-        if status.cluster_id != state.cluster.meta.id:
-            raise CommandFailed(operation, _IN_ANOTHER_CLUSTER.format(status.node_name, status.cluster_id))
-        if (known := next((node for node in state.nodes if node.meta.id == status.node_id), None)) is None:
-            raise CommandFailed(operation, "it was removed from this cluster; run 'fairway leave --force' on it first")
+    if (known := preflight.node_of(status, state, operation)) is not None:
         for difference in node_differences(known, role, template.labels):
             output.warn(difference)
         wait_for_leader(host, operation)
         return status.node_id, ""
-    voters = [node for node in state.nodes if node.role == objects_pb2.NODE_ROLE_VOTER]
-    role = role or ("voter" if len(voters) < VOTERS_BY_DEFAULT_MAX else "worker")
+    voters = preflight.voters_in(state)
+    role = preflight.role_for(role, len(voters))
     up = [node for node in voters if node.meta.id in state.voters and node.state != objects_pb2.NODE_STATE_DOWN]
     addresses = join_addresses(state, sorted(up, key=lambda node: node.meta.id != state.leader_id))
     if not addresses:
@@ -327,7 +306,7 @@ def _join(
     require_public_addresses(host, template.public_address)
     warn_about_host(host)
     versions = {node.description.fairway_version for node in state.nodes} - {""}
-    if versions and (own := _status_of(host, operation).fairway_version) not in versions:
+    if versions and (own := preflight.status_of(host, operation).fairway_version) not in versions:
         output.warn(f"it has Fairway {own}, and the cluster {', '.join(sorted(versions))}; see `fairway upgrade`")
     # The token carries the labels, since the hosts of a strict cluster may not label themselves.
     wanted = control_pb2.CreateTokenRequest(
@@ -343,7 +322,7 @@ def _join(
         with contextlib.suppress(CommandFailed):  # it expires soon in any case
             cluster.ask(operation).RevokeToken(control_pb2.RevokeTokenRequest(token=token.token.meta.id))
         if failure.exit_code == EXIT_UNREACHABLE:
-            raise CommandFailed("", f"{failure}\n{_OTHER_NETWORK}", EXIT_UNREACHABLE) from failure
+            raise CommandFailed("", f"{failure}\n{port_check.OTHER_NETWORK}", EXIT_UNREACHABLE) from failure
         raise
     for warning in reply.warnings:
         output.warn(warning)

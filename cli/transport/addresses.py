@@ -10,9 +10,10 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 
 from cli.failure import CommandFailed
+from proto.rules import ports
 from proto.rules.addresses import address_in, host_port_text
 
-API_PORT_DEFAULT = 7443
+API_PORT_DEFAULT = ports.API
 SOCKET_DEFAULT = "/run/fairway/fairwayd.sock"
 HEAD_START_S = 0.25  # the delay before the next address is tried in parallel, as in RFC 8305
 RECORDS_MAX = 64  # DNS records per name

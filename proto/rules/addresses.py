@@ -14,6 +14,8 @@ IpNetwork = IPv4Network | IPv6Network
 API_NAME = "api.fairway"  # in the certificate of every voter: what clients of the API expect
 # AWS, Google, Azure, OpenStack and others; over IPv6 AWS and Google.
 METADATA_SERVICES = ("169.254.169.254", "fd00:ec2::254", "fd20:ce::254")
+# Documentation addresses (RFC 5737, RFC 3849): the kernel is asked for the route, nothing is ever sent.
+ANYWHERE = {4: "192.0.2.1", 6: "2001:db8::1"}
 _HOST_NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9.-]{0,252})")
 # RFC 1918, 6598 and 4193
 PRIVATE_RANGES = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from daemon.node.config import checks as check
+from proto.rules import ports
 from proto.rules.join_addresses import TOKEN_FILE_DEFAULT
 
 DEFAULT_PATH = Path("/etc/fairway/fairwayd.toml")
@@ -50,19 +51,19 @@ class HostConfig:
 @dataclass(frozen=True)
 class ApiConfig:
     listen_address: str = _setting("::", check.address, "address for the gRPC API for clients and hosts")
-    port: int = _setting(7443, check.port, "port for the gRPC API for clients and hosts")
+    port: int = _setting(ports.API, check.port, "port for the gRPC API for clients and hosts")
 
 
 @dataclass(frozen=True)
 class RaftConfig:
     listen_address: str = _setting("::", check.address, "address for consensus between voters")
-    port: int = _setting(7444, check.port, "port for consensus between voters")
+    port: int = _setting(ports.RAFT, check.port, "port for consensus between voters")
 
 
 @dataclass(frozen=True)
 class JoinConfig:
     listen_address: str = _setting("::", check.address, "address for hosts that join")
-    port: int = _setting(7445, check.port, "port for hosts that join, and for tokens, invitations and logins")
+    port: int = _setting(ports.JOIN, check.port, "port for hosts that join, and for tokens, invitations and logins")
     addresses: tuple[str, ...] = _setting(
         (),
         check.join_addresses,

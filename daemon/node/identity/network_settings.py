@@ -11,12 +11,13 @@ from itertools import combinations
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.address_pools import HOST_POOL, RoutedNetwork, cut_off, free_pools, network_text
 from proto import objects_pb2 as objects
+from proto.rules import ports
 from proto.rules.addresses import IpNetwork, parse_network
 from proto.rules.paths import INNER_POOL
 
 HOST_PREFIX_BITS = 24
 VXLAN_ID = 4242
-VXLAN_PORT = 4789  # RFC 7348
+VXLAN_PORT = ports.VXLAN
 DNS_DOMAIN = "fairway.internal"  # ICANN keeps .internal for private use (2024)
 
 _MTU_BYTES_MIN, _MTU_BYTES_MAX = 1280, 65_485  # RFC 8200's minimum; 65535 minus the tunnel's 50

@@ -8,16 +8,15 @@ from collections.abc import Iterable
 
 from daemon.node.errors import Kind, Refused
 from proto.process.sockets import Sockets
+from proto.rules.addresses import ANYWHERE
 
-# Documentation addresses (RFC 5737, RFC 3849): the kernel is asked for the route, nothing is ever sent.
-_ANYWHERE = {4: "192.0.2.1", 6: "2001:db8::1"}
 OTHERS_MAX = 8  # hosts whose routes are looked up; one reachable host is enough
 
 
 def own_address(sockets: Sockets) -> str:
     """Returns the source address of the default route. Raises Refused if there is none."""
     for version in (4, 6):
-        address = sockets.address_towards(_ANYWHERE[version])
+        address = sockets.address_towards(ANYWHERE[version])
         if address is not None:
             return address
     raise Refused(
@@ -39,7 +38,7 @@ def current_address(sockets: Sockets, configured: str, joined: str, others: Iter
     if joined and sockets.is_own_address(joined):
         return joined
     versions = (ipaddress.ip_address(joined).version,) if joined else (4, 6)
-    places = [*itertools.islice(others, OTHERS_MAX), *(_ANYWHERE[version] for version in versions)]
+    places = [*itertools.islice(others, OTHERS_MAX), *(ANYWHERE[version] for version in versions)]
     found = map(sockets.address_towards, places)
     # Without a route now: better the old one than none.
     return next((each for each in found if each and ipaddress.ip_address(each).version in versions), joined)

@@ -1,0 +1,161 @@
+"""Refuses `init` and `host add` if a port that the new hosts need is closed or in use."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from cli.commands.doctor import FIREWALL
+from cli.connection import Cluster
+from cli.failure import EXIT_UNREACHABLE, CommandFailed, raise_all
+from cli.installing import Server
+from cli.printing import output
+from cli.servers import port_plan
+from cli.servers.port_plan import Contact, Need, Path, Peer
+from cli.servers.port_probe import Probes
+from proto import control_pb2, doctor_pb2, objects_pb2
+from proto.rules import ports
+from proto.rules.addresses import ANYWHERE, address_in, is_loopback, is_metadata
+from proto.rules.paths import address_from, is_stretched
+from spec.formatting import names_text
+
+_OPERATION = "check the ports between the hosts"
+_OPEN_THEM = "Open these ports in the firewall between the hosts, such as your provider's, and run the command again."
+OTHER_NETWORK = (
+    "If the host is on another network than the voters, give each voter an address that it reaches with "
+    "`fairway host public-address HOST ADDRESS`, open TCP 7445 and UDP 51873 there, and add the host with "
+    "--role worker --label zone=NAME."
+)
+_OTHER_NETWORKS = "If the hosts are on different networks, run `fairway init` with the first, and add the others later."
+
+
+@dataclass(frozen=True)
+class Newcomer:
+    """Describes a server that is not in the cluster yet."""
+
+    server: Server
+    is_voter: bool
+    address: str = ""  # as given with --address
+
+
+def check_new_cluster(newcomers: Sequence[Newcomer], request: control_pb2.InitialiseRequest) -> None:
+    """Checks the servers of a cluster that the first of them will create. Raises CommandFailed."""
+    first, *others = newcomers
+    if not others and first.server.is_installed:
+        return
+    address = first.address or _suggested(first.server.address)
+    with contextlib.closing(Probes(len(newcomers))) as probes:
+        _announce(newcomers if others else ())
+        destinations = [address] if address else list(ANYWHERE.values())
+        hosts = _start(probes, [Newcomer(first.server, True, address)], destinations, is_quiet=not others)
+        if not hosts:
+            return
+        hosts += _start(probes, others, [hosts[0].address])
+        overlay = port_plan.overlay_ports(request.network, [host.address for host in hosts], strict=request.strict)
+        closed = _closed(probes, newcomers, list(port_plan.paths(hosts, Contact(hosts[0]), overlay)))
+        _judge(probes, closed, _OTHER_NETWORKS)
+
+
+def check_joining(newcomers: Sequence[Newcomer], cluster: Cluster, state: control_pb2.GetClusterReply) -> None:
+    """Checks servers against each other and against the leader of their cluster. Raises CommandFailed."""
+    leader = next((node for node in state.nodes if node.meta.id == state.leader_id), None)
+    stretched = is_stretched(state.cluster)
+    if not newcomers or leader is None or not (address := address_from(None, leader, stretched)):
+        return
+    peer = Peer(f"the leader {leader.meta.name}", address)
+    direct_ports = () if stretched else (leader.api_port, leader.raft_port)
+    contact = Contact(peer, leader.join_port or ports.JOIN, *direct_ports)
+    with contextlib.closing(Probes(len(newcomers))) as probes:
+        _announce(newcomers)
+        hosts = _start(probes, newcomers, [address])
+        addresses = [host.address for host in hosts]
+        overlay = port_plan.overlay_ports(state.cluster.network, addresses, strict=state.cluster.strict)
+        closed = _closed(probes, newcomers, list(port_plan.paths(hosts, contact, overlay)))
+        if any(path.need is Need.MEMBER for path in closed) and _may_have_firewall(cluster, state, leader):
+            closed = [path for path in closed if path.need is not Need.MEMBER]
+        _judge(probes, closed, OTHER_NETWORK)
+
+
+def _suggested(address: str) -> str:
+    """Returns the server's address in the SSH connection if a new cluster would use it, or else ""."""
+    return "" if ":" in address or is_loopback(address) or is_metadata(address) else address
+
+
+def _announce(newcomers: Sequence[Newcomer]) -> None:
+    if newcomers:
+        print("Checking the ports between the hosts", file=sys.stderr, flush=True)
+
+
+def _start(
+    probes: Probes, newcomers: Sequence[Newcomer], destinations: Sequence[str], *, is_quiet: bool = False
+) -> list[Peer]:
+    """Starts the servers' probes, and returns the servers whose probes run."""
+    hosts = []
+    for newcomer in newcomers:
+        server = newcomer.server
+        if server.has_own_settings:
+            problem = "its fairwayd.toml sets ports or addresses"
+        elif newcomer.address and address_in(newcomer.address) is None:
+            problem = f"{newcomer.address} is not an IP address"
+        else:
+            listening_ports = (ports.API, ports.RAFT, ports.JOIN) if newcomer.is_voter else (ports.API,)
+            probe = probes.start(server.given, server.url, destinations, listening_ports)
+            if probe.address:
+                hosts.append(Peer(server.given, newcomer.address or probe.address, newcomer.is_voter))
+                continue
+            problem = probe.problem
+        if not is_quiet:
+            _warn_unchecked(server.given, problem)
+    return hosts
+
+
+def _warn_unchecked(name: str, problem: str) -> None:
+    output.warn(f"the ports of {name} were not checked: {problem}")
+
+
+def _closed(probes: Probes, newcomers: Sequence[Newcomer], paths: Sequence[Path]) -> list[Path]:
+    """Returns the closed paths. Raises CommandFailed if another program has one of fairwayd's ports."""
+    failures = []
+    for server in (newcomer.server for newcomer in newcomers if not newcomer.server.is_installed):
+        if (probe := probes.running.get(server.given)) and (taken := sorted(probe.values("taken"))):
+            problem = f"another program listens on TCP {names_text(taken, 'ports')}, which fairwayd needs; stop it"
+            failures.append(CommandFailed(f"check {server.given}", problem))
+    raise_all(failures)
+    closed = probes.closed(paths)
+    for name, probe in probes.running.items():
+        if not probe.values("done"):
+            _warn_unchecked(name, probe.problem)
+    return closed
+
+
+def _may_have_firewall(cluster: Cluster, state: control_pb2.GetClusterReply, leader: objects_pb2.Node) -> bool:
+    """Returns whether the leader may have a firewall of its own, which admits a host once that has joined."""
+    try:
+        reply = cluster.read(_OPERATION).Doctor(doctor_pb2.DoctorRequest(hosts_max=len(state.voters)))
+    except CommandFailed:
+        return True
+    checks = {finding.check for finding in reply.findings if finding.where == leader.meta.name}
+    return FIREWALL in checks or leader.meta.name not in reply.hosts_answered
+
+
+def _judge(probes: Probes, closed: Sequence[Path], other_network: str) -> None:
+    """Raises CommandFailed if an essential path is closed, and otherwise warns of the others."""
+    if all(path.need is Need.OPTIONAL for path in closed):
+        for line in port_plan.describe(closed):
+            output.warn(f"{line}; open this in the firewall between the hosts")
+        return
+    joins = [path for path in closed if path.need is Need.JOIN]
+    lines = ["nothing was changed, because ports are closed:", *port_plan.describe(closed)]
+    at_own_firewall = [path for path in joins if probes.has_arrived(path) or path.target.name not in probes.running]
+    if at_own_firewall:
+        target = at_own_firewall[0].target.name
+        lines.append(f"A firewall on {target} itself must admit hosts that join. With ufw, run this there:")
+        rule = "  ufw allow from {0.source.address} to any port {0.port} proto tcp"
+        lines += map(rule.format, at_own_firewall[: port_plan.LINES_MAX])
+    if not all(map(probes.has_arrived, closed)):
+        lines.append(_OPEN_THEM)
+    if not all(map(probes.has_arrived, joins)):
+        lines.append(other_network)
+    raise CommandFailed(_OPERATION, "\n".join(lines), EXIT_UNREACHABLE)
