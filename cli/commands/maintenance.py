@@ -6,7 +6,7 @@ import argparse
 import sys
 import time
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from google.protobuf.message import Message
@@ -15,6 +15,7 @@ from cli.commands.inspect import fetch
 from cli.connection import Cluster, connect, require_levels
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_PAUSED, EXIT_USAGE, CommandFailed
 from cli.printing import output, words
+from cli.printing.forecasts import dry_run_ending, forecast_lines, warn_of_forecast
 from cli.progress import maintenance as progress
 from cli.progress.paused_runs import advice
 from cli.progress.waiting import Wait, waiting
@@ -50,11 +51,9 @@ def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, option
         if options.output == "json":
             output.print_json(output.plain(reply))
         else:
-            for line in _forecast_lines(reply.hosts, request.spec):
-                print(line)
-            print("Nothing was changed." if reply.hosts else "No host needs it.")
+            print(*forecast_lines(reply.hosts, request.spec), dry_run_ending(reply.hosts), sep="\n")
         return EXIT_FAILED if any(host.obstacles for host in reply.hosts) else EXIT_OK
-    _warn_of_forecast(reply.hosts, request.spec)
+    warn_of_forecast(reply.hosts, request.spec)
     message = (
         f"Started {reply.run.meta.name} on {words.plural(len(reply.hosts), 'host')}: {rules.work_text(request.spec)}"
     )
@@ -63,36 +62,6 @@ def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, option
         if options.detach
         else follow(cluster, options, reply.run, message)
     )
-
-
-def _forecast_lines(hosts: Sequence[maintenance.HostForecast], spec: maintenance.MaintenanceSpec) -> Iterator[str]:
-    if hosts and _may_not_drain(spec):
-        yield "Tasks keep running unless their host needs a reboot. If it does:"
-    never_drains = spec.no_drain and not rules.may_reboot(spec)
-    for host in hosts:
-        moves = f"{words.plural(host.moved_count, 'task')} would move without interruption"
-        yield f"{host.name}: {'its tasks would keep running' if never_drains else moves}"
-        yield from (f"  {text}" for text in _troubles(host))
-    if blocked := [host.name for host in hosts if host.obstacles]:
-        if spec.on_blocked == maintenance.ON_BLOCKED_SKIP:
-            yield f"The run would skip {', '.join(blocked)}."
-        else:
-            yield f"The run would pause {'at' if rules.drains_only_for_reboot(spec) else 'before'} {blocked[0]}."
-
-
-def _warn_of_forecast(hosts: Sequence[maintenance.HostForecast], spec: maintenance.MaintenanceSpec) -> None:
-    condition = ", if it needs a reboot" if _may_not_drain(spec) else ""
-    for host in hosts:
-        for text in _troubles(host):
-            output.warn(f"{host.name}{condition}: {text}")
-
-
-def _troubles(host: maintenance.HostForecast) -> list[str]:
-    return [*host.interruptions, *(f"blocked: {obstacle}" for obstacle in host.obstacles)]
-
-
-def _may_not_drain(spec: maintenance.MaintenanceSpec) -> bool:
-    return rules.drains_only_for_reboot(spec) and not spec.reboot
 
 
 def follow(
@@ -221,9 +190,9 @@ def schedule_set(options: argparse.Namespace) -> int:
     reply = cluster.ask(operation).SetSchedule(request)
     lines = [f"The next window of {options.name} opens {_next(reply.schedule)}."]
     if options.output == "json":
-        _warn_of_forecast(reply.hosts, spec)
+        warn_of_forecast(reply.hosts, spec)
     elif reply.hosts:  # an older cluster sends none
-        lines += ["This is what a run would do now.", *_forecast_lines(reply.hosts, spec)]
+        lines += ["This is what a run would do now.", *forecast_lines(reply.hosts, spec)]
     return output.print_result(options, reply.schedule, "\n".join(lines))
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from cli.printing import output
+from cli.printing.forecasts import dry_run_ending, forecast_lines
 from cli.upgrading.plan import UpgradePlan
-from proto.maintenance_pb2 import ON_BLOCKED_SKIP, HostForecast, MaintenanceSpec, StartMaintenanceReply
+from proto.maintenance_pb2 import HostForecast, MaintenanceSpec, StartMaintenanceReply
 from proto.objects_pb2 import Node
 from spec.formatting import names_text
 from spec.maintenance.upgrades import Change
@@ -32,24 +33,15 @@ def print_forecast(plan: UpgradePlan, spec: MaintenanceSpec, hosts: Sequence[Hos
         result["continues"] = plan.continued.meta.name if plan.continued is not None else ""
         output.print_json(result)
         return
-    for host in hosts:
-        change = _change_text(plan.changes[host.name], versions[host.name], spec.package.version or spec.package.name)
-        moves = f"{host.moved_count} of its tasks would move without interruption"
-        print(f"{host.name}: {change}; {'its tasks would keep running' if spec.no_drain else moves}")
-        for text in warnings_of(host):
-            print(f"  {text}")
+    wanted = spec.package.version or spec.package.name
+    changes = {host.name: _change_text(plan.changes[host.name], versions[host.name], wanted) for host in hosts}
+    for line in forecast_lines(hosts, spec, changes):
+        print(line)
     for node in plan.left_out():
         print(f"{node.meta.name}: left out, since it already has {node.description.fairway_version}")
     if plan.continued is not None:
         print(f"This would continue {plan.continued.meta.name}.")
-    if blocked := [host.name for host in hosts if host.obstacles]:
-        skips = spec.on_blocked == ON_BLOCKED_SKIP
-        print(f"The run would skip {', '.join(blocked)}." if skips else f"The run would pause before {blocked[0]}.")
-    print("Nothing was changed." if hosts else "No host needs it.")
-
-
-def warnings_of(host: HostForecast) -> list[str]:
-    return [*host.interruptions, *(f"blocked: {obstacle}" for obstacle in host.obstacles)]
+    print(dry_run_ending(hosts))
 
 
 def _change_text(change: Change, old: str, new: str) -> str:

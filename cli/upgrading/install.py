@@ -12,10 +12,11 @@ from cli.connection import Cluster
 from cli.failure import EXIT_FAILED, EXIT_OK, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output, words
+from cli.printing.forecasts import warn_of_forecast
 from cli.questions import agrees, has_terminal
 from cli.shipping.package import OPERATION, check_hosts, pack_package
 from cli.shipping.sending import send_if_missing
-from cli.upgrading.forecast import print_forecast, versions_text, warnings_of
+from cli.upgrading.forecast import print_forecast, versions_text
 from cli.upgrading.open_runs import steer, take_hosts
 from cli.upgrading.plan import UpgradePlan, interrupted_hosts, plan_upgrade
 from proto.control_pb2 import GetClusterRequest, InspectRequest
@@ -67,9 +68,7 @@ def install(
         _take_over(cluster, plan, None)
         nothing = Maintenance(spec=spec, state=Maintenance.STATE_DONE, message="0 done")
         return output.print_result(options, nothing, "\n".join([*_left_out(plan), "No host needs it."]))
-    for host in forecast.hosts:
-        for text in warnings_of(host) if host.name in plan.changes else ():
-            output.warn(f"{host.name}: {text}")
+    warn_of_forecast((host for host in forecast.hosts if host.name in plan.changes), spec)
     if plan.continued is not None:
         return _continue(cluster, plan, plan.continued, options, follow)
     return _start(cluster, plan, spec, options, follow)
