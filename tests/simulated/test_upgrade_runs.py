@@ -245,3 +245,24 @@ def test_an_older_client_still_downgrades_with_a_file(current: Upgrades) -> None
     cluster.call(cluster.control().StartMaintenance, request)
     cluster.wait_stored(lambda: not current.open_runs(), "the run ends", 200)
     assert current.installed == [("host-2", "90.0")]
+
+
+def test_the_only_host_serves_again_after_a_power_cut_and_is_then_finished(
+    make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    upgrades = Upgrades(lambda: make_cluster(hosts=1), monkeypatch)
+    cluster = upgrades.cluster
+    host = cluster["host-1"]
+    upgrades.use_client(NEW)
+    cluster.load_image()
+    cluster.deploy("name: site\nservices:\n  web: {image: 'static-web:1', deploy: {replicas: 2}}\n")
+    cluster.fairway("upgrade", "-d")
+    cluster.wait(lambda: upgrades.installed, "it is installing")
+    host.cut_power()
+    host.power_on()
+    upgrades.wait_paused()
+    cluster.wait_steady()
+    cluster.wait_serving("site/web", 2, 15)
+    assert all(cluster.container(task).running for task in cluster.serving("site/web"))
+    assert "Continuing run-1" in cluster.fairway("upgrade").stdout
+    assert [run.state for run in upgrades.runs()] == [Maintenance.STATE_DONE]
