@@ -23,7 +23,6 @@ from cli.commands.cluster import init as init_here
 from cli.commands.doctor import warn_about_host
 from cli.commands.host_names import require_name_applies
 from cli.commands.setup_checks import cluster_differences, node_differences, wait_for_votes
-from cli.commands.ssh_context import remember_voter
 from cli.commands.tokens import ROLES, join_addresses
 from cli.connection import Cluster, connect, feature_level_of
 from cli.failure import EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed, raise_all
@@ -276,8 +275,6 @@ def _add(
     role = getattr(options, "role", None)
     replaced = getattr(options, "replace", "")
     node_id, role = _join(cluster, host, f"add {server.given}", request, role, replaced)
-    if role == "voter":
-        remember_voter(cluster, server.url)
     _say(options, f"{server.given} joined as a {role}." if role else f"{server.given} is already in the cluster.")
     overwrite = bool(role) and CLIENT_ADDRESS_LABEL not in request.labels  # a replaced host's label is out of date
     if (node := reaching.record_address(cluster, server.url, node_id, overwrite=overwrite)) is not None:

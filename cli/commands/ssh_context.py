@@ -1,4 +1,4 @@
-"""Keeps the stored SSH context in use in step with the voters that this machine adds and removes.
+"""Drops a host that this machine removes from the stored SSH context in use.
 
 A cluster reports the addresses of its API, but cannot know how its users reach it by ssh.
 """
@@ -17,12 +17,6 @@ from cli.transport.targets import Target
 from proto.control_pb2 import ListNodesRequest, LocalStatusRequest
 
 
-def remember_voter(cluster: Cluster, url: str) -> None:
-    """Adds a voter's URL to the context. It comes last, since commands about a single host use the first one."""
-    if (context := _stored_context(cluster)) is not None and url not in context.addresses:
-        _change(context, [*context.addresses, url], [])
-
-
 @contextlib.contextmanager
 def forgetting_host(cluster: Cluster, operation: str, host: str) -> Iterator[None]:
     """Surrounds the removal of a host, and then drops its URLs. It would still answer there, without a cluster."""
@@ -38,7 +32,7 @@ def forgetting_host(cluster: Cluster, operation: str, host: str) -> Iterator[Non
             f"`fairway context update {context.name} --add-address ssh://USER@HOST --remove-address {urls[0]}`"
         )
     elif urls:
-        _change(context, [], urls)
+        _drop(context, urls)
 
 
 def _stored_context(cluster: Cluster) -> contexts.Context | None:
@@ -54,9 +48,9 @@ def _node_id_at(url: str) -> str:
     return ""
 
 
-def _change(context: contexts.Context, added: list[str], removed: list[str]) -> None:
-    """Changes the context's URLs. A failure is only a warning, because the cluster has changed already."""
+def _drop(context: contexts.Context, urls: list[str]) -> None:
+    """Removes URLs from the context. A failure is only a warning, because the cluster has changed already."""
     try:
-        contexts.change_addresses(contexts.read(contexts.folder_of(os.environ)), context.name, added, removed)
+        contexts.change_addresses(contexts.read(contexts.folder_of(os.environ)), context.name, [], urls)
     except CommandFailed as failure:
         output.warn(f"the addresses of the context {context.name} were not updated: {failure}")
