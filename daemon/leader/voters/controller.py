@@ -153,7 +153,7 @@ class VoterController:
         if status.lost_logs:
             await self._take_vote_of_lost_disk(status.lost_logs[0])
             return None
-        if (step := self.next_step()) is not None:
+        if (step := self.next_step()) is not None and await self._can_begin(step):
             await self._change(step)
         voters = self._member.status().voters
         await self._writer.commit(lambda draft: record_voters(draft, voters))
@@ -188,9 +188,18 @@ class VoterController:
             await self._member.remove_voter(node_id)
         self.send_log_again(node_id)
 
+    async def _can_begin(self, step: VoterStep) -> bool:
+        """Returns whether to take the step now. With few voters, removals wait for it, so it must not wait for long.
+
+        Raft would try for half a minute to give a vote to a host that has just died.
+        """
+        if step.add is None or step.hand_over or not self.has_few_voters():
+            return True
+        return await self._send_log(step.add)
+
     async def _change(self, step: VoterStep) -> None:
         if step.add is not None and step.hand_over:
-            await self._wait_caught_up(step.add)
+            await self._require_caught_up(step.add)
         logger.info("voters: %s", step.message)
         with trio.fail_after(CHANGE_TIMEOUT_S):
             if step.add is not None:
@@ -202,8 +211,8 @@ class VoterController:
             if step.hand_over:
                 await self._member.transfer_leadership(step.hand_over)
 
-    async def _wait_caught_up(self, node: objects.Node) -> None:
-        """Sends the log to a host until it has caught up. Raises Refused if that takes long, and keeps sending."""
+    async def _send_log(self, node: objects.Node) -> bool:
+        """Sends the log to a host, and returns whether it has caught up soon. Otherwise the sending continues."""
         peer = peer_of(node)
         self.send_log_again(peer.node_id)
         self._learners[peer.node_id] = peer
@@ -211,6 +220,12 @@ class VoterController:
         with trio.move_on_after(SUCCESSOR_WAIT_S_MAX):
             while not self._is_following(peer.node_id):  # noqa: ASYNC110 Raft has no event for it
                 await trio.sleep(POLL_INTERVAL_S)
+            return True
+        return False
+
+    async def _require_caught_up(self, node: objects.Node) -> None:
+        """Raises Refused unless the successor of the only voter catches up soon."""
+        if await self._send_log(node):
             return
         problem = (
             f"{node.meta.name} has not received the cluster's state yet; check that its port {node.raft_port}/tcp is "
