@@ -30,6 +30,13 @@ def wait_replaced(cluster: Cluster, former: Host) -> float:
     return cluster.wait(lambda: cluster.leader() not in (None, former), "another host leads")
 
 
+def wait_replicated(cluster: Cluster) -> Host:
+    """Returns the leader once it knows that all have its log. In a new cluster, the last vote may be on its way."""
+    leader = cluster.wait_leader()
+    cluster.wait(lambda: all(peer.lag_entries == 0 for peer in leader.raft.status().peers), "all have the log")
+    return leader
+
+
 def elected(cluster: Cluster) -> Host | None:
     """In Raft, whatever its main loop knows."""
     leading = [host for host in cluster.hosts if host.raft.status().role == "leader"]
@@ -71,7 +78,7 @@ def test_a_drained_leader_hands_over(cluster: Cluster) -> None:
 
 
 def test_a_killed_leader_is_replaced_before_any_election_timeout(cluster: Cluster) -> None:
-    former = cluster.wait_leader()
+    former = wait_replicated(cluster)
     former.kill_daemon()
     assert wait_replaced(cluster, former) < 0.6
 
@@ -196,7 +203,7 @@ def test_a_leader_with_a_full_disk_is_replaced_and_votes_again_when_there_is_roo
 
 
 def test_connections_to_a_silent_host_time_out_and_return_with_it(cluster: Cluster) -> None:
-    leader, (lost, idle) = cluster.wait_leader(), cluster.followers()
+    leader, (lost, idle) = wait_replicated(cluster), cluster.followers()
     node_id = cluster.node(lost).meta.id
 
     def connected(host: Host) -> bool:
@@ -204,6 +211,7 @@ def test_connections_to_a_silent_host_time_out_and_return_with_it(cluster: Clust
 
     cluster.wait(lambda: connected(leader) and connected(idle), "both are connected to it")
     lost.cut_power()
+    cluster.fairway("token", "create", host=leader)  # TCP counts from the next packet, and a heartbeat may not be due
     busy_s = cluster.wait(lambda: not connected(leader), "heartbeats are not acknowledged")
     assert 5 <= busy_s < 5.5
     assert busy_s + cluster.wait(lambda: not connected(idle), "keep-alive probes are not answered") < 7.5
