@@ -78,13 +78,13 @@ Host *
 class Laptop:
     """Runs the command line in the client's namespace, with its own contexts and ssh configuration."""
 
-    def __init__(self, cluster: Cluster, folder: Path, runtime_folder: Path) -> None:
+    def __init__(self, cluster: Cluster, folder: Path, runtime_folder: Path | None = None) -> None:
         self.lab, self.folder, self.address = cluster.lab, folder, cluster.lab.address("host-1")
         self.environment = {name: value for name, value in os.environ.items() if name != "FAIRWAY_SOCKET"} | {
             "FAIRWAY_CONFIG": str(folder / "config"),
             "PATH": f"{folder}/bin:{os.environ['PATH']}",
             "TMPDIR": str(folder / "tmp"),
-            "XDG_RUNTIME_DIR": str(runtime_folder),
+            "XDG_RUNTIME_DIR": str(runtime_folder or folder),
             "PYTHONUNBUFFERED": "1",
         }
 
