@@ -8,9 +8,10 @@ import sys
 
 from lab.trees import SOURCE
 
-# On Linux, Python avoids fork() and so the handlers. A preexec_fn makes it fork, as it does on macOS.
+# On Linux, subprocess avoids fork() and so the handlers. This command forks, as subprocess does on macOS.
+# It observes only the parent, because the handlers can crash the child on Linux too.
 COMMAND = """
-import os, subprocess
+import os, signal
 from cli import main
 from fairway import launch
 
@@ -18,7 +19,11 @@ def command():
     import grpc
     with grpc.insecure_channel("unix:absent.sock"):
         before = set(os.listdir("/proc/self/task"))
-        subprocess.run(["true"], preexec_fn=lambda: None, check=True)
+        child = os.fork()
+        if not child:
+            os._exit(0)
+        os.kill(child, signal.SIGKILL)
+        os.waitpid(child, 0)
         print(len(before - set(os.listdir("/proc/self/task"))))
     return 0
 
