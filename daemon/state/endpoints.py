@@ -3,9 +3,10 @@
 A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not ready,
 so that it keeps its connections until it ends, and gets new ones only while no other task is ready. A
 task whose host is down is suspended until it is given up. It keeps its connections, and gets no new ones
-unless only the daemon is down (daemon/leader/orchestration/services/lost_tasks.py). A kept task stays an endpoint
-that is not ready: hosts that return from a partition one by one keep using it
-(daemon/agent/disconnected/endpoints.py). Of a service with a primary, only that task is ready (primaries.py).
+unless only the daemon is down (daemon/leader/orchestration/services/lost_tasks.py). If its host returns later, it is
+suspended again while it stops, so that it can finish its work. A kept task stays an endpoint that is not ready: hosts
+that return from a partition one by one keep using it (daemon/agent/disconnected/endpoints.py). Of a service with a
+primary, only that task is ready (primaries.py).
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, ended, kept, resumable, wanted
 from daemon.state.templates import render_hostname
 from daemon.state.transitions import as_published
+from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from proto.http_pb2 import Canary
@@ -65,7 +67,8 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
     first = objects.TASK_STATE_ASSIGNED if starting else objects.TASK_STATE_RUNNING
     runs = node.state != objects.NODE_STATE_DOWN and first <= task.status.state <= objects.TASK_STATE_STOPPING
     suspended = not (runs or absent)
-    if suspended and not (starting and _may_return(task) and feature_level_of(store) >= STALL_LEVEL):
+    may_connect = starting and suspended and (_may_return(task) or _may_finish_work(task, node))
+    if suspended and not (may_connect and feature_level_of(store) >= STALL_LEVEL):
         return None
     stands_in = task.absence.reachable and task.absence.was_ready and not task.absence.relieved
     ready = stands_in if absent else task.status.ready and wanted(task) and runs
@@ -104,6 +107,13 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
 def _may_return(task: objects.Task) -> bool:
     """Returns whether a task may serve on after its host was down. One that waits for its host is not marked lost."""
     return not task.fenced and (resumable(task) or (wanted(task) and task.status.state == objects.TASK_STATE_RUNNING))
+
+
+def _may_finish_work(task: objects.Task, node: objects.Node) -> bool:
+    """Returns whether a lost task's host is back to stop it, and the task may run beside its replacement meanwhile."""
+    if task.status.state != objects.TASK_STATE_LOST or node.state == objects.NODE_STATE_DOWN or task.fenced:
+        return False
+    return not (is_job(spec_of(task)) or stops_first(spec_of(task)))
 
 
 def _serves_to_its_end(task: objects.Task) -> bool:

@@ -10,6 +10,8 @@ from tests.simulated.site import WEB
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
 
+SLOW_TO_STOP = "trap 'sleep 8; exit 0' TERM; sleep infinity & wait"
+
 
 def deploy(cluster: Cluster, host: Host, **settings: object) -> tuple[str, set[str]]:
     """Returns the address of the task on `host`, and collects the names of the hosts that cut its connections."""
@@ -61,3 +63,35 @@ def test_a_replaced_task_loses_its_connections(cluster: Cluster) -> None:
     _, cut = deploy(cluster, host, replicas=3)
     host.cut_power()
     cluster.wait(lambda: len(cut) == 2, "the other hosts cut its connections", 20)
+
+
+@pytest.mark.parametrize(("mode", "is_admitted"), [("replicated", True), ("replicated-job", False)])
+def test_a_replaced_task_has_its_network_while_it_stops(cluster: Cluster, mode: str, is_admitted: bool) -> None:
+    """A worker can take work before its host hears that it is replaced. No host admits a job's second copy."""
+    cluster.load_image()
+    host = cluster.followers()[0]
+    others = [other for other in cluster.hosts if other is not host]
+    worker = {"image": "static-web:1", "command": ["sh", "-c", SLOW_TO_STOP], "deploy": {"mode": mode}}
+    for other in others:
+        cluster.fairway("host", "cordon", other.name)
+    cluster.deploy(json.dumps({"name": "site", "services": {"worker": worker}}), "--detach")
+    cluster.wait(lambda: cluster.serving("site/worker"), "the worker runs")
+    (task,) = cluster.serving("site/worker")
+    for other in others:
+        cluster.fairway("host", "activate", other.name)
+    cluster.links.partition([host])
+    cluster.sleep(15)
+
+    def knowing_hosts() -> list[Host]:
+        return [each for each in cluster.hosts if each.kernel.applied.endpoints.get(task.meta.id)]
+
+    assert knowing_hosts() == [host]
+    (life,) = (life for life in cluster.judge.running() if life.task.meta.id == task.meta.id)
+    cluster.links.heal()
+    cluster.poll(lambda: life.signalled, "it gets its stop signal")
+    cluster.fairway("raft", "transfer", host.name)  # the next leader sends the task as lost again
+    cluster.sleep(2)
+    assert [local.address for local in host.kernel.applied.tasks] == [task.address]
+    assert knowing_hosts() == (cluster.hosts if is_admitted else [])
+    assert not any(task.address in each.kernel.resolve("tasks.worker.site") for each in cluster.hosts)
+    cluster.poll(lambda: not knowing_hosts(), "it is forgotten once it has ended")

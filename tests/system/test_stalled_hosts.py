@@ -24,6 +24,7 @@ for each in 1 2 3 4; do while :; do :; done & done
 until [ -e /tmp/memory ]; do sleep 0.2; done
 exec dd if=/dev/zero of=/dev/null bs=1024M count=1
 """
+FINISHES_A_JOB = "trap 'sleep 1; wget -T 3 -O- http://web:8000/; exit' TERM; sleep 7d & wait"
 
 
 def test_a_pause_of_the_host_with_redis_loses_nothing_and_leaves_no_client_deaf(tmp_path: Path) -> None:
@@ -33,6 +34,24 @@ def test_a_pause_of_the_host_with_redis_loses_nothing_and_leaves_no_client_deaf(
         shop.pause(host, PAUSE_S)
         shop.wait_working()
         shop.cluster.wait(lambda: shop.running("redis") == before, "the same Redis is ready")
+
+
+def test_a_task_that_was_replaced_during_a_pause_finishes_its_work(tmp_path: Path) -> None:
+    with make_lab(3, timing="") as lab:
+        cluster = Cluster(lab, tmp_path)
+        cluster.load_image("static-web")
+        web = {"image": "static-web:1", "deploy": {"placement": {"constraints": ["node.hostname == host-1"]}}}
+        worker = {"image": "static-web:1", "command": ["sh", "-c", FINISHES_A_JOB]}
+        worker["deploy"] = {"placement": {"constraints": ["node.hostname != host-1"]}}
+        cluster.deploy(json.dumps({"name": "shop", "services": {"web": web, "worker": worker}}))
+        (task,) = cluster.tasks("shop/worker")
+        host = cluster.node_names()[task["node_id"]]
+        lab.pause(host)
+        try:
+            cluster.wait(lambda: cluster.serving("shop/worker") - {task["address"]}, "the worker is replaced")
+        finally:
+            lab.resume(host)
+        cluster.wait(lambda: "hello" in cluster.fairway("logs", "shop/worker").stdout, "its last request is answered")
 
 
 def test_a_host_outlasts_a_task_that_takes_all_its_cpu_and_memory(tmp_path: Path) -> None:

@@ -181,7 +181,8 @@ class NetworkView:
 
 
 def _local_task(task: objects.Task) -> model.LocalTask | None:
-    if gone(task) or ended(task) or not task.spec.networks:
+    """Converts a task that may still have processes. A lost one does, until this host has stopped it."""
+    if gone(task) or (ended(task) and task.status.state != objects.TASK_STATE_LOST) or not task.spec.networks:
         return None
     return model.LocalTask(
         task_id=task.meta.id,
