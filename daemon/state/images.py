@@ -194,6 +194,20 @@ def unused_images(store: Store) -> list[objects.Image]:
     ]
 
 
+def images_only_on(store: Store, node_id: str) -> list[objects.Image]:
+    """Returns the images that no other host holds, except unused ones that were pulled or are project files."""
+    table = store.table(objects.Image)
+    held = (image for image in table if node_id in image.node_ids)
+    only_here = [
+        image
+        for image in held
+        if all(set(same.node_ids) <= {node_id} for same in table.by("manifest", image.manifest_digest))
+    ]
+    unused = unused_images(store) if only_here else []
+    dispensable = {image.meta.id for image in unused if image.pulled_unix_ms or is_project_files(image.meta.name)}
+    return [image for image in only_here if image.meta.id not in dispensable]
+
+
 def packages_in_use(store: Store) -> set[str]:
     """Returns the manifest digests of the Fairway packages that unfinished maintenance runs install."""
     return {run.spec.package.files_digest for run in store.table(Maintenance) if not has_ended(run)} - {""}

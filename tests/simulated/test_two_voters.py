@@ -9,6 +9,8 @@ from collections.abc import Callable
 import pytest
 
 from cli.failure import EXIT_PAUSED
+from daemon.agent.images.agent import POLL_INTERVAL_S
+from daemon.node.host.disk_space import ImageSpace
 from proto import objects_pb2 as objects
 from raft.status import RaftStatus
 from tests.simulated.world.cluster import Cluster
@@ -50,6 +52,28 @@ def test_the_only_server_is_replaced(pair: Cluster) -> None:
     assert "host-1 was removed" in pair.fairway("host", "rm", old.name, host=old).stdout
     old.cut_power()
     assert names(pair, new) == [new.name] and len(pair.serving("site/web")) == 2
+
+
+def test_the_last_copy_of_an_image_does_not_leave_with_the_old_server(
+    pair: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old, new = pair.hosts
+    with monkeypatch.context() as full_disks:
+        full_disks.setattr(ImageSpace, "has", lambda *_: False)
+        pair.load_image()
+        pair.fairway("host", "drain", old.name)
+        refused = pair.fairway("host", "rm", old.name, ok=False)
+    assert refused.returncode and "the only copy of image docker.io/library/static-web:1" in refused.stderr
+    pair.sleep(POLL_INTERVAL_S)
+    pair.fairway("host", "rm", old.name, host=new)
+    old.cut_power()
+    pair.fairway("deploy", "-", stdin=APP, host=new)
+
+
+def test_a_forced_removal_names_the_images_that_it_gives_up(pair: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ImageSpace, "has", lambda *_: False)
+    pair.load_image()
+    assert "only copy of image docker.io/library/static-web:1" in pair.fairway("host", "rm", "--force", "host-1").stdout
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["on the old host", "on the new host"])

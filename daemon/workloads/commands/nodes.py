@@ -14,6 +14,7 @@ from daemon.state.backups import is_guarded, note_loss
 from daemon.state.claims import has_held_data, outlives_host
 from daemon.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
 from daemon.state.draft import Draft
+from daemon.state.images import images_only_on
 from daemon.state.lookup import find_node
 from daemon.state.redundancy import NOT_REDUNDANT, add_voter_advice, removal_ends_redundancy
 from daemon.state.routes import routed_services, serves_ingress
@@ -25,6 +26,7 @@ from daemon.state.voters import few_voters
 from daemon.workloads.commands.permissions import without_permissions_on
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.formats.shipped_files import is_project_files
 from proto.http_pb2 import Certificate
 from proto.rules.paths import public_place, zone_of
 from raft.store import Store
@@ -121,11 +123,13 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     tasks = store.table(objects.Task).by("node", node.meta.id)
     held = store.table(objects.Volume).by("node", node.meta.id)
     volumes, set_aside = [each for each in held if not in_trash(each)], [each for each in held if in_trash(each)]
+    images = images_only_on(store, node.meta.id)
     if not request.force:
         _check_removable(node, [task for task in tasks if not ended(task)], volumes)
         _check_none_set_aside(node, set_aside)
         _check_none_kept(node, tasks)
         _check_none_unclaimed(store, node)
+        _check_images_copied(node, images)
     for lease in leases_held_by(store, node.meta.id):
         draft.delete(lease)
     for task in tasks:
@@ -167,6 +171,8 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
         message += " No task uses those."
     if names := sorted({whole_entry(each).origin for each in given_up if not (each.removing or each.anonymous.blank)}):
         message += f" Its trash and anonymous volumes stay on its disks: {names_text(names, 'volumes', 10)}."
+    if images:
+        message += f" It had the only copy of {_images(images)}, which you must build, pull or deploy again."
     routes = (route for each in routed_services(store) for route in each.spec.http.routes)
     had_keys = _had_route_keys(store, node)
     if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):
@@ -257,6 +263,21 @@ def _check_none_kept(node: objects.Node, tasks: list[objects.Task]) -> None:
             f"`fairway host drain {node.meta.name}`; or remove it at once with --force",
             Kind.NOT_POSSIBLE,
         )
+
+
+def _check_images_copied(node: objects.Node, images: list[objects.Image]) -> None:
+    """Refuses to remove the last holder of an image. From a host that is down, no other can fetch it any more."""
+    if images and node.state != objects.NODE_STATE_DOWN:
+        raise Refused(
+            f"{node.meta.name} has the only copy of {_images(images)}. Other hosts are still fetching, or have no "
+            "room (`fairway df`). Try again when one of them has a copy",
+            Kind.NOT_POSSIBLE,
+        )
+
+
+def _images(images: list[objects.Image]) -> str:
+    names = {"project files" if is_project_files(image.meta.name) else f"image {image.meta.name}" for image in images}
+    return names_text(sorted(names), "images", 10)
 
 
 def _volumes(volumes: list[objects.Volume]) -> str:

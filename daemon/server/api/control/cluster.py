@@ -20,6 +20,7 @@ from daemon.operations.maintenance.controller import voter_health
 from daemon.server.api.control import views
 from daemon.state import lookup
 from daemon.state.draft import Draft
+from daemon.state.images import images_only_on
 from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node, unclaimed_data
 from daemon.workloads.commands.tokens import token_terms
 from proto import control_pb2 as control
@@ -35,14 +36,20 @@ from raft.store import Store
 from spec.formatting import names_text
 from spec.pages import Page
 
-MEASURED_S_MAX = 10.0
+DRAINED_S_MAX = 10.0
 VOTERS_WAIT_S_MAX, VOTERS_POLL_S = 3.0, 0.1
 
 
-async def _wait_measured(context: VoterContext, node: objects.Node) -> None:
-    """Waits until a host that was just drained has said whether anything was written to its anonymous volumes."""
-    with trio.move_on_after(MEASURED_S_MAX):
-        while not all(each.trash.HasField("size_bytes") for each in unclaimed_data(context.store, node)):
+async def _wait_drained(context: VoterContext, node: objects.Node) -> None:
+    """Waits until a host that was just drained has measured its anonymous volumes, and others have its images."""
+
+    def is_pending() -> bool:
+        is_measured = all(volume.trash.HasField("size_bytes") for volume in unclaimed_data(context.store, node))
+        is_up = node.state != objects.NODE_STATE_DOWN
+        return not is_measured or (is_up and bool(images_only_on(context.store, node.meta.id)))
+
+    with trio.move_on_after(DRAINED_S_MAX):
+        while is_pending():
             await context.store.changed(context.store.revision)
 
 
@@ -60,7 +67,7 @@ async def remove_node(
             await trio.sleep(VOTERS_POLL_S)
     _require_majority_without(context, context.store, node)
     if not request.force and node.availability == objects.AVAILABILITY_DRAINING:
-        await _wait_measured(context, node)
+        await _wait_drained(context, node)
     is_leader = node.meta.id == context.identity.node_id
     if is_leader and leading.voters.has_few_voters():
         leading.voters.successor()  # without one, the advice to drain the host would lead nowhere
