@@ -74,14 +74,17 @@ class Booted(Servers):
 
     def form_cluster(self) -> None:
         """Joins the hosts and deploys APP, with commands that earlier releases have too."""
+        self.join_all()
+        self.shell("host-1", f"fairway image load {images.build('static-web')}")
+        self.deploy(APP)
+
+    def join_all(self) -> None:
         first = self.lab.address("host-1")
         self.shell("host-1", f"fairway init --address {first}")
         token = self.shell("host-1", "fairway token create -q --role voter").strip()
         for host in self.hosts[1:]:
             self.shell(host, f"fairway join {first} --token {token}")
         self.wait_whole()
-        self.shell("host-1", f"fairway image load {images.build('static-web')}")
-        self.deploy(APP)
 
     def wait_whole(self) -> None:
         for host in self.hosts:

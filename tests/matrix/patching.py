@@ -1,7 +1,8 @@
-"""Hosts that systemd boots patch themselves on a schedule, under load, from an apt source in a local folder.
+"""Hosts that systemd boots patch themselves on a schedule, while the tutorial's app is under load.
 
-The library and containerd are Debian's, with a higher version number. Lab hosts share the machine's kernel, so the
-kernel is an empty file, and a unit plays the boot loader: it gives that file the name of the running kernel.
+The apt source is a local folder. The library and containerd are Debian's, with a higher version number. Lab hosts share
+the machine's kernel, so the kernel is an empty file, and a unit plays the boot loader: it gives that file the name of
+the running kernel.
 """
 
 from __future__ import annotations
@@ -13,30 +14,25 @@ import re
 import secrets
 import subprocess
 import time
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
 from lab import trees
 from lab.cluster import Lab
 from lab.layout import LabError
-from tests.matrix import builds
+from tests.matrix import builds, tutorial_images
 from tests.matrix.booted import APT, STEP_SECONDS_MAX, Booted
+from tests.matrix.tutorial_pages import File, sections
 from tests.matrix.versions import versions
-from tests.matrix.walk import OUR_PORT
 from tests.stand_in_packages import Repository, source_line
 from tests.system.cluster import Cluster, steady_load
 
 RELEASE = "12"
-RATE = 10  # requests a second through each host; the load remembers only its first 1,000 failures
+RATE = 3  # requests a second through each host; each opens a connection to PostgreSQL
 CONFIG = "etc/containerd/config.toml"
 EDIT = "# edited by the operator"
 NEW_KERNEL = re.sub(r"^\d+", "99", platform.release())
-DATABASE = """
-name: data
-services:
-  db: {image: "static-web:1", init: true, volumes: ["data:/data"], healthcheck: {test: [CMD, "true"], interval: 2s}}
-volumes: {data: {}}
-"""
 _PREPARATION = f"""set -e
 rm -f /etc/apt/sources.list.d/*
 echo 'APT::Sandbox::User "root";' >/etc/apt/apt.conf.d/private-source
@@ -65,13 +61,15 @@ class Patched(Booted):
         self.tree = trees.tree(RELEASE, print)
         self.folder = folder
         self.reboots: list[str] = []
+        self.database_node_id = ""
 
     def scheduled_run(self, what: str) -> dict[str, Any]:
-        """Returns the next scheduled run when it has stopped. Only a rebooting host may have failed requests."""
+        """Returns the next scheduled run when it has stopped. Only a reboot may have cost requests, and no visit."""
         cluster = Cluster(self.lab, self.folder)
         name = f"run-{len(self.json('maintenance ls')) + 1}"
+        visits = self.visit()
         with contextlib.ExitStack() as stack:
-            urls = {host: f"http://{self.lab.address(host)}:{OUR_PORT}/" for host in self.hosts}
+            urls = {host: f"http://{self.lab.address(host)}/" for host in self.hosts}
             loads = {host: stack.enter_context(steady_load(cluster, url, rate=RATE)) for host, url in urls.items()}
             window = "-".join(time.strftime("%H:%M", time.gmtime(time.time() + ahead_s)) for ahead_s in (75, 3600))
             print(self.shell("host-1", f"fairway maintenance schedule set weekly --window {window} --patch"), end="")
@@ -79,23 +77,30 @@ class Patched(Booted):
             results = {host: finish() for host, finish in loads.items()}
         print(self.shell("host-1", f"fairway maintenance show {name}"), end="")
         run = dict(self.json(f"maintenance show {name}"))
-        for turn in run["hosts"]:
-            result = results[turn["name"]]
-            print(
-                f"  {what}: {result['failed']} of {result['sent']} requests through {turn['name']} failed", flush=True
-            )
-            began_s, ended_s = self._outage_s(turn)
-            stray = [failure for failure in result["failures"] if not began_s <= failure["unix_seconds"] <= ended_s]
-            assert not stray and result["failed"] == len(result["failures"]), (turn, stray[:5], result["reasons"])
+        for host, result in results.items():
+            reasons = Counter(failure["reason"] for failure in result["failures"])
+            print(f"  {what}: of {result['sent']} requests through {host}, these failed: {dict(reasons)}", flush=True)
+            stray = [failure for failure in result["failures"] if not self._is_excused(failure, host, run)]
+            assert not stray and result["failed"] == len(result["failures"]), (host, stray, run, result["reasons"])
+        assert self.visit() > visits + sum(result["ok"] for result in results.values())
         return run
 
-    def _outage_s(self, turn: dict[str, Any]) -> tuple[float, float]:
-        """Returns from when to when a host may refuse requests. The only host serves none while it is drained."""
-        steps = {record["step"].replace("_", "-"): record for record in turn["steps"]}
-        if "reboot" not in steps:
-            return 0, 0
-        first, last = ("drain", "uncordon") if len(self.hosts) == 1 else ("reboot", "verify")
-        return int(steps[first]["started_unix_ms"]) / 1000, int(steps[last]["ended_unix_ms"]) / 1000
+    def visit(self) -> int:
+        """Visits the app, and returns its count of visits."""
+        return int(re.findall(r"visit (\d+)", self.fetch("host-1", 80))[0])
+
+    def _is_excused(self, failure: dict[str, Any], host: str, run: dict[str, Any]) -> bool:
+        """Excuses a request that was sent to a rebooting host, or that `web` answered while its database was away.
+
+        The only host serves nothing while it is drained.
+        """
+        turns = {turn["name"]: turn for turn in run["hosts"]}
+        home = next(turn for turn in run["hosts"] if turn["node_id"] == self.database_node_id)
+        lacks_database = _is_during(failure, home, "drain", "uncordon")
+        if len(self.hosts) == 1:
+            return lacks_database
+        is_answered = failure["reason"] == "status 500"
+        return _is_during(failure, turns[host], "reboot", "verify") or (lacks_database and is_answered)
 
     def _has_stopped(self, name: str) -> bool:
         for host in self.hosts:
@@ -121,6 +126,14 @@ class Patched(Booted):
         return [self.shell(host, f"dpkg-query -W -f '${{Version}}' {package}") for host in self.hosts]
 
 
+def _is_during(failure: dict[str, Any], turn: dict[str, Any], first: str, last: str) -> bool:
+    """Returns whether the request was sent between two steps of a host that rebooted."""
+    steps = {record["step"]: record for record in turn["steps"]}
+    if "reboot" not in steps:
+        return False
+    return int(steps[first]["started_unix_ms"]) <= 1000 * failure["unix_seconds"] <= int(steps[last]["ended_unix_ms"])
+
+
 def run(host_count: int, folder: Path) -> dict[str, str]:
     """Returns the hosts' versions."""
     builds.package("first")
@@ -138,8 +151,22 @@ def install(hosts: Patched) -> None:
     hosts.repository.add("tool", "1")
     source = f"printf '{source_line(hosts.repository.folder)}' >/etc/apt/sources.list"
     hosts.on_each(lambda _, host: hosts.shell(host, f"{source}\n{_PREPARATION}{APT} install {builds.package('first')}"))
-    hosts.form_cluster()
-    hosts.deploy(DATABASE)
+    hosts.join_all()
+    _deploy_app(hosts)
+
+
+def _deploy_app(hosts: Patched) -> None:
+    """Deploys the tutorial's app as its first two sections leave it: two replicas of `web`, and PostgreSQL."""
+    first, second, *_ = sections("tutorial.md").values()
+    files = {step.name: step.text for step in (*first, *second) if isinstance(step, File)}
+    folder = builds.folder()
+    app = tutorial_images.write_app("hello:1", files["app.py"], files["Dockerfile"], folder)
+    (database,) = re.findall(r"image: (\S+)", files["compose.yaml"])
+    for archive in (app, tutorial_images.write(database, folder)):
+        hosts.shell("host-1", f"fairway image load {archive}")
+    hosts.deploy(files["compose.yaml"].replace("build: .", "image: hello:1"))
+    (volume,) = hosts.json("volume ls")
+    hosts.database_node_id = volume["node_id"]
 
 
 def patch_in_place(hosts: Patched) -> None:

@@ -6,6 +6,7 @@ Gitea, PostgreSQL, Python and its libraries are real. BusyBox serves nginx's fol
 from __future__ import annotations
 
 import compileall
+import json
 import shutil
 from pathlib import Path
 from py_compile import PycInvalidationMode
@@ -64,6 +65,16 @@ def write(name: str, folder: Path) -> Path:
     environment, stop = (f"PATH={PROGRAMS}:/usr/bin", *own), "SIGINT" if program == "postgres" else "SIGTERM"
     settings = ImageSettings(name, ("start",), environment, stop_signal=stop, architecture=ARCHITECTURE)
     (file := folder / f"{program}.tar").write_bytes(archive(settings, root))
+    return file
+
+
+def write_app(name: str, code: str, dockerfile: str, folder: Path) -> Path:
+    """Writes what the tutorial's Dockerfile makes of its `app.py`, without a builder. Returns the archive."""
+    root = _python_root()
+    root.add_text("app/app.py", code)
+    command = tuple(json.loads(dockerfile.partition("\nCMD ")[2]))
+    settings = ImageSettings(name, command, user="65534", working_dir="/app", architecture=ARCHITECTURE)
+    (file := folder / "app.tar").write_bytes(archive(settings, root))
     return file
 
 
