@@ -91,8 +91,11 @@ class Booted(Servers):
             self.wait(lambda host=host: self._works(host), f"{host} works")
 
     def _works(self, host: str) -> bool:
-        own, node = json.loads(self.shell(host, "fairway status -o json"))["host"], self.node(host)
-        return not own["not_working"] and (node["state"], node["availability"]) == ("ready", "active")
+        return self.is_ready(host) and self.node(host)["availability"] == "active"
+
+    def is_ready(self, host: str) -> bool:
+        own = json.loads(self.shell(host, "fairway status -o json"))["host"]
+        return not own["not_working"] and self.node(host)["state"] == "ready"
 
     def unit(self, host: str, name: str, key: str) -> str:
         return self.shell(host, f"systemctl show --value -p {key} {name}").strip()

@@ -120,12 +120,16 @@ def run(version: str, host_count: int, folder: Path) -> dict[str, str]:
             host = cuts[step] = upgrade.cut_power_at(step, candidates)
             switched += [host] if step in AFTER_THE_SWITCH else []
             lab.start(host)
-            _check_that_it_works(hosts, host, upgrade.version if host in switched else version)
+            # A host that had not begun to install goes on by itself, under the cordon that the release has set.
+            # If it is the only one, its tasks wait for that.
+            serves = step != "fetch" or host_count > 1
+            _check_that_it_works(hosts, host, upgrade.version if host in switched else version, serves=serves)
             print(f"  power cut on {host} at {step}: it works", flush=True)
         print(upgrade.finish(), flush=True)
         assert "No host needs it." in upgrade.finish()
         assert [run["state"] for run in hosts.json("maintenance ls")] == ["done"]
         hosts.wait(lambda: hosts.json("status")["cluster"]["feature_level"] == FEATURE_LEVEL, "the level rises")
+        hosts.wait_whole()
         for host in hosts.hosts:
             _check_that_it_works(hosts, host, upgrade.version)
             _check_that_it_is_complete(hosts, host, upgrade.version)
@@ -147,10 +151,11 @@ def _install(hosts: Booted, package: Path) -> None:
     hosts.form_cluster()
 
 
-def _check_that_it_works(hosts: Booted, host: str, version: str) -> None:
-    hosts.wait_whole()
+def _check_that_it_works(hosts: Booted, host: str, version: str, *, serves: bool = True) -> None:
+    hosts.wait(lambda: all(map(hosts.is_ready, hosts.hosts)), "all hosts are ready")
     hosts.wait(lambda: hosts.node(host)["description"]["fairway_version"] == version, f"{host} runs {version}")
-    hosts.wait(lambda: "hello" in hosts.fetch(host, OUR_PORT), f"{host} serves the app")
+    if serves:
+        hosts.wait(lambda: "hello" in hosts.fetch(host, OUR_PORT), f"{host} serves the app")
 
 
 def _check_that_it_is_complete(hosts: Booted, host: str, version: str) -> None:

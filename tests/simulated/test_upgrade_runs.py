@@ -11,6 +11,7 @@ import pytest
 from cli.failure import EXIT_PAUSED
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, StartMaintenanceRequest, SteerMaintenanceRequest
 from spec.maintenance.runs import hosts_in
+from tests.simulated.releases.apps import compose, service
 from tests.simulated.upgrades import Upgrades
 from tests.simulated.world.cluster import Cluster
 
@@ -266,3 +267,18 @@ def test_the_only_host_serves_again_after_a_power_cut_and_is_then_finished(
     assert all(cluster.container(task).running for task in cluster.serving("site/web"))
     assert "Continuing run-1" in cluster.fairway("upgrade").stdout
     assert [run.state for run in upgrades.runs()] == [Maintenance.STATE_DONE]
+
+
+def test_a_task_that_ends_during_the_upgrade_of_its_host_starts_again_at_once(
+    current: Upgrades, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tests.simulated.upgrades.INSTALL_S", 60)  # a host builds its package
+    cluster = current.cluster
+    cluster.load_image()
+    cluster.deploy(compose({"db": service(1, volumes=["data:/data"], restart="always")}, volumes={"data": {}}))
+    (task,) = cluster.serving("shop/db")
+    cluster.fairway("upgrade", "--hosts", cluster.host_of(task).name, "-d")
+    cluster.wait(lambda: current.installed, "the host is installing")
+    cluster.fairway("kill", "shop/db")
+    cluster.wait(lambda: any(new.meta.id != task.meta.id for new in cluster.serving("shop/db")), "it runs again", 10)
+    assert current.open_runs() == ["run-1"]

@@ -49,6 +49,14 @@ def needs(spec: MaintenanceSpec, host: MaintenanceHost, step: Step) -> bool:
     return needed.get(step, True)
 
 
+def stays_schedulable(spec: MaintenanceSpec) -> bool:
+    """Returns whether the step `cordon` leaves the host open. An upgrade must not keep failed tasks from restarting.
+
+    The step is still recorded, since a leader before 0.19.0 counts the deadline from it.
+    """
+    return spec.HasField("package") and spec.no_drain and not may_reboot(spec)
+
+
 def has_taken(host: MaintenanceHost, step: Step) -> bool:
     """Returns whether the host has begun the step in its last attempt."""
     return any(record.step == step for record in host.steps)

@@ -37,6 +37,7 @@ from daemon.operations.maintenance.sequence import (
     needs,
     next_step,
     spec_in_force,
+    stays_schedulable,
 )
 from daemon.operations.maintenance.single_vote import must_move_vote
 from daemon.state.budget import drain_refusal
@@ -136,7 +137,7 @@ class HostStepper:
             end_host(self.draft, self.run, host, MaintenanceHost.STATE_DONE, host.warning)
             return
         host.steps.add(step=step, started_unix_ms=now)
-        if step == CORDON:
+        if step == CORDON and not stays_schedulable(self.run.spec):
             self._hold(objects.AVAILABILITY_CORDONED)
         elif step == DRAIN:
             self._hold(objects.AVAILABILITY_DRAINING)
